@@ -22,7 +22,6 @@ GROUPS = {
         "paxoskv/server/node.py",
         "paxoskv/server/peers.py",
         "paxoskv/server/tracing.py",
-        "paxoskv/wire/client.py",
         "paxoskv/wire/framing.py",
     ],
     "simulator": [
@@ -41,8 +40,16 @@ GROUPS = {
     ],
 }
 # numbers.py: mypyc folds its constant of 16,384 bits into C. errors.py: it assigns several attributes at once in the
-# bodies of its classes, which mypyc does not know; nothing in it is hot.
-INTERPRETED = {"paxoskv/core/numbers.py", "paxoskv/core/errors.py"}
+# bodies of its classes, which mypyc does not know; nothing in it is hot. The others are classes of msgspec,
+# which reads their annotations.
+INTERPRETED = {
+    "paxoskv/core/numbers.py",
+    "paxoskv/core/errors.py",
+    "paxoskv/core/message.py",
+    "paxoskv/core/results.py",
+    "paxoskv/paxos/messages.py",
+    "paxoskv/raft/messages.py",
+}
 
 
 def sources(paths: list[str]) -> list[str]:

@@ -16,8 +16,6 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-import msgpack
-
 from bench import measuring
 from bench.measuring import BATCHES, Figures
 from paxoskv.core import operations
@@ -79,7 +77,7 @@ class Node:
             return effects.sends.items()
         sends = [(target, frame) for target, messages in effects.sends.items() for frame in self._pack(messages)]
         if effects.journal:
-            msgpack.packb([paxos.CODEC.encode(message) for message in effects.journal])
+            framing.encode([paxos.CODEC.encode(message) for message in effects.journal])
         return sends
 
     def _pack(self, messages: list[Any]) -> list[bytes]:
@@ -88,8 +86,7 @@ class Node:
 
     def _unpack(self, frame: bytes) -> list[Any]:
         [body] = self.frames.feed(frame)
-        _, encoded = peer.parse_frame(framing.unpack(body))
-        return [paxos.CODEC.decode(message) for message in encoded]
+        return [paxos.CODEC.decode(message) for message in peer.parse_frame(body).messages]
 
 
 class Cluster:

@@ -54,20 +54,20 @@ def key(number: int) -> bytes:
     return b"key%08d" % number
 
 
-def cut(frame: bytes) -> tuple[Any, ...]:
+def cut(frame: bytes) -> bytes:
     """A frame's body, as it comes off a stream."""
     [body] = framing.FrameBuffer(FRAME_BYTES_MAX).feed(frame)
-    return framing.unpack(body)
+    return body
 
 
 def parse_requests(frame: bytes) -> list[client.Request]:
     """As `server.clients` does it."""
-    return [client.check_request(request) for request in cut(frame)[1]]
+    return client.parse_requests(cut(frame))
 
 
 def parse_answers(frame: bytes) -> list[client.Answer]:
     """As `client.connection` does it."""
-    return list(client.parse_answers(cut(frame)))
+    return client.parse_answers(cut(frame))
 
 
 def pack_peer_frame(message: Message) -> bytes:
@@ -80,8 +80,7 @@ def pack_peer_frame(message: Message) -> bytes:
 
 def parse_peer_frame(frame: bytes) -> list[Message]:
     """As `server.peers` does it."""
-    _, encoded = peer.parse_frame(cut(frame))
-    return [paxos.CODEC.decode(message) for message in encoded]
+    return [paxos.CODEC.decode(message) for message in peer.parse_frame(cut(frame)).messages]
 
 
 def both_ways(
@@ -97,9 +96,9 @@ def both_ways(
 
 def client_frames(batch: int, value: bytes) -> Iterator[Step]:
     size = f"{len(value)} bytes"
-    puts = [(i, operations.PUT, key(i), value, None, TIMEOUT_MS) for i in range(batch)]
+    puts = [client.Request(i, operations.PUT, key(i), value, None, TIMEOUT_MS) for i in range(batch)]
     yield from both_ways(f"puts, {size}", puts, client.pack_requests, parse_requests)
-    got = [(i, operations.OK, value, VERSION) for i in range(batch)]
+    got = [client.Answer(i, operations.OK, value, VERSION) for i in range(batch)]
     yield from both_ways(f"answers to gets, {size}", got, client.pack_answers, parse_answers)
 
 
@@ -121,7 +120,7 @@ def peer_frames(batch: int, value: bytes) -> Iterator[Step]:
 
 
 def frames_without_values(batch: int) -> Iterator[Step]:
-    done = [(i, operations.OK, None, VERSION) for i in range(batch)]
+    done = [client.Answer(i, operations.OK, None, VERSION) for i in range(batch)]
     yield from both_ways("answers to puts", done, client.pack_answers, parse_answers)
     yield from peer_frame("Accepted", Accepted(1, ()))
     yield from peer_frame("Reads", Reads(1, tuple(key(number) for number in range(batch))))

@@ -41,6 +41,7 @@ HARMLESS = {
         "ipaddress",
         "itertools",
         "msgpack",
+        "msgspec",
         "re",
         "struct",
     ),

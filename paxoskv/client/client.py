@@ -580,7 +580,7 @@ def _hooks(client: Client, connected: asyncio.Event) -> Hooks:
 
 def _checked(kind: int, answer: Answered) -> Answered:
     """The answer, if it is one that such an operation can have."""
-    if type(answer[1]) not in answers.TYPES[kind] or type(answer[2]) is not int:
+    if type(answer[1]) not in answers.TYPES[kind]:
         raise OutcomeUnknown(f"a node answered a {operations.KIND_NAMES[kind]} with nonsense")
     return answer
 

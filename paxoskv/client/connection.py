@@ -138,10 +138,7 @@ class Connection(asyncio.Protocol):
         # Ids come around after 2^32 operations, which takes longer than an operation may: hours against one.
         identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
         self.in_flight[identifier] = callback
-        if expiry is None and lifetime_ms is None:
-            self._requests.append((identifier, kind, key, argument, condition, timeout_ms))
-        else:
-            self._requests.append((identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms))
+        self._requests.append(wire.Request(identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms))
         size = self._requests_bytes + len(key) + _REQUEST_BYTES
         if type(argument) is bytes:
             size += len(argument)
@@ -207,9 +204,9 @@ class Connection(asyncio.Protocol):
         waited_ms = waited_s * 1000
         reason = b"this process had no time to send it for %.3g s" % waited_s
         for request in requests:
-            if request[5] <= waited_ms and (callback := self.in_flight.pop(request[0], None)) is not None:
+            if request.timeout_ms <= waited_ms and (callback := self.in_flight.pop(request.id, None)) is not None:
                 callback(UNSENT, reason, 0)
-        return [request for request in requests if request[5] > waited_ms]
+        return [request for request in requests if request.timeout_ms > waited_ms]
 
     async def status(self) -> dict[str, Any]:
         """The node's own account of itself."""
@@ -282,7 +279,10 @@ class Connection(asyncio.Protocol):
         self._heard_at = self._loop.time()
         try:
             for body in self._frames.feed(data):
-                self._receive(framing.unpack(body))
+                if body[:2] == wire.ANSWERS_BEGIN:
+                    self._answered(wire.parse_answers(body))
+                else:
+                    self._receive(framing.unpack(body))
             if self._leaving:
                 self._leave()
         except ProtocolError as error:
@@ -290,15 +290,20 @@ class Connection(asyncio.Protocol):
             if self._transport is not None:
                 self._transport.abort()
 
+    def _answered(self, answers: list[wire.Answer]) -> None:
+        in_flight = self.in_flight
+        for answer in answers:
+            callback = in_flight.pop(answer.id, None)
+            if callback is None:
+                continue
+            if answer.expires_at:
+                callback(answer.status, answer.value, answer.version, answer.expires_at, answer.left_ms)
+            else:
+                callback(answer.status, answer.value, answer.version)
+
     def _receive(self, body: tuple[Any, ...]) -> None:
         kind = body[0]
-        if kind == wire.ANSWERS:
-            pop = self.in_flight.pop
-            for answer in wire.parse_answers(body):
-                callback = pop(answer[0], None)
-                if callback is not None:
-                    callback(*answer[1:])
-        elif kind == wire.HELLO:
+        if kind == wire.HELLO:
             self.hello = wire.parse_node_hello(body)
             if not self._introduced.done():
                 self._introduced.set_result(None)
@@ -342,7 +347,7 @@ class Connection(asyncio.Protocol):
             if not future.done():
                 future.set_exception(NotReached(f"{self.address}: {self._reason}"))
         callbacks, self.in_flight = self.in_flight, {}
-        unsent = {request[0] for request in self._requests}
+        unsent = {request.id for request in self._requests}
         self._requests = []
         reason = self._reason.encode()
         for identifier, callback in callbacks.items():

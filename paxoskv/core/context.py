@@ -6,7 +6,8 @@ from typing import Final, Generic, TypeVar
 from paxoskv.core import errors
 from paxoskv.core.engine import Effects
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import CONDITION_FAILED, GET, Operation, Result, value_bytes
+from paxoskv.core.operations import CONDITION_FAILED, GET, Operation, value_bytes
+from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner
 
 MessageT = TypeVar("MessageT")

@@ -8,10 +8,11 @@ Besides its key, an operation has three parts that combine freely: its kind with
 value, its condition when, its expiry what becomes of the time at which the value ceases to exist.
 """
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from paxoskv.core import numbers
 from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
+from paxoskv.core.results import Evaluation, Result
 
 # Operation kinds. Plain integers and not an Enum: they are compared and hashed on the hot path and
 # travel on the wire as they are.
@@ -77,21 +78,6 @@ CONDITION_MAX: Final = 2**64 - 1
 Argument = bytes | int | None
 Condition = bytes | int | None
 Expiry = int | None
-
-
-class Result(NamedTuple):
-    """The answer to one operation.
-
-    `value` is, by operation: get and renew, the value; swap and take, the old value; incr, the new number; incrfloat,
-    its text; append and setrange, the new length in bytes; a failed condition, the current value; for an error, its
-    explanation in UTF-8. `version` is the key's version after the operation, 0 when the key is absent, `expires_at`
-    when it ceases to exist (milliseconds since the epoch; 0: never).
-    """
-
-    status: int
-    value: bytes | int | None
-    version: int
-    expires_at: int = 0
 
 
 class Operation:
@@ -209,16 +195,6 @@ def is_answer(kind: int, result: Result) -> bool:
     """Whether the result's value has a type that an operation of this kind is answered with."""
     allowed = _TYPES_WHEN_OK.get(kind, _NOTHING) if result.status == OK else _TEXT
     return type(result.value) in allowed
-
-
-class Evaluation(NamedTuple):
-    """What an operation does to a value. Without `effect` all stays, and `value` and `expires_at` are meaningless."""
-
-    status: int
-    result: bytes | int | None
-    effect: bool
-    value: bytes | None
-    expires_at: int
 
 
 def holds(condition: bytes | int, value: bytes | None, version: int, expires_at: int, expiry: Expiry) -> bool:

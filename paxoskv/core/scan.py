@@ -13,7 +13,8 @@ from typing import Final, NamedTuple, Protocol
 
 from paxoskv.core import operations
 from paxoskv.core.engine import Scan
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 
 PAGE_KEYS_MAX: Final = 2048
 LIMIT_MAX: Final = 2**63 - 1

@@ -9,7 +9,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from paxoskv.core import operations
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner, LocalPages, after
 
 # Between two pages, of up to a few hundred keys; none where the last one was full of what has expired.

@@ -11,7 +11,8 @@ from itertools import count
 from typing import Any, Final
 
 from paxoskv.core import errors, operations
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.sim import configuration as configurations
 from paxoskv.sim.configuration import Configuration, Fault, Wire, draw
 from paxoskv.sim.modes import mode_of
@@ -217,7 +218,7 @@ class Theatre:
 
     def _take(self, call: Call, result: Result) -> None:
         if result.status < operations.ERROR_STATUS_MIN:
-            call.status, call.value, call.version, _ = result
+            call.status, call.value, call.version = result.status, result.value, result.version
             self._complete(call, OK)
         else:
             self._complete(call, FAILED if errors.BY_STATUS[result.status].definite else UNKNOWN)

@@ -4,8 +4,9 @@ from bisect import bisect_left
 from itertools import compress
 from typing import Final
 
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import ReplicaSet
+from paxoskv.core.results import Result
 from paxoskv.paxos.chain import PREPARING, Chain, Flight
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record

@@ -3,8 +3,9 @@
 from typing import Final
 
 from paxoskv.core import errors, operations
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import ReplicaSet
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.register import Register

@@ -102,7 +102,7 @@ def message(said: Message) -> list[Description]:
             "kind": "NotHolder" if answer.promised else "RelayAnswer",
             "batch": answer.number,
             **({"promised": show_ballot(answer.promised)} if answer.promised else {}),
-            "results": [words(str(status), value) for status, value, *_ in answer.results],
+            "results": [words(str(result.status), result.value) for result in answer.results],
         }
         for answer in said.items
     ]

@@ -9,8 +9,9 @@ from typing import Any, Final
 from paxoskv.core import operations
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import Placement
+from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner, LocalPages, ScanOperation
 from paxoskv.core.sweep import Sweep
 from paxoskv.paxos import ballot as ballots

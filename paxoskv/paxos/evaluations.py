@@ -1,6 +1,7 @@
 """What an operation's origin remembers of it, by ballot, until it is answered; protocol.md section 5 (B5)."""
 
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.chain import UNKNOWN
 

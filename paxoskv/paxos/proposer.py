@@ -10,8 +10,9 @@ from typing import Any, Final
 
 from paxoskv.core import errors, operations
 from paxoskv.core.context import ALONE
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import ReplicaSet
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.batch import AT_ONCE, BATCH_BYTES_MAX, OWN_FIRST, TURN_BYTES_MAX, UNREAD, Batch, Outbox

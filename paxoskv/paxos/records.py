@@ -101,7 +101,8 @@ def parse(key: bytes, blob: bytes) -> tuple[int, int, bytes]:
         raise ValueError(f"the record of key {key!r} is damaged")
     promised, accepted = _BLOB_HEAD.unpack_from(blob)
     encoded = blob[_BLOB_HEAD.size :]
-    register.check(encoded)
+    if encoded:
+        register.check((encoded,))
     return promised, accepted, encoded
 
 

@@ -9,8 +9,9 @@ version u64, then the value.
 Empty bytes stand for the register of a key that was never written.
 """
 
+from collections.abc import Iterable
 from struct import Struct
-from typing import Any, Final
+from typing import Final
 
 _HEAD: Final = Struct(">BBQQQ")
 _ENTRY: Final = Struct(">BQQ")
@@ -29,6 +30,7 @@ _PLAIN: Final = tuple([bytes(16) + bytes((origin,)) for origin in range(256)])
 _ABSENT: Final = 0
 PRESENT: Final = 1
 EXPIRING: Final = 3
+_WITH_VALUE: Final = (PRESENT, EXPIRING)
 _TOMBSTONE: Final = bytes((_ABSENT,))
 
 
@@ -134,18 +136,13 @@ def is_tombstone(encoded: bytes) -> bool:
     return encoded[:1] == _TOMBSTONE
 
 
-def is_shaped(encoded: Any) -> bool:
-    """Whether it is bytes, and they have the shape of a register that was written."""
-    if type(encoded) is not bytes or len(encoded) < HEAD_BYTES:
-        return False
-    flags = encoded[0]
-    end = HEAD_BYTES + encoded[1] * ENTRY_BYTES
-    if flags in (PRESENT, EXPIRING):
-        return len(encoded) >= end
-    return flags == _ABSENT and len(encoded) == end
-
-
-def check(encoded: bytes) -> None:
-    """Raise ValueError unless the bytes have a register's shape (empty is one)."""
-    if encoded and not is_shaped(encoded):
+def check(column: Iterable[bytes]) -> None:
+    """Raise ValueError unless each has the shape of a register that was written."""
+    for encoded in column:
+        size = len(encoded)
+        if size >= HEAD_BYTES:
+            flags = encoded[0]
+            end = HEAD_BYTES + encoded[1] * ENTRY_BYTES
+            if size >= end if flags in _WITH_VALUE else flags == _ABSENT and size == end:
+                continue
         raise ValueError("not a register")

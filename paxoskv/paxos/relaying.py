@@ -4,7 +4,8 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from paxoskv.core import operations
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import relays
 from paxoskv.paxos.chain import IDLE, RELAYING, Chain, RelayJob
@@ -201,8 +202,7 @@ def _pair(relayed: list[Operation], answer: RelayAnswer) -> list[tuple[Operation
     """The operations that a holder has answered, and how; up to the first answer that fits no operation of its kind."""
     found = []
     end = answer.start + len(answer.results)
-    for operation, fields in zip(relayed[answer.start : end], answer.results, strict=False):
-        result = Result(*fields)
+    for operation, result in zip(relayed[answer.start : end], answer.results, strict=False):
         if not operations.is_answer(operation.kind, result):
             break
         found.append((operation, result))

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate
 from typing import Final, TypeVar
 
-from paxoskv.core.operations import Operation, Result, value_bytes
+from paxoskv.core.operations import Operation, value_bytes
+from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import RelayAnswer, RelayAnswers, RelayedOperation, RelayItem, Relays
 
@@ -78,7 +79,7 @@ def _item_size(item: RelayItem) -> int:
 
 
 def _answer_size(answer: RelayAnswer) -> int:
-    return sum([16 + (len(value) if type(value) is bytes else 0) for _, value, _, _ in answer.results])
+    return sum([16 + (len(result.value) if type(result.value) is bytes else 0) for result in answer.results])
 
 
 def is_too_much(in_doubt: Sequence[Operation], value_bytes_max: int) -> bool:

@@ -10,7 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from paxoskv.core import errors
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import Assembly, LocalPages, ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor

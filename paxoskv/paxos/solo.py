@@ -12,8 +12,9 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from paxoskv.core import operations
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import ReplicaSet
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.batch import AT_ONCE, BATCH_BYTES_MAX, TURN_BYTES_MAX, Batch, Outbox

@@ -18,7 +18,8 @@ from typing import Final, NamedTuple
 
 from paxoskv.core import errors, operations
 from paxoskv.core.cache import DIRTY
-from paxoskv.core.operations import Argument, Condition, Expiry, Operation, Result
+from paxoskv.core.operations import Argument, Condition, Expiry, Operation
+from paxoskv.core.results import Result
 from paxoskv.raft.entry import POSITION_BITS, Batch, Entry
 from paxoskv.raft.records import Record, Records
 
@@ -196,16 +197,15 @@ class StateMachine:
                 lapsed = 0 != expires_at <= wall_ms
                 if lapsed:
                     there, present, expires_at = None, 0, 0
-                status, answer, effect, value, until = operations.evaluate(
-                    scratch, there, present, expires_at, value_bytes_max
-                )
-                if effect:
-                    present, expires_at = 0 if value is None else version, until
+                done = operations.evaluate(scratch, there, present, expires_at, value_bytes_max)
+                value = done.value
+                if done.effect:
+                    present, expires_at = 0 if value is None else version, done.expires_at
                 if results is not None:
-                    results.append(Result(status, answer, present, expires_at))
+                    results.append(Result(done.status, done.result, present, expires_at))
                 if 0 != expires_at <= wall_ms:
                     value, expires_at = None, 0
-                elif not effect:
+                elif not done.effect:
                     if not lapsed:
                         continue
                     value = None

@@ -1,168 +1,162 @@
 """What replicas say to each other, and what a journal row holds. Sections are the dissertation's.
 
-Every message carries its sender's term. Append, HardState, Chunk and Install are what the journal holds.
+Every message carries its sender's term. Append, HardState, Chunk and Install are what the journal holds. Those
+without a tag travel in another form, which `wire.raft` has.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from typing import Annotated
 
-from paxoskv.raft.entry import Batch, Entry
+from msgspec import Meta
+
+from paxoskv.core.message import Fields, Key
+from paxoskv.raft.entry import INDEX_MAX, NODE_MAX, NUMBER_MAX, Batch, Entry
 from paxoskv.raft.machine import Base
 
+# Within this bound, an engine looks at how far a term is ahead of its own (`TERMS_AHEAD_MAX`).
+Term = Annotated[int, Meta(ge=0, le=2**48)]
+Index = Annotated[int, Meta(ge=0, le=INDEX_MAX)]
+Count = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 
-@dataclass(slots=True, eq=False)
-class Append:
+
+class Append(Fields):
     """AppendEntries (3.5). The same object goes to every follower in step, and its bytes to every journal.
 
     `round`, when it is new to the follower or there are no entries, asks for an answer at once, which proves that at
     that moment the sender was still leader (6.4).
     """
 
-    term: int
-    previous_index: int
-    previous_term: int
-    committed: int
-    round: int
+    term: Term
+    previous_index: Index
+    previous_term: Term
+    committed: Index
+    round: Count
     entries: Sequence[Entry]
     encoded: bytes = b""
     """All of it as bytes, filled in by the wire when it encodes or decodes it."""
 
 
-@dataclass(slots=True, eq=False)
-class Appended:
+class Appended(Fields, tag=1):
     """The log equals the leader's up to `match`, durably. `round` is the highest that was heard."""
 
-    term: int
-    match: int
-    round: int
+    term: Term
+    match: Index
+    round: Count
 
 
-@dataclass(slots=True, eq=False)
-class Rejected:
+class Rejected(Fields, tag=2):
     """There is no entry of that term at `previous_index`, or the sender's term is past.
 
     `hint_index` and `hint_term`: the last entry that can still match (3.5, fast back-off). `applied`: the records hold
     everything up to there.
     """
 
-    term: int
-    previous_index: int
-    hint_index: int
-    hint_term: int
-    applied: int
-    round: int
+    term: Term
+    previous_index: Index
+    hint_index: Index
+    hint_term: Term
+    applied: Index
+    round: Count
 
 
-@dataclass(slots=True, eq=False)
-class VoteRequest:
+class VoteRequest(Fields, tag=3):
     """RequestVote (3.4). `is_trial`: would you vote (9.6)? `by_transfer`: the leader itself asked for it (3.10)."""
 
-    term: int
-    last_index: int
-    last_term: int
+    term: Term
+    last_index: Index
+    last_term: Term
     is_trial: bool
     by_transfer: bool
 
 
-@dataclass(slots=True, eq=False)
-class Vote:
+class Vote(Fields, tag=4):
     """The answer. When a trial is granted, the term is the one asked for."""
 
-    term: int
+    term: Term
     granted: bool
     is_trial: bool
 
 
-@dataclass(slots=True, eq=False)
-class Campaign:
+class Campaign(Fields, tag=5):
     """TimeoutNow (3.10): stand for election at once."""
 
-    term: int
+    term: Term
 
 
-@dataclass(slots=True, eq=False)
-class Forward:
+class Forward(Fields):
     """Batches of the sender's clients, with consecutive numbers, for the leader to append."""
 
-    term: int
+    term: Term
     batches: Sequence[Batch]
 
 
-@dataclass(slots=True, eq=False)
-class Expected:
+class Expected(Fields, tag=7):
     """Batches were not taken: send again from `number` on, or, when it is 0, to the leader; this node is not."""
 
-    term: int
-    number: int
+    term: Term
+    number: Count
 
 
-@dataclass(slots=True, eq=False)
-class ReadRequest:
+class ReadRequest(Fields, tag=8):
     """Up to where must this node have applied the log, to answer what it was asked before it sent this (6.4)?"""
 
-    term: int
-    number: int
+    term: Term
+    number: Count
 
 
-@dataclass(slots=True, eq=False)
-class ReadIndex:
+class ReadIndex(Fields, tag=9):
     """Up to `index`, all of which is committed. -1: this node is not the leader."""
 
-    term: int
-    number: int
-    index: int
+    term: Term
+    number: Count
+    index: Annotated[int, Meta(ge=-1, le=INDEX_MAX)]
 
 
-@dataclass(slots=True, eq=False)
-class Chunk:
+class Chunk(Fields, tag=10):
     """Part `number`, from 1 on, of a snapshot (5): keys and their records, each as of some index from `index` on."""
 
-    term: int
-    snapshot: int
-    number: int
-    index: int
-    keys: Sequence[bytes]
+    term: Term
+    snapshot: Count
+    number: Count
+    index: Index
+    keys: Sequence[Key]
     records: Sequence[bytes]
 
 
-@dataclass(slots=True, eq=False)
-class Install:
+class Install(Fields):
     """The last part of a snapshot, sent when all others are stored: with them, what held everything up to `since` holds
     everything up to `base`."""
 
-    term: int
-    snapshot: int
-    number: int
-    since: int
+    term: Term
+    snapshot: Count
+    number: Count
+    since: Index
     base: Base
 
 
-@dataclass(slots=True, eq=False)
-class Stored:
+class Stored(Fields, tag=12):
     """That part of the snapshot is durable."""
 
-    term: int
-    snapshot: int
-    number: int
+    term: Term
+    snapshot: Count
+    number: Count
 
 
-@dataclass(slots=True, eq=False)
-class Checkpointed:
+class Checkpointed(Fields, tag=14):
     """The sender's stored base is at `index`: it never starts from before that. See `purge`.
 
     A follower says so, too, in the middle of a message that takes long, for its leader to know that it listens.
     """
 
-    term: int
-    index: int
+    term: Term
+    index: Index
 
 
-@dataclass(slots=True, eq=False)
-class HardState:
+class HardState(Fields, tag=13):
     """The current term, and the node that was voted for in it, 0 for none. For the journal alone."""
 
-    term: int
-    vote: int
+    term: Term
+    vote: Annotated[int, Meta(ge=0, le=NODE_MAX)]
 
 
 Message = (

@@ -14,7 +14,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from paxoskv.core import errors, operations
-from paxoskv.core.operations import Operation, Result, value_bytes
+from paxoskv.core.operations import Operation, value_bytes
+from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.raft.context import Context, Patience
 from paxoskv.raft.entry import Batch

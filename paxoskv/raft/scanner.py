@@ -8,7 +8,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from paxoskv.core import errors
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import Assembly, LocalPages, ScanOperation
 from paxoskv.raft.context import Context
 from paxoskv.raft.records import Records, parse

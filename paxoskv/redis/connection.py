@@ -12,7 +12,8 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, cast
 
-from paxoskv.core.operations import ERROR_STATUS_MIN, GET, SETRANGE, Operation, Result
+from paxoskv.core.operations import ERROR_STATUS_MIN, GET, SETRANGE, Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.net.unread import Unread
 from paxoskv.redis import replies

@@ -114,7 +114,7 @@ class Acquaintances:
         self._founding[hello.node] = hello.founding
 
     def told(self, number: int, commits: int, votes: bool, founder: bool) -> bool:
-        """What a node says of its disk; see `peer.pack_kept`. Whether it is news that it votes."""
+        """What a node says of its disk; see `peer.Kept`. Whether it is news that it votes."""
         self.commits[number] = commits
         if founder:
             self._founders.add(number)

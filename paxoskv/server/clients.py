@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from paxoskv.core import errors, operations
 from paxoskv.core.errors import ProtocolError
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.net.sockets import keep_alive
 from paxoskv.net.unread import Unread
@@ -154,7 +155,10 @@ class ClientConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         try:
             for body in self._frames.feed(data):
-                self._receive(framing.unpack(body))
+                if body[:2] == wire.REQUESTS_BEGIN or (other := framing.unpack(body))[0] == wire.REQUESTS:
+                    self._submit(wire.parse_requests(body))
+                else:
+                    self._receive(other)
         except ProtocolError as error:
             self._goodbye(str(error))
 
@@ -162,11 +166,7 @@ class ClientConnection(asyncio.Protocol):
 
     def _receive(self, body: tuple[Any, ...]) -> None:
         kind = body[0]
-        if kind == wire.REQUESTS:
-            if len(body) != 2 or type(body[1]) is not tuple:
-                raise ProtocolError("malformed REQUESTS")
-            self._submit(body[1])
-        elif kind == wire.SCAN:
+        if kind == wire.SCAN:
             self._scan(body)
         elif kind == wire.HELLO:
             if len(body) != 2 or body[1] != wire.WIRE_VERSION:
@@ -203,9 +203,7 @@ class ClientConnection(asyncio.Protocol):
         else:
             self.close()
 
-    def _submit(self, requests: tuple[Any, ...]) -> None:
-        if len(requests) > _IN_FLIGHT_MAX:
-            raise ProtocolError(f"a frame of {len(requests)} requests; there may be {_IN_FLIGHT_MAX}")
+    def _submit(self, requests: list[wire.Request]) -> None:
         node = self._node
         limits = node.limits
         key_max = limits.key_bytes_max
@@ -213,20 +211,19 @@ class ClientConnection(asyncio.Protocol):
         now = node.now()
         accepted = []
         for request in requests:
-            identifier, kind, key, argument, condition, timeout_ms, *timing = wire.check_request(request)
+            identifier, key = request.id, request.key
+            argument, condition = request.argument, request.condition
             if not key or len(key) > key_max:
                 self.answer(identifier, _BAD, f"a key has 1 to {key_max} bytes, this one {len(key)}".encode(), 0)
-            elif (type(argument) is bytes and len(argument) - _BESIDE_VALUE.get(kind, 0) > value_max) or (
+            elif (type(argument) is bytes and len(argument) > value_max + _BESIDE_VALUE.get(request.kind, 0)) or (
                 type(condition) is bytes and len(condition) > value_max
             ):
                 self.answer(identifier, _BAD, f"a value has at most {value_max} bytes".encode(), 0)
             else:
-                operation = Operation(kind, key, argument, condition, now + timeout_ms / 1000, (self, identifier))
-                if timing:
-                    expiry, lifetime_ms = timing
-                    # Once and for all, by the clock of the node that takes it: the operation may travel.
-                    operation.expiry = expiry if lifetime_ms is None else node.wall_ms() + lifetime_ms
-                accepted.append(operation)
+                # Once and for all, by the clock of the node that takes it: the operation may travel.
+                expiry = request.expiry if request.lifetime_ms is None else node.wall_ms() + request.lifetime_ms
+                deadline = now + request.timeout_ms / 1000
+                accepted.append(Operation(request.kind, key, argument, condition, deadline, (self, identifier), expiry))
         if node.stopping:
             for operation in accepted:
                 _, identifier = cast("tuple[ClientConnection, int]", operation.reply)
@@ -302,17 +299,14 @@ class ClientConnection(asyncio.Protocol):
     def completed(self, identifier: int, result: Result) -> bool:
         """Queue the answer of an operation that was in flight. True when it is the first since the last flush."""
         self._in_flight -= 1
-        status, value, version, expires_at = result
-        if expires_at:
-            left_ms = max(expires_at - self._node.wall_ms(), 0)
-            self._answers.append((identifier, status, value, version, expires_at, left_ms))
-        else:
-            self._answers.append((identifier, status, value, version))
+        expires_at = result.expires_at
+        left_ms = max(expires_at - self._node.wall_ms(), 0) if expires_at else 0
+        self._answers.append(wire.Answer(identifier, result.status, result.value, result.version, expires_at, left_ms))
         return len(self._answers) == 1
 
     def answer(self, identifier: int, status: int, value: Any, version: int) -> None:
         """Queue the answer of a request that never was in flight."""
-        self._answers.append((identifier, status, value, version))
+        self._answers.append(wire.Answer(identifier, status, value, version))
 
     def flush(self) -> None:
         """Write the answers of this turn, in one frame where they fit."""
@@ -322,7 +316,7 @@ class ClientConnection(asyncio.Protocol):
             return
         size = start = 0
         for index, answer in enumerate(answers):
-            value = answer[2]
+            value = answer.value
             if type(value) is bytes:
                 size += len(value)
                 if size > _ANSWERS_BYTES_MAX and index > start:

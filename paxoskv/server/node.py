@@ -308,7 +308,7 @@ class Node:
         for target, messages in effects.sends.items():
             self.links[target].send(messages)
         if effects.journal:
-            row = framing.encode(list(map(self.codec.encode, effects.journal)))
+            row = framing.encode([self.codec.encode(message) for message in effects.journal])
             self._storage.append(effects.sequence, row)
         if effects.answers:
             waiting: list[ClientConnection | RedisConnection] = []
@@ -414,7 +414,7 @@ class Node:
         """What peers have to know of this node's disk."""
         membership = self._storage.membership
         votes = not membership.joining
-        kept = peer.pack_kept(self._storage.boundary(), votes, votes and membership.founding)
+        kept = framing.pack(peer.Kept(self._storage.boundary(), votes, votes and membership.founding))
         for link in self.links.values():
             link.tell(kept)
 
@@ -477,7 +477,7 @@ class Node:
             self._schedule()
 
     def keeps(self, number: int, count: int, votes: bool, founder: bool) -> None:
-        """What a peer says of its disk; see `peer.pack_kept`."""
+        """What a peer says of its disk; see `peer.Kept`."""
         if self._stopped:
             return
         if self.acquaintances.told(number, count, votes, founder):

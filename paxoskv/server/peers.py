@@ -79,7 +79,7 @@ class PeerLink:
             header = peer.Header(node.cluster, node.epoch, node.id, node.incarnation, incarnation)
             self._header = header
         transport = connection.transport
-        encoded = list(map(node.codec.encode, messages))
+        encoded = [node.codec.encode(message) for message in messages]
         if connection.is_blocked and connection.lag_s(node.now()) > _LAG_S_MAX and node.can_spare(self):
             small = [message for message in encoded if len(message) <= _SMALL_BYTES]
             self.dropped_frames += len(small) < len(encoded)
@@ -267,7 +267,7 @@ class PeerConnection(asyncio.Protocol):
                 return
             self._partial_since = 0.0
             for body in bodies:
-                self._receive(framing.unpack(body))
+                self._receive(body)
         except ProtocolError as error:
             self._goodbye(str(error))
 
@@ -280,11 +280,11 @@ class PeerConnection(asyncio.Protocol):
             self._partial_since = now
             self._node.hears(self._hello.node)
 
-    def _receive(self, body: tuple[object, ...]) -> None:
+    def _receive(self, body: bytes) -> None:
         node = self._node
         hello = self._hello
         if hello is None:
-            hello = peer.parse_hello(body)
+            hello = peer.parse_hello(framing.unpack(body))
             node.acquaintances.check(hello)
             self._hello = hello
             node.strangers.pop(self, None)
@@ -294,12 +294,12 @@ class PeerConnection(asyncio.Protocol):
                 self._transport.write(peer.pack_hello(node.hello))
             node.heard_of(hello)
             return
-        kept = peer.parse_kept(body)
-        if kept is not None:
-            node.keeps(hello.node, *kept)
+        frame = peer.parse_frame(body)
+        if not isinstance(frame, peer.Frame):
+            node.keeps(hello.node, frame.count, frame.votes, frame.founder)
             return
-        header, encoded = peer.parse_frame(body, self._header)
-        if header is not self._header:
+        header = frame.header
+        if header != self._header:
             if (header.cluster, header.epoch, header.sender, header.incarnation) != (
                 hello.cluster,
                 hello.epoch,
@@ -314,7 +314,7 @@ class PeerConnection(asyncio.Protocol):
             self._header = header
         if node.acquaintances.incarnations.get(hello.node) != hello.incarnation:
             raise ProtocolError(f"node {hello.node} has restarted since; this connection is its former one")
-        node.receive(hello.node, list(map(node.codec.decode, encoded)))
+        node.receive(hello.node, [node.codec.decode(encoded) for encoded in frame.messages])
 
     def _goodbye(self, reason: str) -> None:
         sender = self._hello.node if self._hello else "unknown"

@@ -21,7 +21,8 @@ from typing import Any, Final, cast
 from paxoskv.core import errors, operations
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.core.operations import KIND_NAMES, Operation, Result
+from paxoskv.core.operations import KIND_NAMES, Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.text import shown, text
 from paxoskv.paxos import describe as paxos
@@ -358,7 +359,7 @@ class Watched:
         number = self._calls.pop(id(operation), None)
         if number is None:
             return
-        status, value, version, _ = result
+        status, value, version = result.status, result.value, result.version
         done = status < operations.ERROR_STATUS_MIN
         if not isinstance(operation, ScanOperation):
             self._touched[operation.key] = None

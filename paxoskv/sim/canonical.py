@@ -12,6 +12,10 @@ from collections.abc import Collection, Iterable
 from types import MethodType
 from typing import Any, Final
 
+from msgspec.structs import astuple
+
+from paxoskv.core.results import Result
+
 _ATOMS: Final = frozenset((int, bytes, bool, float, str, type(None)))
 
 # So many nodes are exchanged at the most, in six ways.
@@ -73,6 +77,8 @@ class Walk(ABC):
             return self.mapping(value)
         if isinstance(value, tuple | list | deque):
             return tuple([self.of(item) for item in value])
+        if kind is Result:
+            return astuple(value)
         if isinstance(value, set | frozenset):
             return tuple(sorted(value))
         if kind is MethodType:
@@ -98,7 +104,7 @@ def history(events: Iterable[tuple[int, Any]]) -> tuple[Any, ...]:
         if (result is None) != last:
             last = result is None
             runs.append([])
-        runs[-1].append((number, *(() if result is None else result)))
+        runs[-1].append((number, *(() if result is None else astuple(result))))
     return tuple([tuple(sorted(run, key=lambda event: event[0])) for run in runs])
 
 

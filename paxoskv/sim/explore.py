@@ -13,13 +13,13 @@ from paxoskv import check
 from paxoskv.check.history import History
 from paxoskv.check.history import Operation as Checked
 from paxoskv.core import errors, operations
-from paxoskv.core.operations import Result
+from paxoskv.core.results import Result
 from paxoskv.core.text import shown
 from paxoskv.sim.history import outcome_of
 from paxoskv.sim.paxos_world import PaxosWorld
 from paxoskv.sim.raft_world import RaftWorld
 from paxoskv.sim.world import Bounds, Step, World
-from paxoskv.wire import framing, peer
+from paxoskv.wire import peer
 from paxoskv.workload import Request
 
 _OK_MAX: Final = operations.ERROR_STATUS_MIN
@@ -249,7 +249,7 @@ def _judge(events: list[tuple[int, Result | None]], bounds: Bounds) -> str:
 
 
 def _describe(world: World, source: int, target: int, frame: bytes) -> str:
-    _, encoded = peer.parse_frame(framing.unpack(frame[framing.LENGTH_BYTES :]))
+    _, encoded = peer.open_frame(frame)
     said = [one for message in encoded for one in world.describe(world.codec.decode(message))]
     words = [
         " ".join([one["kind"], *[f"{value}" for name, value in one.items() if name not in ("kind", "batch", "index")]])

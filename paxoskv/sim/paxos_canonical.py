@@ -14,6 +14,8 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgpack
+from msgspec import Struct
+from msgspec.structs import astuple
 
 from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.acceptor import Acceptor
@@ -44,7 +46,7 @@ from paxoskv.paxos.records import Record
 from paxoskv.paxos.relaying import Relaying
 from paxoskv.paxos.repair import Repair
 from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
-from paxoskv.wire import framing, paxos, peer
+from paxoskv.wire import paxos, peer
 
 if TYPE_CHECKING:
     from paxoskv.sim.world import World
@@ -218,7 +220,7 @@ class _Shape:
     __slots__ = ("answers", "incarnation", "numbers", "recipient", "source", "target", "template")
 
     def __init__(self, source: int, target: int, frame: bytes) -> None:
-        header, encoded = peer.parse_frame(framing.unpack(frame[framing.LENGTH_BYTES :]))
+        header, encoded = peer.open_frame(frame)
         self.source = source
         self.target = target
         self.incarnation = header.incarnation
@@ -236,10 +238,10 @@ class _Shape:
         requester = self.source if isinstance(message, _REQUESTS) else self.target
         if isinstance(message, Fetches | Registers | Relays | RelayAnswers):
             self.numbers += [(requester, item.number) for item in message.items]
-            return (_kind(message), *[_plain(tuple(item)[1:]) for item in message.items])
+            return (_kind(message), *[_plain(item)[1:] for item in message.items])
         assert isinstance(message, Proposals | Reads | Accepted | Promised | Refused | Versions | Forgets | Forgotten)
         self.numbers.append((requester, message.number))
-        fields = [name for name in type(message).__slots__ if name not in ("number", "encoded")]
+        fields = [name for name in message.__struct_fields__ if name not in ("number", "encoded")]
         return (_kind(message), *[_plain(getattr(message, name)) for name in fields])
 
     def render(self, ranks: dict[int, dict[int, int]], names: Naming) -> tuple[Any, ...]:
@@ -258,7 +260,9 @@ def _kind(message: Message) -> int:
 
 
 def _plain(value: Any) -> Any:
-    """Named tuples as plain ones."""
+    """Parts of messages as tuples."""
+    if isinstance(value, Struct):
+        value = astuple(value)
     return tuple([_plain(item) for item in value]) if isinstance(value, tuple) else value
 
 
@@ -326,7 +330,7 @@ class _Walk(Walk):
         for wait, target, messages in held:
             for message in messages:
                 self.numbers.append((target, message.number))
-                fields = [name for name in type(message).__slots__ if name != "number"]
+                fields = [name for name in message.__struct_fields__ if name != "number"]
                 rest = tuple([_plain(getattr(message, name)) for name in fields])
                 found.append((self.late(wait), self.names[target], _kind(message), rest))
         return tuple(found)

@@ -18,7 +18,7 @@ from paxoskv.raft.entry import Batch, Entry
 from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
 from paxoskv.sim.properties import Properties
 from paxoskv.sim.world import FIRST
-from paxoskv.wire import framing, peer, raft
+from paxoskv.wire import peer, raft
 
 if TYPE_CHECKING:
     from paxoskv.sim.raft_world import RaftWorld
@@ -213,7 +213,7 @@ def _envelope(frame: bytes) -> tuple[int, int, int | None]:
 
 
 def _opened(frame: bytes) -> tuple[peer.Header, Sequence[bytes]]:
-    return peer.parse_frame(framing.unpack(frame[framing.LENGTH_BYTES :]))
+    return peer.open_frame(frame)
 
 
 @lru_cache(maxsize=100_000)

@@ -9,7 +9,8 @@ from typing import Any, Final
 import msgpack
 
 from paxoskv.core.engine import Effects, Engine
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.disk import Disk
@@ -252,7 +253,7 @@ class Replica:
         """Take a peer's frame; False when it is for another incarnation, or from a former one."""
         if self.engine is None:
             return False
-        header, encoded = peer.parse_frame(framing.unpack(frame[framing.LENGTH_BYTES :]))
+        header, encoded = peer.open_frame(frame)
         assert header.sender == source
         if (
             header.epoch != self.epoch

@@ -10,7 +10,7 @@ from paxoskv.sim.configuration import Configuration, Fault
 from paxoskv.sim.mode import Mode
 from paxoskv.sim.timeline import Timeline
 from paxoskv.trace.events import VERSION, Events
-from paxoskv.wire import framing, peer
+from paxoskv.wire import peer
 from paxoskv.workload import key_names
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class Trace(Events):
 
     def sent(self, identifier: int, source: int, target: int, frame: bytes) -> None:
         """A frame has left."""
-        _, encoded = peer.parse_frame(framing.unpack(frame[framing.LENGTH_BYTES :]))
+        _, encoded = peer.open_frame(frame)
         messages = [said for message in encoded for said in self._mode.describe(self._mode.codec.decode(message))]
         self.frame(identifier, source, target, len(frame), messages)
 

@@ -15,7 +15,8 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from paxoskv.core import errors, operations
-from paxoskv.core.operations import Argument, Operation, Result
+from paxoskv.core.operations import Argument, Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.sim import configuration as configurations
 from paxoskv.sim.configuration import Configuration, Fault
@@ -276,7 +277,7 @@ class Universe:
         if self._waiting.get(call.process) is not call:
             return
         if result.status < operations.ERROR_STATUS_MIN:
-            call.status, call.value, call.version, _ = result
+            call.status, call.value, call.version = result.status, result.value, result.version
             if call.page is None:
                 self._workload.saw(call.request[1], *_seen(call))
             self._complete(call, OK)

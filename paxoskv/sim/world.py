@@ -14,10 +14,11 @@ from typing import Any, ClassVar, Final, NamedTuple, cast
 import msgpack
 
 from paxoskv.core.engine import Engine
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.sim.canonical import Naming, namings
 from paxoskv.sim.mode import Watch
-from paxoskv.wire import framing, peer
+from paxoskv.wire import peer
 from paxoskv.workload import Request
 
 _CLUSTER: Final = "explored"
@@ -308,7 +309,7 @@ class World(ABC):
     def deliver(self, source: int, target: int, frame: bytes) -> None:
         """A frame arrives."""
         node = self.nodes[target]
-        header, encoded = peer.parse_frame(framing.unpack(frame[framing.LENGTH_BYTES :]))
+        header, encoded = peer.open_frame(frame)
         if header.recipient_incarnation != node.incarnation or node.seen.get(source, 0) > header.incarnation:
             return
         self.introduce(target, source, header.incarnation)

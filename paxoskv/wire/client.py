@@ -10,29 +10,29 @@ Every frame is an array whose first element is its type:
   ``[PAGE, id, status, reason, [[key, value, version, expires_at], ...], cursor]``, ``[COMMAND, id, error or ""]``,
   ``[WRITES_TO, node]``, ``[LEAVING]``
 
-A request is ``[id, kind, key, argument, condition, timeout_ms]``, an answer ``[id, status, value, version]``,
-as in `core.operations`. A request goes on with ``expiry, lifetime_ms`` if it has an expiry: as in `core.operations`,
-or, with a lifetime, so many milliseconds from when the node takes it; the other is nil. An answer goes on with
-``expires_at, left_ms`` if the key expires: the time in milliseconds since the epoch, and how long until then by the
-node's clock. Answers come in any order; `id` is the client's, unsigned 32-bit, unique while in flight. WRITES_TO comes
-after HELLO, and again when it changes: the id of the node that takes writes with the least detour, 0 when that is any,
-or not known. GOODBYE says why the node closes the connection. LEAVING says that the node is about to stop: the client
-sends nothing more, and closes the connection when it has all answers; so none is lost.
+A `Request` and an `Answer` are arrays of their fields, of which those with a default may be left out; answers come in
+any order. WRITES_TO comes after HELLO, and again when it changes: the id of the node that takes writes with the least
+detour, 0 when that is any, or not known. GOODBYE says why the node closes the connection. LEAVING says that the node is
+about to stop: the client sends nothing more, and closes the connection when it has all answers; so none is lost.
 
 A page is made of at most `limit` keys, if that is not nil. It may have fewer, even none, and a cursor all the same:
 those that were deleted count.
 """
 
 import hashlib
-from collections.abc import Iterable, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Sequence
+from typing import Annotated, Any, Final, NamedTuple
+
+from msgspec import Meta
+from msgspec.msgpack import Decoder
 
 from paxoskv.core import operations
 from paxoskv.core.errors import ProtocolError
+from paxoskv.core.message import Fields, Number
 from paxoskv.core.operations import Argument, Condition, Expiry
 from paxoskv.wire import framing
 
-WIRE_VERSION: Final = 2
+WIRE_VERSION: Final = 3
 
 HELLO: Final = 0
 REQUESTS: Final = 1
@@ -51,11 +51,42 @@ TIMEOUT_MS_MAX: Final = 3_600_000
 LIFETIME_MS_MAX: Final = 2**62
 """Added to any clock it stays a time that an expiry can be."""
 
-Request = (
-    tuple[int, int, bytes, Argument, Condition, int]
-    | tuple[int, int, bytes, Argument, Condition, int, Expiry, int | None]
-)
-Answer = tuple[int, int, bytes | int | None, int] | tuple[int, int, bytes | int | None, int, int, int]
+REQUESTS_MAX: Final = 8192
+"""In one frame."""
+REQUESTS_BEGIN: Final = framing.encode((REQUESTS, None))[:-1]
+ANSWERS_BEGIN: Final = framing.encode((ANSWERS, None))[:-1]
+"""By these bytes nearly all frames are known before they are unpacked. Others can say the same, at more length."""
+
+
+class Request(Fields):
+    """One operation. `id` is the client's, and unique while it is in flight."""
+
+    id: Annotated[int, Meta(ge=0, le=ID_MAX)]
+    kind: Annotated[int, Meta(ge=0, lt=len(operations.KIND_NAMES))]
+    key: bytes
+    argument: Argument
+    condition: Condition
+    timeout_ms: Annotated[int, Meta(ge=1, le=TIMEOUT_MS_MAX)]
+    expiry: Expiry = None
+    lifetime_ms: Annotated[int, Meta(ge=0, le=LIFETIME_MS_MAX)] | None = None
+    """In place of `expiry`: from when the node takes the request."""
+
+
+class Answer(Fields):
+    """The `Result` of the request with that `id`."""
+
+    id: int
+    status: Number
+    """Clients have statuses of their own below 0, for what no node can know."""
+    value: Argument
+    version: int
+    expires_at: int = 0
+    left_ms: int = 0
+    """Until then, by the node's clock."""
+
+
+_REQUESTS: Final = Decoder(tuple[int, Annotated[list[Request], Meta(max_length=REQUESTS_MAX)]])
+_ANSWERS: Final = Decoder(tuple[int, list[Answer]])
 
 
 class NodeHello(NamedTuple):
@@ -90,31 +121,31 @@ _SEAL_BYTES: Final = 8
 _PLAIN_ARGUMENTS: Final = {operations.GET: type(None), operations.PUT: bytes, operations.DELETE: type(None)}
 
 
-def check_request(request: Any) -> Request:
-    """The request itself, its shape proven. Bounds on lengths are for the node, which answers them politely."""
-    if type(request) is not tuple or len(request) not in (6, 8):
-        raise ProtocolError("a request is [id, kind, key, argument, condition, timeout_ms] and maybe its expiry")
-    identifier, kind, key, argument, condition, timeout_ms, *timing = request
-    if type(identifier) is not int or not 0 <= identifier <= ID_MAX:
-        raise ProtocolError("a request's id is an unsigned 32-bit number")
-    if type(kind) is not int or not 0 <= kind < len(operations.KIND_NAMES):
-        raise ProtocolError(f"a request's kind is 0 to {len(operations.KIND_NAMES) - 1}")
-    if type(key) is not bytes:
-        raise ProtocolError("a key is binary")
-    if type(timeout_ms) is not int or not 0 < timeout_ms <= TIMEOUT_MS_MAX:
-        raise ProtocolError(f"a timeout is 1 to {TIMEOUT_MS_MAX} ms")
-    if condition is None and not timing and type(argument) is _PLAIN_ARGUMENTS.get(kind):
-        return request
-    expiry = None
-    if timing:
-        expiry, lifetime_ms = timing
-        if lifetime_ms is not None:
-            if expiry is not None or type(lifetime_ms) is not int or not 0 <= lifetime_ms <= LIFETIME_MS_MAX:
-                raise ProtocolError(f"a lifetime is 0 to {LIFETIME_MS_MAX} ms, and stands for the expiry")
+def parse_requests(body: bytes) -> list[Request]:
+    """Those of a REQUESTS frame. Raises ProtocolError. Bounds on lengths are for the node, which answers politely."""
+    try:
+        requests = _REQUESTS.decode(body)[1]
+    except framing.MALFORMED as error:
+        raise ProtocolError(f"malformed REQUESTS, of which each is {_shape(Request)}: {error}") from error
+    for request in requests:
+        expiry = request.expiry
+        if request.lifetime_ms is not None:
+            if expiry is not None:
+                raise ProtocolError("a request has a lifetime or an expiry, not both")
             expiry = operations.EXPIRY_MAX
-    if not operations.is_well_formed(kind, argument, condition, expiry):
-        raise ProtocolError(f"wrong argument, condition or expiry for {operations.KIND_NAMES[kind]}")
-    return request
+        if (
+            expiry is None
+            and request.condition is None
+            and type(request.argument) is _PLAIN_ARGUMENTS.get(request.kind)
+        ):
+            continue
+        if not operations.is_well_formed(request.kind, request.argument, request.condition, expiry):
+            raise ProtocolError(f"wrong argument, condition or expiry for {operations.KIND_NAMES[request.kind]}")
+    return requests
+
+
+def _shape(kind: type[Fields]) -> str:
+    return f"[{', '.join(kind.__struct_fields__)}]"
 
 
 def pack_hello() -> bytes:
@@ -146,20 +177,12 @@ def parse_node_hello(body: tuple[Any, ...]) -> NodeHello:
     return NodeHello(*body[2:])
 
 
-def parse_answers(body: tuple[Any, ...]) -> Iterable[Answer]:
-    """The answers of an ANSWERS frame."""
-    if len(body) != 2 or type(body[1]) is not tuple:
-        raise ProtocolError("malformed ANSWERS")
-    answers: tuple[Any, ...] = body[1]
-    for answer in answers:
-        if type(answer) is not tuple or len(answer) not in (4, 6) or type(answer[0]) is not int:
-            raise ProtocolError("an answer is [id, status, value, version] and maybe its expiry")
-        if len(answer) == 6 and (type(answer[4]) is not int or type(answer[5]) is not int):
-            raise ProtocolError("when a key expires is a number")
-        # Clients have statuses of their own below 0, for what no node can know.
-        if type(answer[1]) is not int or answer[1] < 0:
-            raise ProtocolError("a status is a number, 0 or above")
-    return answers
+def parse_answers(body: bytes) -> list[Answer]:
+    """Those of an ANSWERS frame. Raises ProtocolError."""
+    try:
+        return _ANSWERS.decode(body)[1]
+    except framing.MALFORMED as error:
+        raise ProtocolError(f"malformed ANSWERS, of which each is {_shape(Answer)}: {error}") from error
 
 
 def parse_page(body: tuple[Any, ...]) -> tuple[int, int, Any, tuple[Any, ...], bytes | None]:

@@ -4,35 +4,35 @@ A frame's first byte is 0 to 8 (a length is below 144 MiB), which no Redis comma
 """
 
 import reprlib
+from collections.abc import Callable
+from struct import Struct
 from typing import Any, Final
 
 import msgpack
+import msgspec
 
 from paxoskv.core.errors import ProtocolError
 
 LENGTH_BYTES: Final = 4
 FRAME_BYTES_CEILING: Final = 0x09000000
 
+MALFORMED: Final = (msgspec.DecodeError, ValueError, RecursionError)
+"""What msgspec raises at bytes that are not what they should be."""
 
-# Making one takes half as long as packing a small message does. It may be used from any thread, since it lets go of the
-# interpreter's lock nowhere, and keeps room for the largest frame that it made.
-_PACKER: Final = msgpack.Packer()
+_LENGTH: Final = Struct(">I")
 
-
-def encode(value: object) -> bytes:
-    """The value as msgpack."""
-    encoded: bytes = _PACKER.pack(value)
-    return encoded
+encode: Final[Callable[[object], bytes]] = msgspec.msgpack.Encoder().encode
+"""A value as msgpack."""
 
 
 def pack(body: object) -> bytes:
     """One frame around `body`."""
-    packed: bytes = _PACKER.pack(body)
-    return len(packed).to_bytes(LENGTH_BYTES, "big") + packed
+    packed = encode(body)
+    return _LENGTH.pack(len(packed)) + packed
 
 
 def unpack(body: bytes | memoryview) -> tuple[Any, ...]:
-    """The array in a frame's body. Arrays become tuples, and binary stays bytes.
+    """The array in a frame's body, whatever its shape. Arrays become tuples, and binary stays bytes.
 
     Memory is bounded by the frame's length: msgpack refuses a count that exceeds the bytes that are left,
     nesting is limited to 1,024, and maps are refused in whole. An empty array costs nothing as a tuple.
@@ -70,16 +70,16 @@ class FrameBuffer:
     def feed(self, data: bytes) -> list[bytes]:
         """The bodies that `data` completes. Raises ProtocolError at a length out of bounds."""
         buffer = self._buffer
-        if not buffer and int.from_bytes(data[:LENGTH_BYTES], "big") == len(data) - LENGTH_BYTES:
-            # One whole frame, as nearly always between peers.
-            self._length(len(data) - LENGTH_BYTES)
+        length = len(data) - LENGTH_BYTES
+        if not buffer and 0 < length <= self._frame_bytes_max and _LENGTH.unpack_from(data)[0] == length:
+            # One whole frame, as mostly between peers.
             return [data[LENGTH_BYTES:]]
         if buffer:
             buffer += data
             if len(buffer) < LENGTH_BYTES:
                 return []
             # Until the frame is whole nothing is sliced, so a large one that trickles in costs one copy.
-            if len(buffer) < LENGTH_BYTES + self._length(int.from_bytes(buffer[:LENGTH_BYTES], "big")):
+            if len(buffer) < LENGTH_BYTES + self._length(_LENGTH.unpack_from(buffer)[0]):
                 return []
             data = bytes(buffer)
             buffer.clear()
@@ -88,7 +88,7 @@ class FrameBuffer:
         size = len(data)
         while size - position >= LENGTH_BYTES:
             start = position + LENGTH_BYTES
-            end = start + self._length(int.from_bytes(data[position:start], "big"))
+            end = start + self._length(_LENGTH.unpack_from(data, position)[0])
             if end > size:
                 break
             bodies.append(data[start:end])

@@ -2,31 +2,30 @@
 
 A connection carries messages in one direction. Its first frame is ``[PEER_HELLO, wire_version, mode, cluster, epoch,
 node, incarnation, life, storage_uuid, kept, founding, [node, ...], key_bytes_max, value_bytes_max]`` from who connects,
-answered by the same from who accepts, or by ``[GOODBYE, reason]``. After that every frame is ``[FRAME, cluster, epoch,
-sender, incarnation, recipient_incarnation, message, ...]``, each message as one binary that the mode's codec packed.
-`recipient_incarnation` is the one that the answers in the frame are for: a receiver of another incarnation drops the
-frame (protocol.md, B9). Now and then comes ``[KEPT, count, votes, founder]``: see `pack_kept`.
+answered by the same from who accepts, or by ``[GOODBYE, reason]``. After that every frame is a `Frame`, or now and
+then a `Kept`.
 """
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
+import msgspec
+
 from paxoskv.core.errors import ProtocolError
+from paxoskv.core.message import Fields
 from paxoskv.wire import framing
 
 MessageT = TypeVar("MessageT")
 
-WIRE_VERSION: Final = 5
+WIRE_VERSION: Final = 6
 
 PEER_HELLO: Final = 16
 FRAME: Final = 17
 KEPT: Final = 18
 GOODBYE: Final = 5
 
-_HEADER: Final = (str, int, int, int, int)
 _HEADER_BYTES: Final = 128
-_BYTES: Final = frozenset((bytes,))
 _INTEGERS: Final = frozenset((int,))
 # Of what a stranger says, so much goes into the log, or onto the disk.
 _REASON_CHARACTERS: Final = 500
@@ -63,7 +62,7 @@ class PeerHello(NamedTuple):
     value_bytes_max: int
 
 
-class Header(NamedTuple):
+class Header(Fields):
     """What every frame between peers says of itself."""
 
     cluster: str
@@ -71,6 +70,25 @@ class Header(NamedTuple):
     sender: int
     incarnation: int
     recipient_incarnation: int
+    """Which the answers in the frame are for: a receiver of another one drops the frame (protocol.md, B9)."""
+
+
+class Frame(Fields, tag=FRAME):
+    """Messages of one turn, each as the mode's codec has packed it."""
+
+    header: Header
+    messages: list[bytes]
+
+
+class Kept(Fields, tag=KEPT):
+    """How many commits the sender's disk has, and whether it votes; `founder`: it had met all others before it did."""
+
+    count: int
+    votes: bool
+    founder: bool
+
+
+_DECODER: Final[msgspec.msgpack.Decoder[Frame | Kept]] = msgspec.msgpack.Decoder(Frame | Kept)
 
 
 def pack_hello(hello: PeerHello) -> bytes:
@@ -99,47 +117,31 @@ def parse_hello(body: tuple[Any, ...]) -> PeerHello:
     return hello
 
 
-def pack_kept(count: int, votes: bool, founder: bool) -> bytes:
-    """How many commits the sender's disk has, and whether it votes; `founder`: it had met all others before it did."""
-    return framing.pack((KEPT, count, votes, founder))
-
-
-def parse_kept(body: tuple[Any, ...]) -> tuple[int, bool, bool] | None:
-    """The inverse; None if the frame is another one. Raises ProtocolError."""
-    if body[0] != KEPT:
-        return None
-    if [type(item) for item in body[1:]] != [int, bool, bool]:
-        raise ProtocolError("malformed KEPT")
-    return body[1], body[2], body[3]
-
-
 def pack_frames(header: Header, encoded: Sequence[bytes], frame_bytes_max: int) -> list[bytes]:
     """Frames of these messages, as few as the limit on their length allows, in order."""
-    if sum(map(len, encoded)) + 5 * len(encoded) + _HEADER_BYTES <= frame_bytes_max:
-        return [framing.pack((FRAME, *header, *encoded))]
     frames = []
     part: list[bytes] = []
     size = _HEADER_BYTES
     for message in encoded:
         if part and size + len(message) > frame_bytes_max:
-            frames.append(framing.pack((FRAME, *header, *part)))
+            frames.append(framing.pack(Frame(header, part)))
             part, size = [], _HEADER_BYTES
         part.append(message)
         size += len(message) + 5
-    frames.append(framing.pack((FRAME, *header, *part)))
+    frames.append(framing.pack(Frame(header, part)))
     return frames
 
 
-def parse_frame(body: tuple[Any, ...], usual: Header | None = None) -> tuple[Header, tuple[bytes, ...]]:
-    """A frame's header and its messages, still encoded. Where the header says the same as `usual`, it is that."""
-    if body[0] == GOODBYE and len(body) == 2 and type(body[1]) is str:
-        raise ProtocolError(f"the peer refused: {body[1][:_REASON_CHARACTERS]}")
-    fields = body[1:6]
-    if usual is None or fields != usual or body[0] != FRAME:
-        if len(body) < 6 or body[0] != FRAME or tuple(map(type, fields)) != _HEADER:
-            raise ProtocolError("malformed frame from a peer")
-        usual = Header(*fields)
-    encoded = body[6:]
-    if not _BYTES.issuperset(map(type, encoded)):
-        raise ProtocolError("malformed frame from a peer")
-    return usual, encoded
+def parse_frame(body: bytes) -> Frame | Kept:
+    """What a peer sends after its HELLO. Raises ProtocolError."""
+    try:
+        return _DECODER.decode(body)
+    except framing.MALFORMED as error:
+        raise ProtocolError(f"malformed frame from a peer: {error}") from error
+
+
+def open_frame(frame: bytes) -> tuple[Header, list[bytes]]:
+    """The inverse of `pack_frames`, for one of them."""
+    parsed = parse_frame(frame[framing.LENGTH_BYTES :])
+    assert isinstance(parsed, Frame)
+    return parsed.header, parsed.messages

@@ -1,53 +1,48 @@
 """An engine's messages as bytes: msgpack arrays whose first element says the kind."""
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar, cast
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import msgspec
 
 from paxoskv.core.errors import ProtocolError
 from paxoskv.wire import framing
 from paxoskv.wire.peer import Codec
 
-MessageT = TypeVar("MessageT")
+Steps = Mapping[type, Callable[[Any], Any]]
 
 
-def make_codec(
-    encoders: Mapping[type, Callable[[Any], tuple[Any, ...]]],
-    decoders: Sequence[Callable[..., MessageT]],
-    shared: type,
-    check: Callable[[MessageT], object] | None = None,
-) -> Codec[MessageT]:
-    """A codec by two tables, both in the order of the tags. `encoders` make a message's array, tag and all; `decoders`
-    make a message of what follows the tag. They raise TypeError, ValueError or IndexError at what is none, as `check`
-    does at any message.
+def make_codec(kinds: Any, shared: type, leaving: Steps, arriving: Steps) -> Codec[Any]:
+    """A codec of `kinds`, a union of `Fields` with tags. Most travel as they are. Of the others, `leaving` makes what
+    is packed; `arriving` makes the message of what was unpacked, or raises ValueError.
 
     A message of the kind `shared` goes to all peers and to the journal: it is encoded once, and keeps the bytes that it
     was decoded from, in its attribute `encoded`.
     """
-
-    tag_of_shared = list(encoders).index(shared)
+    pack = framing.encode
+    unpack = msgspec.msgpack.Decoder(kinds).decode
 
     def encode(message: Any) -> bytes:
         kind = type(message)
-        if kind is not shared:
-            return framing.encode(encoders[kind](message))
-        if not message.encoded:
-            message.encoded = framing.encode(encoders[kind](message))
-        kept: bytes = message.encoded
-        return kept
+        if kind is shared and message.encoded:
+            kept: bytes = message.encoded
+            return kept
+        encoded = pack(leaving[kind](message) if kind in leaving else message)
+        if kind is shared:
+            message.encoded = encoded
+        return encoded
 
-    def decode(encoded: bytes) -> MessageT:
-        body = framing.unpack(encoded)
-        tag = body[0]
-        if type(tag) is not int or not 0 <= tag < len(decoders):
-            raise ProtocolError("unknown kind of peer message")
+    def decode(encoded: bytes) -> Any:
         try:
-            message = decoders[tag](*body[1:])
-            if check is not None:
-                check(message)
-        except (TypeError, ValueError, IndexError, RecursionError) as error:
-            raise ProtocolError(f"malformed peer message of kind {tag}") from error
-        if tag == tag_of_shared:
-            cast(Any, message).encoded = encoded
+            message = unpack(encoded)
+            kind = type(message)
+            if kind in arriving:
+                message = arriving[kind](message)
+                kind = type(message)
+        except framing.MALFORMED as error:
+            raise ProtocolError(f"malformed peer message: {error}") from error
+        if kind is shared:
+            message.encoded = encoded
         return message
 
     return Codec(encode, decode)

@@ -184,7 +184,7 @@ def test_a_counter_that_does_not_fit_is_wrong_and_exits_with_3() -> None:
         nodes.do(lie)
         command = [*PROGRAM, *SHORT, "--op", "incr", "--distribution", "one-key", "--no-load", "--endpoints"]
         with started([*command, nodes.endpoints], stdout=subprocess.PIPE) as process:
-            nodes.until(lambda node: any(request[1] == 0 for request in node.seen))
+            nodes.until(lambda node: any(request.kind == 0 for request in node.seen))
             output, _ = process.communicate(timeout=60)
     assert process.returncode == 3
     assert "WRONG" in output

@@ -127,9 +127,9 @@ class FakeNode:
     def changed(self) -> None:
         self._changed.set()
 
-    def take(self, session: "_Session", requests: tuple[wire.Request, ...]) -> None:
+    def take(self, session: "_Session", requests: list[wire.Request]) -> None:
         self.frames.append(len(requests))
-        self.seen.extend(wire.check_request(request) for request in requests)
+        self.seen.extend(requests)
         self.changed()
         if self.hang:
             return
@@ -184,18 +184,17 @@ class FakeNode:
         self._say(session, framing.pack((wire.PAGE, identifier, operations.OK, b"", items, following)))
 
     def _answer(self, request: wire.Request) -> wire.Answer:
-        identifier, kind, key, argument, condition, _, *timing = request
+        identifier, key = request.id, request.key
         if self.answer_as is not None:
             return cast(wire.Answer, self.answer_as(identifier))
         if self.refuse_with is not None:
-            return identifier, self.refuse_with, b"because the test says so", 0
+            return wire.Answer(identifier, self.refuse_with, b"because the test says so", 0)
         now_ms = time.time_ns() // 1_000_000
         value, version, expires_at = self.store.get(key, (None, 0, 0))
         if 0 != expires_at <= now_ms:
             value, version, expires_at = None, 0, 0
-        operation = Operation(kind, key, argument, condition)
-        if timing:
-            operation.expiry = timing[0] if timing[1] is None else now_ms + timing[1]
+        operation = Operation(request.kind, key, request.argument, request.condition)
+        operation.expiry = request.expiry if request.lifetime_ms is None else now_ms + request.lifetime_ms
         done = operations.evaluate(operation, value, version, expires_at, VALUE_BYTES_MAX)
         if done.effect:
             # In the dictionary, because nodes that share it must not give one version twice.
@@ -204,9 +203,7 @@ class FakeNode:
             version = 0 if done.value is None else counter
             expires_at = done.expires_at
             self.store[key] = (done.value, version, expires_at)
-        if expires_at:
-            return identifier, done.status, done.result, version, expires_at, max(expires_at - now_ms, 0)
-        return identifier, done.status, done.result, version
+        return wire.Answer(identifier, done.status, done.result, version, expires_at, max(expires_at - now_ms, 0))
 
 
 class _Session(asyncio.Protocol):
@@ -252,7 +249,7 @@ class _Session(asyncio.Protocol):
             node.frame_bytes_seen = max(node.frame_bytes_seen, len(frame))
             body = framing.unpack(frame)
             if body[0] == wire.REQUESTS:
-                node.take(self, body[1])
+                node.take(self, wire.parse_requests(frame))
             elif body[0] == wire.SCAN:
                 node.take_scan(self, body[1:])
             elif body[0] == wire.STATUS:

@@ -442,7 +442,7 @@ async def test_all_clients_go_through_the_same_node_for_a_key_in_whatever_order_
             await ready(kv, 2)
             await asyncio.gather(*[kv.get(f"k{number}") for number in range(100)])
     for node in pair:
-        keys = [request[2] for request in node.seen]
+        keys = [request.key for request in node.seen]
         assert len(keys) == 2 * len(set(keys))
         assert len(set(keys)) > 20
 
@@ -704,7 +704,7 @@ async def test_an_answer_that_does_not_fit_the_question_leaves_the_outcome_unkno
     node.answer_as = lambda identifier: (identifier, operations.OK, value, version)
     calls: dict[str, Call] = WRITES | {"get": lambda kv: kv.get("k")}
     async with paxoskv.connect(node.address) as kv:
-        with pytest.raises(paxoskv.OutcomeUnknown, match="nonsense"):
+        with pytest.raises(paxoskv.OutcomeUnknown, match=r"nonsense|malformed ANSWERS"):
             await calls[name](kv)
 
 
@@ -780,7 +780,7 @@ async def test_a_call_has_a_timeout_of_its_own_and_the_node_gives_up_before_the_
         node.hang = True
         with pytest.raises(paxoskv.OutcomeUnknown, match=r"no answer within 0\.05"):
             await kv.put("k", "v", timeout=0.05)
-    timeouts_ms = [request[5] for request in node.seen]
+    timeouts_ms = [request.timeout_ms for request in node.seen]
     assert 50_000 < timeouts_ms[0] < 60_000
     assert 1_500 < timeouts_ms[1] < 2_000
     assert 1 <= timeouts_ms[2] < 50

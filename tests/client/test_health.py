@@ -94,7 +94,7 @@ async def test_a_read_takes_the_first_answer_and_asks_nobody_twice(pair: Pair) -
     read = asyncio.create_task(kv.get("k", timeout=1.5))
     for node in pair:
         await node.until(lambda node=node: len(node.seen) == 1)  # type: ignore[misc]
-    first = min(pair, key=lambda node: node.seen[0][5] < 1000)
+    first = min(pair, key=lambda node: node.seen[0].timeout_ms < 1000)
     first.release()
     assert (await read).value == b"v"
     assert [len(node.seen) for node in pair] == [1, 1]

@@ -9,7 +9,8 @@ from paxoskv.core import errors, operations
 from paxoskv.core.context import EngineContext
 from paxoskv.core.engine import Effects
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner
 
 

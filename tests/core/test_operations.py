@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation, evaluate
+from paxoskv.core.results import Evaluation
 
 LIMIT = 40
 values = st.none() | st.binary(max_size=30) | st.integers(-(2**63) - 2, 2**63 + 2).map(lambda n: b"%d" % n)
@@ -217,7 +218,7 @@ def test_what_is_absent_is_neither_taken_nor_renewed() -> None:
         done = evaluate(Operation(kind, b"k", expiry=60), None, 0, 0, LIMIT)
         assert (done.status, done.effect) == (operations.ABSENT, False)
     assert evaluated(operations.TAKE, b"v", 7) == (operations.OK, b"v", None)
-    assert evaluate(Operation(operations.RENEW, b"k", expiry=60), b"v", 7, 0, LIMIT) == (
+    assert evaluate(Operation(operations.RENEW, b"k", expiry=60), b"v", 7, 0, LIMIT) == Evaluation(
         operations.OK,
         b"v",
         True,

@@ -7,7 +7,8 @@ from hypothesis import strategies as st
 
 from paxoskv.core import operations
 from paxoskv.core.engine import Scan
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import Assembly, Inner, KeyOrder, LocalPages, ScanOperation, after, prefix_end
 from paxoskv.paxos.records import Record, Records
 

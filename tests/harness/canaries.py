@@ -174,7 +174,7 @@ PAXOS = (
         "section 4",
         _ENGINE + "submit",
         "if not self.proposer.joins(operation, record):",
-        "from paxoskv.core.operations import Result\n"
+        "from paxoskv.core.results import Result\n"
         "                from paxoskv.paxos.register import decode\n"
         "                tail = decode(record.register) if record is not None and record.held else None\n"
         "                if tail is not None:\n"

@@ -12,13 +12,14 @@ from dataclasses import dataclass, field
 from harness.watch import Watch
 from paxoskv.core.engine import Scan
 from paxoskv.core.limits import HEAD_BYTES, Capacity
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import EveryNode
+from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner, ScanOperation
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Message
-from paxoskv.wire import framing, paxos, peer
+from paxoskv.wire import paxos, peer
 
 LIMIT = 1024 * 1024
 
@@ -230,7 +231,7 @@ class Cluster:
         node = self.nodes[packet.target]
         if node.engine is None:
             return False
-        header, encoded = peer.parse_frame(framing.unpack(packet.frame[framing.LENGTH_BYTES :]))
+        header, encoded = peer.open_frame(packet.frame)
         if header.recipient_incarnation != node.disk.incarnation:
             return False
         if node.seen.get(header.sender, 0) > header.incarnation:

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.core import errors, operations
-from paxoskv.core.operations import Argument, Operation, Result
+from paxoskv.core.operations import Argument, Operation
+from paxoskv.core.results import Result
 
 BUDGET: Final = 20_000
 

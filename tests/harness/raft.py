@@ -11,14 +11,15 @@ from dataclasses import dataclass, field
 
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import HEAD_BYTES
-from paxoskv.core.operations import OK, Operation, Result
+from paxoskv.core.operations import OK, Operation
+from paxoskv.core.results import Result
 from paxoskv.raft import messages
 from paxoskv.raft.context import Timing
 from paxoskv.raft.election import LEADER
 from paxoskv.raft.engine import BASE_KEY, RaftEngine
 from paxoskv.raft.entry import POSITION_BITS, decode_entry, unpack
 from paxoskv.raft.messages import Message
-from paxoskv.wire import framing, peer, raft
+from paxoskv.wire import peer, raft
 
 LIMIT = 1024 * 1024
 
@@ -301,7 +302,7 @@ class Cluster:
         node = self.nodes[packet.target]
         if node.engine is None:
             return
-        header, encoded = peer.parse_frame(framing.unpack(packet.frame[framing.LENGTH_BYTES :]))
+        header, encoded = peer.open_frame(packet.frame)
         if header.recipient_incarnation != node.disk.incarnation:
             return
         if node.seen.get(header.sender, 0) > header.incarnation:

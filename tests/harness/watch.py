@@ -8,7 +8,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from paxoskv.core import operations
 from paxoskv.core.engine import Effects
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.paxos.ballot import ballot_of, show_version
 from paxoskv.paxos.messages import Accepted, Message, Promised, Proposals, Registers, Versions
 from paxoskv.paxos.records import Record

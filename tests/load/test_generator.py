@@ -93,7 +93,7 @@ async def test_what_the_warm_up_did_is_not_measured(nodes: list[FakeNode]) -> No
 async def test_reads_are_no_increments(nodes: list[FakeNode]) -> None:
     async with running(plan_for(nodes, op="incr", read_ratio=0.5, distribution="one-key")) as generator:
         await until(lambda: seen(nodes) > 500)
-    kinds = Counter(request[1] for node in nodes for request in node.seen)
+    kinds = Counter(request.kind for node in nodes for request in node.seen)
     assert generator.outcome.acknowledged_increments == kinds[operations.INCR] == executed(nodes)
     assert kinds[operations.GET] > 100
 
@@ -197,21 +197,21 @@ async def test_with_no_node_left_every_attempt_is_counted_as_not_reached(nodes: 
 async def test_keys_go_to_the_node_that_the_client_library_would_choose(nodes: list[FakeNode]) -> None:
     async with running(plan_for(list(reversed(nodes)), distribution="sequential")):
         await until(lambda: seen(nodes) > 100)
-    of_load = [{request[2] for request in node.seen} for node in nodes]
+    of_load = [{request.key for request in node.seen} for node in nodes]
     for node in nodes:
         node.seen.clear()
     async with paxoskv.connect([node.address for node in nodes]) as kv:
         while not all(status["up"] for status in await kv.status()):
             pass
         await asyncio.gather(*[kv.get(f"bench/{number}") for number in range(20)])
-    assert [{request[2] for request in node.seen} for node in nodes] == of_load
+    assert [{request.key for request in node.seen} for node in nodes] == of_load
 
 
 async def test_with_route_any_every_client_stays_with_its_node_whatever_the_key(nodes: list[FakeNode]) -> None:
     async with running(plan_for(nodes, route="any", distribution="one-key")):
         await until(lambda: len(nodes[0].seen) > 100)
         await until(lambda: len(nodes[1].seen) > 100)
-    assert {request[2] for node in nodes for request in node.seen} == {b"bench/0"}
+    assert {request.key for node in nodes for request in node.seen} == {b"bench/0"}
 
 
 async def test_with_route_any_a_client_that_is_refused_goes_on_to_the_next_node(nodes: list[FakeNode]) -> None:
@@ -230,7 +230,7 @@ async def test_sequential_visits_every_key_of_its_part_once_before_any_twice(
     plan = plan_for(nodes[:1], distribution="sequential", clients=1, keys=30, part=part, parts=parts)
     async with running(plan):
         await until(lambda: len(nodes[0].seen) > 60)
-    keys = [request[2] for request in nodes[0].seen]
+    keys = [request.key for request in nodes[0].seen]
     mine = [b"bench/%d" % number for number in range(part, 30, parts)]
     assert keys[: 2 * len(mine)] == mine * 2
 
@@ -241,7 +241,7 @@ async def test_zipf_prefers_few_keys_and_uniform_none(nodes: list[FakeNode]) -> 
         nodes[0].seen.clear()
         async with running(plan_for(nodes[:1], distribution=distribution, keys=1000, clients=64)):
             await until(lambda: len(nodes[0].seen) > 5000)
-        keys = Counter(request[2] for request in nodes[0].seen)
+        keys = Counter(request.key for request in nodes[0].seen)
         share[distribution] = keys.most_common(1)[0][1] / keys.total()
     # 1 / sum of 1 / rank^0.99 over 1000 ranks is 0.13.
     assert share["zipf"] > 0.1
@@ -254,7 +254,7 @@ async def test_the_same_seed_draws_the_same_operations(nodes: list[FakeNode]) ->
         nodes[0].seen.clear()
         async with running(plan_for(nodes[:1], clients=1, read_ratio=0.5, seed=7)):
             await until(lambda: len(nodes[0].seen) > 200)
-        drawn.append([request[1:4] for request in nodes[0].seen[:200]])
+        drawn.append([(request.kind, request.key, request.argument) for request in nodes[0].seen[:200]])
     assert drawn[0] == drawn[1]
 
 
@@ -356,10 +356,10 @@ async def test_an_open_loop_without_a_node_ends_too(nodes: list[FakeNode]) -> No
 async def test_loading_writes_every_key_once_before_anything_is_measured(nodes: list[FakeNode]) -> None:
     async with running(plan_for(nodes, load=True, keys=2000, read_ratio=1.0)) as generator:
         await until(lambda: seen(nodes) > 2100)
-    writes = [request for node in nodes for request in node.seen if request[1] == operations.PUT]
-    assert len(writes) == len({request[2] for request in writes}) == 2000
+    writes = [request for node in nodes for request in node.seen if request.kind == operations.PUT]
+    assert len(writes) == len({request.key for request in writes}) == 2000
     for node in nodes:
-        kinds = [request[1] for request in node.seen]
+        kinds = [request.kind for request in node.seen]
         assert kinds == sorted(kinds, reverse=True), "first puts, then gets"
     assert generator.outcome.histogram.total <= seen(nodes) - 2000
 
@@ -451,12 +451,14 @@ async def test_a_read_modify_write_is_one_operation_and_loses_no_update(nodes: l
     """Of 8 clients on one key, all but one find that somebody wrote meanwhile, and begin again."""
     async with running(plan_for(nodes, op="rmw", distribution="one-key")) as generator:
         await until(lambda: generator.outcome.histogram.total > 200)
-    kinds = Counter(request[1] for node in nodes for request in node.seen)
+    kinds = Counter(request.kind for node in nodes for request in node.seen)
     outcome = generator.outcome
     _, version, _ = nodes[0].store[b"bench/0"]
     assert outcome.histogram.total <= version <= outcome.histogram.total + 8
     assert kinds[operations.GET] >= kinds[operations.PUT] > version, "some writes found another version"
-    assert all(request[4] is not None for node in nodes for request in node.seen if request[1] == operations.PUT)
+    assert all(
+        request.condition is not None for node in nodes for request in node.seen if request.kind == operations.PUT
+    )
     assert outcome.errors == {}
 
 
@@ -476,10 +478,10 @@ async def test_latest_inserts_keys_that_are_new_and_reads_what_is_there(nodes: l
     async with running(plan):
         await until(lambda: seen(nodes) > 2000)
     requests = [request for node in nodes for request in node.seen]
-    written = [request[2] for request in requests if request[1] == operations.PUT]
+    written = [request.key for request in requests if request.kind == operations.PUT]
     assert len(written) == len(set(written)) > 500
     newest = max(int(key.rpartition(b"/")[2]) for key in written)
-    read = [int(request[2].rpartition(b"/")[2]) for request in requests if request[1] == operations.GET]
+    read = [int(request.key.rpartition(b"/")[2]) for request in requests if request.kind == operations.GET]
     assert max(read) > plan.keys, "new keys are read"
     assert newest == len(written) - 1
 
@@ -507,8 +509,8 @@ async def test_scans_are_of_drawn_lengths_from_drawn_keys_and_the_rest_inserts(n
     assert len(starts) > 300
     assert not any(keys_only for *_, keys_only, _, _ in scans)
     requests = [request for node in nodes for request in node.seen]
-    written = [request[2] for request in requests]
-    assert {request[1] for request in requests} == {operations.PUT}
+    written = [request.key for request in requests]
+    assert {request.kind for request in requests} == {operations.PUT}
     assert len(written) == len(set(written)), "every write is of a new key"
     assert set(written) == {b"bench/%d" % number for number in range(len(written))}
     assert 0.85 < len(scans) / (len(scans) + len(written) - 500) < 0.95

@@ -8,8 +8,9 @@ from harness.cluster import Cluster
 
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import EveryNode
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import proposer
 from paxoskv.paxos.batch import Batch

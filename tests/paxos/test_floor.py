@@ -9,8 +9,9 @@ import pytest
 from harness.cluster import Cluster
 
 from paxoskv.core import errors, operations
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import EveryNode, ReplicaSet
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor

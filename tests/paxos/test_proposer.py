@@ -5,8 +5,9 @@ import random
 import pytest
 
 from paxoskv.core import operations
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import EveryNode
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import (
@@ -53,14 +54,14 @@ def test_an_answer_of_a_type_that_the_operation_never_has_is_as_none() -> None:
     [relay] = relays.items
     for nonsense in (b"1", None):
         # In time; and of a relay that was taken back, whose results are only remembered.
-        answer = RelayAnswer(relay.number, 0, 0, ((operations.OK, nonsense, 8, 0),))
+        answer = RelayAnswer(relay.number, 0, 0, (Result(operations.OK, nonsense, 8, 0),))
         engine.receive(2, [RelayAnswers((answer,))], 0.0)
         assert engine.take_effects().answers == []
         engine.proposer.relaying._given_up[9] = (held, [operation])
         engine.receive(2, [RelayAnswers((RelayAnswer(9, 0, 0, answer.results),))], 0.0)
         assert operation.evaluations is None
     # One result more than there are operations changes nothing.
-    results = ((operations.OK, 1, 8, 0), (operations.OK, 2, 9, 0))
+    results = (Result(operations.OK, 1, 8, 0), Result(operations.OK, 2, 9, 0))
     engine.receive(2, [RelayAnswers((RelayAnswer(relay.number, 0, 0, results),))], 0.0)
     assert engine.take_effects().answers == [(operation, Result(operations.OK, 1, 8))]
 
@@ -81,7 +82,7 @@ def test_who_gives_up_waiting_leaves_the_others_of_its_relay_their_own_results()
     assert len(relay.operations) == 2
     engine.tick(0.006)
     assert [operation for operation, _ in engine.take_effects().answers] == [hasty]
-    results = ((operations.OK, 1, 8, 0), (operations.OK, 2, 9, 0))
+    results = (Result(operations.OK, 1, 8, 0), Result(operations.OK, 2, 9, 0))
     engine.receive(2, [RelayAnswers((RelayAnswer(relay.number, 0, 0, results),))], 0.006)
     assert engine.take_effects().answers == [(patient, Result(operations.OK, 2, 9))]
 

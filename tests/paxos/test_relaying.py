@@ -7,6 +7,7 @@ import pytest
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.placement import EveryNode
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import relaying
 from paxoskv.paxos.context import Timing
@@ -38,7 +39,7 @@ def answered_relay(engine: PaxosEngine, *keys: bytes, now: float = 0.0) -> None:
         engine.receive(2, [accept, Refused(message.number, (Refusal(key, HELD, False),))], now)
         relays = engine.take_effects().sends[2][0]
         assert type(relays) is Relays
-        done = RelayAnswer(relays.items[0].number, 0, 0, ((operations.OK, 1, version, 0),))
+        done = RelayAnswer(relays.items[0].number, 0, 0, (Result(operations.OK, 1, version, 0),))
         engine.receive(2, [RelayAnswers((done,))], now)
         assert engine.take_effects().answers
 
@@ -80,7 +81,7 @@ def test_an_answer_for_which_nobody_waits_any_more_changes_nothing(engine: Paxos
     engine.receive(2, [], 0.06)  # It is there.
     engine.tick(0.06)
     assert engine.take_effects().answers
-    answer = RelayAnswer(relays.items[0].number, 0, 0, ((operations.OK, 2, HELD << ballots.STEP_BITS | 2, 0),))
+    answer = RelayAnswer(relays.items[0].number, 0, 0, (Result(operations.OK, 2, HELD << ballots.STEP_BITS | 2, 0),))
     engine.receive(2, [RelayAnswers((answer,))], 0.06)
     assert engine.take_effects().answers == []
 

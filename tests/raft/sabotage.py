@@ -9,7 +9,7 @@ from typing import Any
 from harness.raft import Build
 
 from paxoskv.core import errors
-from paxoskv.core.operations import Result
+from paxoskv.core.results import Result
 from paxoskv.raft import entry, machine, messages, records
 from paxoskv.raft.election import CANDIDATE, Election
 from paxoskv.raft.engine import RaftEngine

@@ -3,7 +3,8 @@
 from harness.raft import Cluster
 
 from paxoskv.core import operations
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.sweep import Sweep
 
 KEY = b"k"

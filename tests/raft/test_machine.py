@@ -1,7 +1,7 @@
 """Entries whose records do not fit into memory together are applied in parts."""
 
 from paxoskv.core import operations
-from paxoskv.core.operations import Result
+from paxoskv.core.results import Result
 from paxoskv.raft.entry import POSITION_BITS, Batch, Entry
 from paxoskv.raft.machine import PASSED, StateMachine
 from paxoskv.raft.records import Record, Records

@@ -12,7 +12,8 @@ from harness.raft import Cluster
 from harness.raft_canaries import RAFT, RAFT_RARE
 
 from paxoskv.core import operations
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.raft import messages
 from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import BASE_KEY, RaftEngine

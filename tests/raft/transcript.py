@@ -31,13 +31,14 @@ from scenarios.runner import Player, name_of
 
 from paxoskv.core import operations
 from paxoskv.core.errors import BY_STATUS
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.raft import messages
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.messages import Message
 from paxoskv.raft.records import parse
-from paxoskv.wire import framing, peer, raft
+from paxoskv.wire import peer, raft
 
 _KINDS: Final = {name: kind for kind, name in enumerate(operations.KIND_NAMES)}
 
@@ -121,7 +122,7 @@ class Transcript(Player):
             messages.Append(whole.term, whole.previous_index, whole.previous_term, whole.committed, whole.round, first),
             messages.Append(whole.term, middle, term, whole.committed, whole.round, rest),
         ]
-        header, _ = peer.parse_frame(framing.unpack(packet.frame[framing.LENGTH_BYTES :]))
+        header, _ = peer.open_frame(packet.frame)
         place = self.cluster.packets.index(packet)
         self.cluster.packets[place : place + 1] = [
             Packet(packet.source, packet.target, part, peer.pack_frames(header, [raft.CODEC.encode(part)], LIMIT)[0])

@@ -12,7 +12,8 @@ import pytest
 import redis.asyncio
 
 from paxoskv.core import errors
-from paxoskv.core.operations import Operation, Result, evaluate
+from paxoskv.core.operations import Operation, evaluate
+from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, Item, ScanOperation
 from paxoskv.net.unread import Unread
 from paxoskv.redis import connection as connections

@@ -6,7 +6,8 @@ from typing import cast
 import pytest
 
 from paxoskv.core import errors
-from paxoskv.core.operations import VALUE_TOO_LARGE, Result
+from paxoskv.core.operations import VALUE_TOO_LARGE
+from paxoskv.core.results import Result
 from paxoskv.redis.commands.counters import incrbyfloat
 from paxoskv.redis.commands.keyspace import Cursors, _Flush
 from paxoskv.redis.session import Session

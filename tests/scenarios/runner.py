@@ -28,13 +28,14 @@ from harness.cluster import Cluster, Packet
 from paxoskv.core import operations
 from paxoskv.core.errors import BY_STATUS
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.paxos import describe, register
 from paxoskv.paxos.ballot import show_ballot, show_version
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.messages import Message
 from paxoskv.paxos.records import Record
-from paxoskv.wire import framing, paxos, peer
+from paxoskv.wire import paxos, peer
 
 RULE = "----"
 _KINDS = {name: kind for kind, name in enumerate(operations.KIND_NAMES)}
@@ -189,7 +190,7 @@ class Transcript(Player):
 
 
 def _messages(packet: Packet) -> list[Message]:
-    _, encoded = peer.parse_frame(framing.unpack(packet.frame[framing.LENGTH_BYTES :]))
+    _, encoded = peer.open_frame(packet.frame)
     return [paxos.CODEC.decode(message) for message in encoded]
 
 

@@ -11,7 +11,7 @@ from harness.canaries import PAXOS, planted
 from harness.raft_canaries import RAFT, RAFT_RARE
 
 from paxoskv.core import operations
-from paxoskv.core.operations import Result
+from paxoskv.core.results import Result
 from paxoskv.sim.canonical import Naming
 from paxoskv.sim.explore import begin, explore, steps
 from paxoskv.sim.world import Bounds, World

@@ -1,6 +1,8 @@
 """The leaderless engine's messages as bytes: what is sent arrives, and nothing else gets through."""
 
 import contextlib
+import tracemalloc
+from collections.abc import Callable
 
 import msgpack
 import pytest
@@ -9,6 +11,7 @@ from hypothesis import strategies as st
 
 from paxoskv.core import errors, operations
 from paxoskv.core.errors import ProtocolError
+from paxoskv.core.results import Result
 from paxoskv.paxos import messages, register
 from paxoskv.paxos.messages import Message
 from paxoskv.wire import paxos
@@ -89,7 +92,7 @@ any_message: st.SearchStrategy[Message] = st.one_of(
                 st.integers(0, 2**40),
                 numbers,
                 st.lists(
-                    st.tuples(statuses, arguments, st.integers(0, 2**60), st.integers(0, 2**63 - 1)),
+                    st.builds(Result, statuses, arguments, st.integers(0, 2**60), st.integers(0, 2**63 - 1)),
                     max_size=3,
                 ).map(tuple),
             ),
@@ -110,16 +113,10 @@ any_message: st.SearchStrategy[Message] = st.one_of(
 )
 
 
-def fields(message: Message) -> list[object]:
-    return [getattr(message, name) for name in type(message).__slots__ if name != "encoded"]
-
-
-@pytest.mark.interpreted
 @given(any_message)
 def test_a_message_arrives_as_it_was_sent(message: Message) -> None:
     arrived = paxos.CODEC.decode(paxos.CODEC.encode(message))
-    assert type(arrived) is type(message)
-    assert fields(arrived) == fields(message)
+    assert arrived == message
 
 
 @given(any_message, st.data())
@@ -147,21 +144,51 @@ def test_any_structure_is_a_message_or_a_protocol_error(tag: int, rest: list[obj
         paxos.CODEC.decode(msgpack.packb([tag, *rest]))
 
 
-@pytest.mark.parametrize(
-    "body",
-    [
-        (0, 1, (b"k",), (), (), (), (), ()),  # columns of unequal length
-        (0, 1, (b"",), (1,), (0,), (), (), ()),  # an empty key
-        (0, 1, (b"k",), (2**44,), (0,), (), (), ()),  # a ballot that no honest node reaches
-        (0, 1, (), (), (), (b"k",), (1,), (b"\x01\xff",)),  # a register that lies about its lineage
-        (0, 1, (), (), (), (b"k",), (1,), (bytes(26) + b"x",)),  # a register without a value, but with one
-        (8, ((1, b"k", 1, ()),)),  # an empty relay
-        (9, ((1, 0, 0, ((99, None, 1, 0),)),)),  # a status that there is not
-        (8, ((1, b"k", 1, ((1, 1, 0, None, None),)),)),  # a get is never relayed
-        (10, 1, b"", None, 0),  # a page of no keys
-        (11, 1, b"", (b"k",), (), None),  # a page without all versions
-    ],
-)
-def test_what_an_engine_could_not_bear_is_refused(body: tuple[object, ...]) -> None:
-    with pytest.raises(ProtocolError):
-        paxos.CODEC.decode(msgpack.packb(body))
+TOMBSTONE = bytes(26)
+NO_REGISTERS = [b"\x01\xff" + bytes(24), TOMBSTONE + b"x", b"\x02" + bytes(25), b"\x01", "text"]
+# A message with a gap, what may stand there, and what may not.
+GAPS: dict[str, tuple[Callable[[object], object], object, list[object]]] = {
+    "ballots": (lambda x: (0, 1, [b"k"], x, [0], [], [], []), [1], [[], [0], [2**43], [True], [1.0]]),
+    "known versions": (lambda x: (0, 1, [b"k"], [1], x, [], [], []), [0], [[], [-1], [2**63]]),
+    "a key": (lambda x: (0, 1, [x], [1], [0], [], [], []), b"k", [b"", "k", None]),
+    "versions": (lambda x: (0, 1, [], [], [], [b"k"], x, [TOMBSTONE]), [1], [[], [0], [2**63]]),
+    "a register": (lambda x: (0, 1, [], [], [], [b"k"], [1], [x]), TOMBSTONE, [b"", *NO_REGISTERS]),
+    "what follows": (lambda x: (1, 1, [], *x), [], [[0]]),  # type: ignore[misc]
+    "promised registers": (lambda x: (2, 1, 0, [1], x, [], 0), [None], [[], *[[each] for each in NO_REGISTERS]]),
+    "a fetched register": (lambda x: (7, [(1, 0, x)]), b"", [*NO_REGISTERS]),
+    "a relay": (
+        lambda x: (8, [(1, b"k", 1, x)]),
+        [(1, 1, operations.PUT, b"v", None)],
+        [[], [(1, 1, operations.GET, None, None)], [(1, 1, operations.PUT, 1, None)], [(1, 1, 99, None, None)]],
+    ),
+    "a result": (
+        lambda x: (9, [(1, 0, 0, [x])]),
+        (0, None, 1, 0),
+        [(99, None, 1, 0), (0, "v", 1, 0), (0, None, -1, 0), (0, None, 1, 2**63)],
+    ),
+    "a page's limit": (lambda x: (10, 1, b"", None, x), 1, [0]),
+    "a page's versions": (lambda x: (11, 1, b"", [b"k"], x, None), [0], [[]]),
+    "tombstones": (lambda x: (12, 1, True, *x), ([b"k"], [1]), [([], []), ([b"k"], []), ([b"k"], [0])]),  # type: ignore[misc]
+    "copied registers": (lambda x: (15, 1, b"", [b"k"], [1], [1], x, None, 0), [TOMBSTONE], [[], [b""], [b"x"]]),
+    "copied promises": (lambda x: (15, 1, b"", [b"k"], x, [0], [b""], None, 0), [1], [[], [0]]),
+}
+
+
+@pytest.mark.parametrize("gap", GAPS)
+def test_what_an_engine_could_not_bear_is_refused(gap: str) -> None:
+    around, right, wrong = GAPS[gap]
+    paxos.CODEC.decode(msgpack.packb(around(right)))
+    for each in wrong:
+        with pytest.raises(ProtocolError):
+            paxos.CODEC.decode(msgpack.packb(around(each)))
+
+
+def test_no_memory_is_taken_for_what_a_length_claims() -> None:
+    reads = b"\x93\x04\x01\xdd" + (10_000_000).to_bytes(4, "big")
+    tracemalloc.start()
+    try:
+        with pytest.raises(ProtocolError):
+            paxos.CODEC.decode(reads)
+        assert tracemalloc.get_traced_memory()[1] < 1_000_000
+    finally:
+        tracemalloc.stop()

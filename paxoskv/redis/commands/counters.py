@@ -10,8 +10,8 @@ from paxoskv.core.operations import (
     NUMBER_OVERFLOW,
     VALUE_TOO_LARGE,
     Operation,
-    Result,
 )
+from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.commands import table
 from paxoskv.redis.commands.table import ONE_KEY, TOO_LONG, Arguments, One, Refusal, command, integer

@@ -15,8 +15,8 @@ from paxoskv.core.operations import (
     OK,
     SOONER,
     Operation,
-    Result,
 )
+from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.commands.table import ONE_KEY, Arguments, One, Refusal, command, integer, shown
 from paxoskv.redis.session import Session

@@ -1,7 +1,8 @@
 """Keys, whatever they hold."""
 
 from paxoskv.core.numbers import parse_integer
-from paxoskv.core.operations import DELETE, GET, OK, Operation, Result
+from paxoskv.core.operations import DELETE, GET, OK, Operation
+from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.commands.table import ALL_KEYS, ONE_KEY, Arguments, One, Plan, command, container, counting, value_of
 from paxoskv.redis.session import Session

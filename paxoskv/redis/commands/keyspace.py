@@ -6,7 +6,8 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.core.operations import DELETE, OK, Result
+from paxoskv.core.operations import DELETE, OK
+from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, ScanOperation, next_limit
 from paxoskv.redis import replies
 from paxoskv.redis.commands.globs import matcher, prefix_of

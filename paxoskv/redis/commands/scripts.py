@@ -10,7 +10,8 @@ from collections.abc import Callable
 from hashlib import sha1
 from typing import Final
 
-from paxoskv.core.operations import DELETE, EXPIRE, EXPIRY_MAX, GET, OK, PUT, Operation, Result
+from paxoskv.core.operations import DELETE, EXPIRE, EXPIRY_MAX, GET, OK, PUT, Operation
+from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.commands.expiry import FIRST_MS, deadline_of, moment_of
 from paxoskv.redis.commands.table import (

@@ -17,9 +17,9 @@ from paxoskv.core.operations import (
     TAKE,
     VALUE_TOO_LARGE,
     Operation,
-    Result,
     range_argument,
 )
+from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.commands.expiry import KEEPTTL, PERSIST, deadline_of, lifetime_option
 from paxoskv.redis.commands.table import (

@@ -6,7 +6,8 @@ from typing import Final, final
 
 from paxoskv.core import errors, operations
 from paxoskv.core.numbers import parse_integer
-from paxoskv.core.operations import Operation, Result
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.session import Session
 

@@ -1,6 +1,7 @@
 """What Redis has not: values and versions as conditions."""
 
-from paxoskv.core.operations import CONDITION_FAILED, DELETE, GET, OK, PUT, Operation, Result
+from paxoskv.core.operations import CONDITION_FAILED, DELETE, GET, OK, PUT, Operation
+from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.commands.table import ONE_KEY, Arguments, One, Refusal, command, integer, value_of
 from paxoskv.redis.session import Session

@@ -1,0 +1,28 @@
+"""What comes of an operation. There is one for each, and a NamedTuple takes eight times as long to make."""
+
+from msgspec import Struct
+
+
+class Result(Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fields=True):
+    """The answer to one operation.
+
+    `value` is, by operation: get and renew, the value; swap and take, the old value; incr, the new number; incrfloat,
+    its text; append and setrange, the new length in bytes; a failed condition, the current value; for an error, its
+    explanation in UTF-8. `version` is the key's version after the operation, 0 when the key is absent, `expires_at`
+    when it ceases to exist (milliseconds since the epoch; 0: never).
+    """
+
+    status: int
+    value: bytes | int | None
+    version: int
+    expires_at: int = 0
+
+
+class Evaluation(Struct, frozen=True, gc=False):
+    """What an operation does to a value. Without `effect` all stays, and `value` and `expires_at` are meaningless."""
+
+    status: int
+    result: bytes | int | None
+    effect: bool
+    value: bytes | None
+    expires_at: int
