@@ -1,7 +1,6 @@
 """What one turn proposes, while it is put together (`Outbox`) and while it is on its way (`Batch`)."""
 
 from bisect import bisect_left
-from itertools import compress
 from typing import Final
 
 from paxoskv.core.operations import Operation
@@ -20,44 +19,65 @@ BATCH_BYTES_MAX: Final = 512 * 1024
 """Of registers in one batch, so that a frame stays below its limit; what is over goes with the next."""
 TURN_BYTES_MAX: Final = 32 * 1024 * 1024
 """And in one turn, whose votes are one row of the journal; what is over waits for the next turn."""
+LARGE_BYTES: Final = 64 * 1024
+"""From here on a record is large."""
+ROW_BYTES: Final = 24
+"""What a Prepare or an Accept takes besides key and register, about."""
+
+_NEVER: Final = float("inf")
+
+Asked = tuple[int, Chain, int]
+"""A chain's Prepare: where it stands in its batch, the chain, and the ballot."""
 
 
-class Solos:
-    """The solo operations of one batch, in columns; those that were given a chain meanwhile among them."""
+class SoloSteps:
+    """The Accepts of one batch that are solo operations'; those that were given a chain meanwhile among them."""
 
-    __slots__ = ("deadline", "flights", "operations", "records", "registers", "results", "versions")
+    __slots__ = ("deadline", "flights", "own_first", "rows")
 
     def __init__(self, outbox: "Outbox") -> None:
-        self.records: list[Record] = []
-        self.operations: list[Operation] = []
-        """Ascending by number."""
-        self.results: list[Result] = []
-        """What each is answered, once it is chosen."""
-        self.versions = outbox.versions
-        """What is proposed for each, and behind that for chains."""
-        self.registers = outbox.registers
+        self.rows: list[tuple[Record, Operation, int, bytes, Result]] = []
+        """With version, register and what each is answered once that is chosen. Ascending by number."""
         self.flights = outbox.flights
         """Where those fly that were given a chain."""
-        self.deadline = float("inf")
+        self.own_first = outbox.kind == OWN_FIRST
+        """As of a chain."""
+        self.deadline = _NEVER
         """The first of the operations'."""
 
-    def index(self, operation: Operation) -> int:
-        """Where the operation stands, which is one of these."""
-        return bisect_left(self.operations, operation.number, key=_number)
+    def step(self, operation: Operation) -> tuple[int, bytes, Result]:
+        """Version, register and result of one of these operations."""
+        return self.rows[bisect_left(self.rows, operation.number, key=lambda row: row[1].number)][2:]
 
-    def unchosen(self) -> list[tuple[bytes, int, bytes]]:
-        """Key, version and register of those that are still without a chain."""
-        return [
-            (record.key, version, register)
-            for record, operation, version, register in zip(
-                self.records, self.operations, self.versions, self.registers, strict=False
-            )
-            if record.solo is operation
-        ]
+    def records(self) -> list[Record]:
+        """Of those that are still without a chain."""
+        return [row[0] for row in self.rows if row[0].solos is self]
 
 
-def _number(operation: Operation) -> int:
-    return operation.number
+class SoloPrepares:
+    """The same of its Prepares, of which these are the first. All have the same promises, or else a chain."""
+
+    __slots__ = ("asked", "ballots", "deadline", "floor", "known", "promises", "rows", "wake")
+
+    def __init__(self, wake: float) -> None:
+        self.rows: dict[bytes, tuple[int, Record, bytes]] = {}
+        """By key: where it stands in the columns, its record, and the register of the known version."""
+        self.ballots: list[int] = []
+        self.known: list[int] = []
+        self.asked: list[Asked] = []
+        """Where those wait that were given a chain."""
+        self.promises = 0
+        """Bits by node: who has promised, and has accepted the known version last. No more than a quorum."""
+        self.floor = 0
+        """The highest of theirs."""
+        self.wake = wake
+        """When to ask again."""
+        self.deadline = _NEVER
+        """The first of the operations'."""
+
+    def records(self) -> list[Record]:
+        """Of those that have neither a chain nor a step yet."""
+        return [record for _, record, _ in self.rows.values() if record.solos is self]
 
 
 class Outbox:
@@ -69,51 +89,51 @@ class Outbox:
         "group",
         "keys",
         "kind",
-        "known",
-        "prepare_ballots",
-        "prepare_keys",
         "preparing",
         "registers",
-        "solos",
+        "solo_prepares",
+        "solo_steps",
         "versions",
     )
 
     def __init__(self, group: ReplicaSet, kind: int) -> None:
         self.group = group
         self.kind = kind
-        self.preparing: list[Chain] = []
-        self.prepare_keys: list[bytes] = []
-        self.prepare_ballots: list[int] = []
-        self.known: list[int] = []
+        self.preparing: list[tuple[Chain, int, int]] = []
+        """With the ballot, and the version that is known here."""
+        self.solo_prepares: SoloPrepares | None = None
         self.flights: list[Flight] = []
-        self.solos: Solos | None = None
-        """They are the first in the columns that follow."""
+        self.solo_steps: SoloSteps | None = None
+        # All Accepts.
         self.keys: list[bytes] = []
         self.versions: list[int] = []
         self.registers: list[bytes] = []
         self.bytes = 0
 
-    def begin_solos(self) -> Solos:
-        """Where to put solo operations that go with this batch; before any flight."""
-        if self.solos is None:
-            assert not self.keys, "solo operations come first"
-            self.solos = Solos(self)
-        return self.solos
+    def seal(self, number: int) -> tuple[Proposals, list[Asked]]:
+        """The message, and which of its Prepares are chains'.
 
-    def drop_stale(self) -> None:
-        """Leave out Prepares of chains that have moved on within the turn.
-
-        A batch names each key once, since refusals go by the key.
+        Without those of chains that have moved on within the turn: a batch names each key once, since refusals go by
+        the key.
         """
-        current = [
-            chain.ballot == ballot and chain.phase == PREPARING
-            for chain, ballot in zip(self.preparing, self.prepare_ballots, strict=True)
-        ]
-        if not all(current):
-            self.preparing = list(compress(self.preparing, current))
-            self.prepare_keys = list(compress(self.prepare_keys, current))
-            self.prepare_ballots = list(compress(self.prepare_ballots, current))
-            self.known = list(compress(self.known, current))
+        begins = self.kind == OWN_FIRST
+        message = Proposals(number, (), (), (), tuple(self.keys), tuple(self.versions), tuple(self.registers), begins)
+        solos = self.solo_prepares
+        if solos is None:
+            if not self.preparing:
+                return message, []
+            solos = SoloPrepares(_NEVER)
+        keys, ballots, versions = list(solos.rows), solos.ballots[:], solos.known[:]
+        for chain, ballot, known in self.preparing:
+            if chain.ballot == ballot and chain.phase == PREPARING:
+                solos.asked.append((len(keys), chain, ballot))
+                keys.append(chain.key)
+                ballots.append(ballot)
+                versions.append(known)
+        message.prepare_keys = tuple(keys)
+        message.prepare_ballots = tuple(ballots)
+        message.prepare_known = tuple(versions)
+        return message, solos.asked
 
 
 class Batch:
@@ -131,22 +151,27 @@ class Batch:
         "group",
         "keys",
         "number",
+        "prepares",
         "preparing",
         "sent_at",
-        "solos",
+        "solo_prepares",
+        "solo_steps",
         "unsent",
         "wake",
     )
 
-    def __init__(self, number: int, outbox: Outbox, message: Proposals, now: float, wake: float) -> None:
-        self.number = number
+    def __init__(self, outbox: Outbox, message: Proposals, asked: list[Asked], now: float, wake: float) -> None:
+        self.number = message.number
         self.group = outbox.group
         self.keys = message.accept_keys
         """Of all its Accepts."""
         self.flights = outbox.flights
         """Those of chains; with the solo operations they are all."""
-        self.solos = outbox.solos
-        self.preparing = list(zip(outbox.preparing, outbox.prepare_ballots, strict=True))
+        self.solo_steps = outbox.solo_steps
+        self.solo_prepares = outbox.solo_prepares
+        """Until a quorum has promised."""
+        self.preparing = asked
+        self.prepares = len(message.prepare_keys)
         self.bytes = outbox.bytes
         self._begins = message.begins
         self.sent_at = now
@@ -158,7 +183,7 @@ class Batch:
         """Bits by node: who has accepted and stored all its Accepts (for exceptions the chain is lost anyhow)."""
         self.acks_count = 0
         self._flights_by_key: dict[bytes, Flight] = {}
-        self._preparing_by_key: dict[bytes, tuple[Chain, int]] | None = None
+        self._preparing_by_key: dict[bytes, tuple[Chain, int]] = {}
 
     @property
     def has_steps(self) -> bool:
@@ -168,13 +193,19 @@ class Batch:
     @property
     def is_preparing(self) -> bool:
         """Promises are still waited for."""
-        return any([chain.ballot == ballot and chain.phase == PREPARING for chain, ballot in self.preparing])
+        if self.solo_prepares is not None and self.solo_prepares.records():
+            return True
+        return any([chain.ballot == ballot and chain.phase == PREPARING for _, chain, ballot in self.preparing])
 
     def unchosen(self) -> Proposals:
         """The Accepts that are neither chosen nor given up, to be sent again."""
         rows = [(flight.key, flight.version, flight.register) for flight in self.flights if flight.chain is not None]
-        if self.solos is not None:
-            rows += self.solos.unchosen()
+        if (solos := self.solo_steps) is not None:
+            rows += [
+                (record.key, version, register)
+                for record, _, version, register, _ in solos.rows
+                if record.solos is solos
+            ]
         keys, versions, registers = zip(*rows, strict=True) if rows else ((), (), ())
         return Proposals(self.number, (), (), (), keys, versions, registers, self._begins)
 
@@ -189,6 +220,7 @@ class Batch:
 
     def prepared(self, key: bytes) -> tuple[Chain, int] | None:
         """The chain that asked for promises on this key, and the ballot."""
-        if self._preparing_by_key is None:
-            self._preparing_by_key = {asked[0].key: asked for asked in self.preparing}
-        return self._preparing_by_key.get(key)
+        known = self._preparing_by_key
+        for _, chain, ballot in self.preparing[len(known) :]:
+            known[chain.key] = chain, ballot
+        return known.get(key)

@@ -172,6 +172,7 @@ class PaxosEngine:
         records = self.records
         resident = records.resident
         solos = self.proposer.solos.arrived
+        chains = self.proposer.chains
         for operation in operations_:
             self.counters["operations"] += 1
             if not context.admit(operation):
@@ -183,7 +184,7 @@ class PaxosEngine:
                         self.reader.submit(operation, True)
                     continue
             elif record is not None or (record := records.get(operation.key)) is not None:
-                if record.held and record.solo is None:
+                if record.solo is None and (record.held or operation.key not in chains):
                     record.solo = operation
                     record.busy = True
                     solos.append(record)
@@ -689,6 +690,7 @@ class PaxosEngine:
         if (
             proposer.touched
             or proposer.solos.arrived
+            or proposer.solos.promised
             or proposer.outboxes
             or self.reader.pending
             or self.reader.fetch_items

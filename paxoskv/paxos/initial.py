@@ -1,8 +1,8 @@
 """Whether a key may be begun at its initial ballot, without asking anybody; protocol.md section 3."""
 
 from paxoskv.core.placement import ReplicaSet
-from paxoskv.paxos.chain import Chain
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.records import Record
 
 
 class InitialBallots:
@@ -23,36 +23,29 @@ class InitialBallots:
         """Of the times from a vote on first Accepts until it is on the own disk."""
         self._pause_until = 0.0
 
-    def may_begin(self, chain: Chain) -> bool:
-        """The key has its home here and was never used; and the own disk does not make it wait.
+    def is_own(self, record: Record) -> bool:
+        """The key has its home here and was never used."""
+        context = self._context
+        return not record.promised and context.placement.home(record.key) == context.node
+
+    def may_begin(self, group: ReplicaSet) -> bool:
+        """There are initial ballots, and the own disk does not make them wait.
 
         Not without a majority either: on the own disk an operation is exposed, and its end would be unknown, where
         nobody heard of a Prepare.
         """
         context = self._context
-        record = chain.record
-        if (
-            record is None
-            or record.promised
-            or chain.ballot
-            or chain.round_seen
-            or self.floor
-            or not context.founding
-            or context.joining
-            or context.placement.home(chain.key) != context.node
-        ):
+        if self.floor or not context.founding or context.joining:
             return False
-        quorum = chain.group.quorum
-        others_up = self._others_up(chain.group)
-        return others_up >= quorum - 1 and self._is_quick(others_up < quorum)
+        others_up = self._others_up(group)
+        return others_up >= group.quorum - 1 and self._is_quick(others_up < group.quorum)
 
     def is_needed(self, group: ReplicaSet) -> bool:
         """No majority can do without the own disk, so there is nothing quicker than to wait for it."""
         return self._others_up(group) < group.quorum
 
     def _others_up(self, group: ReplicaSet) -> int:
-        up = self._context.up
-        return sum([node in up for node in group.nodes])
+        return len(self._context.up.intersection(group.nodes))
 
     def _is_quick(self, is_needed: bool) -> bool:
         """The own disk does not seem to take longer than asking the others does; where that needs it, to hang."""

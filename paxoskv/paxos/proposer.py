@@ -15,7 +15,17 @@ from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
-from paxoskv.paxos.batch import AT_ONCE, BATCH_BYTES_MAX, OWN_FIRST, TURN_BYTES_MAX, UNREAD, Batch, Outbox
+from paxoskv.paxos.batch import (
+    AT_ONCE,
+    BATCH_BYTES_MAX,
+    LARGE_BYTES,
+    OWN_FIRST,
+    ROW_BYTES,
+    TURN_BYTES_MAX,
+    UNREAD,
+    Batch,
+    Outbox,
+)
 from paxoskv.paxos.chain import (
     BACKING_OFF,
     HOLDING,
@@ -47,8 +57,6 @@ from paxoskv.paxos.solo import SoloOperations
 
 # So long a batch of Prepares is remembered at the most, for what it says of the time that promises take.
 _PROMISES_S_MAX = 10.0
-# From here on a record is large.
-_LARGE_BYTES = 64 * 1024
 # Steps of one chain that are not chosen yet.
 _FLIGHTS_MAX = 8
 
@@ -86,7 +94,7 @@ class Proposer:
         self.mail = RelayMail(context)
         self.relaying = Relaying(context, self.mail, self, read)
         self.initial = InitialBallots(context)
-        self.solos = SoloOperations(context, self, self._batches, self._open)
+        self.solos = SoloOperations(context, self, self._batches, self.relaying.hints, self._open)
         self._full_at = float("-inf")
         """When promises were last waited for on as many large records as may be."""
         self._round_min = 0
@@ -131,7 +139,7 @@ class Proposer:
     def joins(self, operation: Operation, record: Record | None) -> bool:
         """Let a get go along with a step that is not sent yet (protocol.md section 4, last sentence)."""
         chain = self.chains.get(operation.key)
-        if chain is None and record is not None and record.solo is not None and not record.solo.number:
+        if chain is None and record is not None and record.solo is not None and record.held:
             chain = self._open(operation.key, record)
         if chain is None or chain.phase != HOLDING or not chain.waiting:
             return False
@@ -190,13 +198,13 @@ class Proposer:
             return True
         if batch.acks_count == batch.group.quorum:
             self._context.measured(batch.sent_at)
-            if batch.solos is not None:
+            if batch.solo_steps is not None:
                 self.solos.chosen(batch)
             for flight in batch.flights:
                 if flight.chain is not None:
                     self._chosen(flight.chain, flight)
         if batch.acks_count == len(batch.group.nodes):
-            del self._batches[batch.number]
+            self._end(batch)
         return True
 
     def on_promised(self, sender: int, message: Promised) -> None:
@@ -204,14 +212,16 @@ class Proposer:
         batch = self._batches.get(message.number)
         if batch is None:
             return
-        end = message.start + len(message.accepted)
+        start = message.start
+        end = start + len(message.accepted)
         refused = {refusal.key for refusal in message.exceptions}
         bit = 1 << sender
-        for (chain, ballot), accepted, register in zip(
-            batch.preparing[message.start : end], message.accepted, message.registers, strict=False
-        ):
-            if chain.ballot != ballot or chain.phase != PREPARING or chain.key in refused:
+        if batch.solo_prepares is not None:
+            self.solos.on_promised(batch, bit, message)
+        for index, chain, ballot in batch.preparing:
+            if chain.phase != PREPARING or chain.ballot != ballot or chain.key in refused or not start <= index < end:
                 continue
+            accepted, register = message.accepted[index - start], message.registers[index - start]
             chain.promises |= bit
             if message.floor > chain.floor:
                 chain.floor = message.floor
@@ -220,16 +230,22 @@ class Proposer:
                 chain.base_version = accepted
                 chain.base_register = chain.known_register if register is None else register
             if chain.promises.bit_count() == chain.group.quorum:
-                self._hold(chain)
+                self.hold(chain)
         for refusal in message.exceptions:
             self._refused(batch, refusal, bit)
-        if not batch.has_steps and end >= len(batch.preparing):
+        if not batch.has_steps and end >= batch.prepares:
             # Prepares alone: no Accepted will follow.
             if not batch.acks & bit and batch.acks.bit_count() + 1 == batch.group.quorum:
                 self._context.measured(batch.sent_at)
             batch.acks |= bit
             if batch.acks.bit_count() == len(batch.group.nodes):
-                del self._batches[batch.number]
+                self._end(batch)
+
+    def _end(self, batch: Batch) -> None:
+        """Every replica has answered, though promises may have been lost."""
+        del self._batches[batch.number]
+        if batch.solo_prepares is not None:
+            self.solos.give_up_prepares(batch)
 
     def on_refused(self, message: Refused) -> None:
         """Refusals ahead of the batch's acknowledgement."""
@@ -309,7 +325,7 @@ class Proposer:
     @property
     def busy(self) -> bool:
         """`advance` has something to do."""
-        return bool(self.touched or self.solos.arrived or self.outboxes)
+        return bool(self.touched or self.solos.arrived or self.solos.promised or self.outboxes)
 
     def end_turn(self) -> None:
         """What follows is the next turn."""
@@ -323,7 +339,7 @@ class Proposer:
         """End of the turn: every chain that something happened to proposes what it can, in one batch for all."""
         # Own votes can refuse, and lose a chain that then relays or prepares: a second pass sees to that.
         while self.busy:
-            if self.solos.arrived:
+            if self.solos.arrived or self.solos.promised:
                 self.solos.propose()
             touched = self.touched
             self.touched = []
@@ -347,10 +363,15 @@ class Proposer:
             return
         if ballot := self.relaying.hinted_ballot(chain):
             self.relaying.relay(chain, ballot)
-        elif self.voting and not chain.identity_wanted and self.initial.may_begin(chain):
+        elif self._may_begin(chain):
             self._begin(chain)
         else:
             self._prepare(chain)
+
+    def _may_begin(self, chain: Chain) -> bool:
+        if not self.voting or chain.identity_wanted or chain.ballot or chain.round_seen or chain.record is None:
+            return False
+        return self.initial.is_own(chain.record) and self.initial.may_begin(chain.group)
 
     def _begin(self, chain: Chain) -> None:
         """Hold the key at its initial ballot."""
@@ -366,16 +387,20 @@ class Proposer:
         context = self._context
         batch.unsent = None
         # Without those of keys that were lost meanwhile, or are now: the own acceptor has promised them to others.
-        count = len(batch.flights)
+        if batch.solo_steps is not None:
+            batch.solo_steps.own_first = False
+            initial = ballots.initial_ballot(context.node)
+            self.solos.give_chains([record for record in batch.solo_steps.records() if record.promised > initial])
         for flight in batch.flights:
             chain = flight.chain
             if chain is not None and chain.record is not None and chain.record.promised > chain.ballot:
                 self._preempted(chain, chain.record.promised, False)
-        batch.flights = [flight for flight in batch.flights if flight.chain is not None]
-        if not batch.flights:
+        chains = [flight.chain for flight in batch.flights if flight.chain is not None]
+        lost = len(batch.flights) - len(chains)
+        if lost == len(batch.keys):
             del self._batches[batch.number]
             return False
-        if len(batch.flights) < count:
+        if lost:
             message = batch.unchosen()
         self.initial.disk_took(batch.sent_at)
         batch.wake = context.now + context.patience(context.timing.resend_s)
@@ -383,9 +408,7 @@ class Proposer:
             if node != context.node:
                 context.send(node, message)
                 batch.sent_at = context.now
-        for flight in batch.flights:
-            chain = flight.chain
-            assert chain is not None
+        for chain in chains:
             chain.own_first = False
             if (chain.waiting or chain.relayed) and not chain.touched:
                 self.touch(chain)
@@ -394,6 +417,8 @@ class Proposer:
     def _give_up_initial(self, batch: Batch) -> None:
         """The own disk does not answer: go on through the others, at a ballot that does not need it."""
         self.initial.disk_took(batch.sent_at)
+        if batch.solo_steps is not None:
+            self.solos.give_chains(batch.solo_steps.records())
         for flight in batch.flights:
             chain = flight.chain
             if chain is None:
@@ -432,20 +457,15 @@ class Proposer:
         record = chain.record
         # Who promises has to have the record in memory, and may have to send it. One that the own disk has not read is
         # taken to be like others.
-        size = len(chain.key) + (self._records.mean_bytes if record is None else len(record.register)) + 24
-        if size > _LARGE_BYTES and (self._full_at == context.now or self._preparing_bytes() > TURN_BYTES_MAX):
+        size = len(chain.key) + (self._records.mean_bytes if record is None else len(record.register)) + ROW_BYTES
+        if size > LARGE_BYTES and (self._full_at == context.now or self._preparing_bytes() > TURN_BYTES_MAX):
             # In a moment, when others are promised.
             self._full_at = context.now
             chain.phase = BACKING_OFF
             chain.wake = context.now + context.timing.tick_s
             context.wake_by(chain.wake)
             return
-        round_ = max(chain.round_seen, self._round_min, ballots.round_of(chain.ballot))
-        if record is not None:
-            round_ = max(round_, ballots.round_of(record.promised))
-        if record is None or not record.accepted:
-            # Where the key has no record, nothing is promised up to the floor.
-            round_ = max(round_, ballots.round_of(context.floor_ballot))
+        round_ = max(chain.round_seen, ballots.round_of(chain.ballot), self.last_round(record))
         if round_ >= ballots.ROUND_MAX:
             # No peer would take a higher one, nor this node itself when it starts again. Operations time out.
             chain.phase = BACKING_OFF
@@ -466,28 +486,34 @@ class Proposer:
         self._ask_for_promises(chain, known, size)
         self.counters["prepares"] += 1
 
+    def last_round(self, record: Record | None) -> int:
+        """Which a Prepare of that key has to exceed, for all that is known here."""
+        ballot = 0 if record is None else record.promised
+        if (record is None or not record.accepted) and ballot < self._context.floor_ballot:
+            # Where the key has no record, nothing is promised up to the floor.
+            ballot = self._context.floor_ballot
+        round_ = ballot >> ballots.NODE_BITS
+        return round_ if round_ > self._round_min else self._round_min
+
     def _ask_again(self, chain: Chain) -> None:
         """The same Prepare once more. Whoever has never heard of it promises now; whoever has says so once its promise
         is on disk. A higher ballot would forbid what the first one may still get, and disks can be slow for long."""
         self.counters["prepare_retries"] += 1
         # With nothing known: the own record may be another by now than the one that promises are held against.
-        self._ask_for_promises(chain, 0, len(chain.key) + 24)
+        self._ask_for_promises(chain, 0, len(chain.key) + ROW_BYTES)
 
     def _ask_for_promises(self, chain: Chain, known: int, size: int) -> None:
         context = self._context
         chain.wake = context.now + context.patience(context.timing.resend_s, chain.attempt)
         chain.attempt += 1
         outbox = self._outbox_of(chain)
-        outbox.preparing.append(chain)
-        outbox.prepare_keys.append(chain.key)
-        outbox.prepare_ballots.append(chain.ballot)
-        outbox.known.append(known)
+        outbox.preparing.append((chain, chain.ballot, known))
         outbox.bytes += size
         self.turn_bytes += size
 
     def _preparing_bytes(self) -> int:
         """Of large records, about, for which promises are waited for."""
-        waiting = [batch.bytes for batch in self._batches.values() if batch.bytes > _LARGE_BYTES and batch.is_preparing]
+        waiting = [batch.bytes for batch in self._batches.values() if batch.bytes > LARGE_BYTES and batch.is_preparing]
         return self.turn_bytes + sum(waiting)
 
     def _renew(self, chain: Chain) -> None:
@@ -496,7 +522,7 @@ class Proposer:
         self._prepare(chain)
         self._give_back_relays(chain, chain.ballot)
 
-    def _hold(self, chain: Chain) -> None:
+    def hold(self, chain: Chain) -> None:
         """A quorum has promised: the base is what it has accepted highest; promises that come later do not count."""
         if not chain.base_version and ballots.ballot_of(chain.floor) >= chain.ballot:
             # Acceptors with a record have promised what their floor forbids. But the floor is the horizon of what
@@ -635,7 +661,7 @@ class Proposer:
         outbox.keys.append(chain.key)
         outbox.versions.append(version)
         outbox.registers.append(register)
-        size = len(chain.key) + len(register) + 24
+        size = len(chain.key) + len(register) + ROW_BYTES
         outbox.bytes += size
         self.turn_bytes += size
 
@@ -648,22 +674,13 @@ class Proposer:
         self.outboxes = {}
         self._outbox_used = None
         for outbox in outboxes.values():
-            outbox.drop_stale()
-            number = context.next_batch()
+            message, asked = outbox.seal(context.next_batch())
+            if not message.accept_keys and not message.prepare_keys:
+                continue
             own_first = outbox.kind == OWN_FIRST
-            message = Proposals(
-                number,
-                tuple(outbox.prepare_keys),
-                tuple(outbox.prepare_ballots),
-                tuple(outbox.known),
-                tuple(outbox.keys),
-                tuple(outbox.versions),
-                tuple(outbox.registers),
-                begins=own_first,
-            )
             timing = context.timing
             wake = context.now + context.patience(timing.own_first_s if own_first else timing.resend_s)
-            batch = self._batches[number] = Batch(number, outbox, message, context.now, wake)
+            batch = self._batches[message.number] = Batch(outbox, message, asked, context.now, wake)
             self.counters["proposed_steps"] += len(message.accept_keys)
             if own_first:
                 batch.unsent = message
@@ -707,16 +724,11 @@ class Proposer:
 
     # Losing, and what then.
 
-    def _give_chain(self, key: bytes) -> None:
-        """If a solo operation is under way on the key, give it a chain."""
-        record = self._records.resident.get(key)
-        if record is not None and record.solo is not None:
-            self._open(key, record)
-
     def _refused(self, batch: Batch, refusal: Refusal, kept: int = 0) -> None:
         """`kept`: the bit of the replica, where all that it has promised of this batch is on its disk."""
-        if batch.solos is not None:
-            self._give_chain(refusal.key)
+        record = self._records.resident.get(refusal.key)
+        if record is not None and record.solos is not None and record.solos in (batch.solo_steps, batch.solo_prepares):
+            self._open(record.key, record)
         flight = batch.flight(refusal.key)
         if flight is not None and (holding := flight.chain) is not None:
             if refusal.promised > holding.ballot or refusal.by_floor:

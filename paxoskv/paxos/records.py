@@ -11,7 +11,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.paxos import register
 
 if TYPE_CHECKING:
-    from paxoskv.paxos.batch import Solos
+    from paxoskv.paxos.batch import SoloPrepares, SoloSteps
 
 _BLOB_HEAD: Final = Struct(">QQ")
 
@@ -62,8 +62,8 @@ class Record:
         """A chain stands on it, or a solo operation; it must not be evicted."""
         self.solo: Operation | None = None
         """An operation on its way without a chain (see `solo`),"""
-        self.solos: Solos | None = None
-        """and the columns in which it is proposed, once it is."""
+        self.solos: SoloPrepares | SoloSteps | None = None
+        """and with which others it is prepared or proposed, once it is."""
 
     @property
     def is_void(self) -> bool:

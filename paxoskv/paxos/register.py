@@ -17,14 +17,12 @@ _HEAD: Final = Struct(">BBQQQ")
 _ENTRY: Final = Struct(">BQQ")
 # Most registers have been written through one node.
 _HEAD_AND_ENTRY: Final = Struct(">BBQQQBQQ")
+# Of the head, what a put looks at.
+_KEPT: Final = Struct(">BB16xQ")
 HEAD_BYTES: Final = _HEAD.size
 ENTRY_BYTES: Final = _ENTRY.size
 
 EMPTY: Final = b""
-_ONE_ENTRY: Final = b"\x01"
-_NEVER: Final = bytes(8)
-# By origin: no expiry, no horizon, and it as the first that the lineage names.
-_PLAIN: Final = tuple([bytes(16) + bytes((origin,)) for origin in range(256)])
 
 # The flags say that there is an expiry, so that a read need not look for one.
 _ABSENT: Final = 0
@@ -73,25 +71,34 @@ def encode(register: Register) -> bytes:
         head = _HEAD_AND_ENTRY.pack(flags, 1, register.modified, expires_at, register.horizon, origin, number, version)
     else:
         head = _HEAD.pack(flags, len(lineage), register.modified, expires_at, register.horizon)
-        head += b"".join([_ENTRY.pack(origin, *last) for origin, last in lineage.items()])
+        for origin, (number, version) in lineage.items():
+            head += _ENTRY.pack(origin, number, version)
     return head if value is None else head + value
+
+
+def beginning(horizon: int) -> bytes:
+    """What a key begins from of which no acceptor of a quorum has anything."""
+    return _HEAD.pack(_ABSENT, 0, 0, 0, horizon)
 
 
 def successor(encoded: bytes, origin: int, number: int, version: int, value: bytes) -> bytes | None:
     """What `encode` makes of the register in the bytes after a plain put, without a Register in between.
 
-    `number` is above all that this origin ever had, and the ballot above the horizon's. None where the bytes below are
-    not all there is to it: another origin in the lineage, an expiry, or nothing written yet.
+    `number` is above all that this origin ever had, and the ballot above the horizon's. None where the value expires:
+    it may have done so, which takes a step.
     """
-    if encoded[1:2] != _ONE_ENTRY:
+    flags, entries, horizon = _KEPT.unpack_from(encoded)
+    if flags == EXPIRING:
         return None
-    horizon = 0
-    if encoded[10:27] != _PLAIN[origin]:
-        # A key that began where others had been forgotten has a horizon, and keeps it.
-        if encoded[10:18] != _NEVER or encoded[26] != origin:
-            return None
-        horizon = int.from_bytes(encoded[18:26], "big")
-    return _HEAD_AND_ENTRY.pack(PRESENT, 1, version, 0, horizon, origin, number, version) + value
+    if not entries or (entries == 1 and encoded[HEAD_BYTES] == origin):
+        return _HEAD_AND_ENTRY.pack(PRESENT, 1, version, 0, horizon, origin, number, version) + value
+    end = HEAD_BYTES + entries * ENTRY_BYTES
+    at = HEAD_BYTES
+    while at < end and encoded[at] != origin:
+        at += ENTRY_BYTES
+    head = _HEAD.pack(PRESENT, entries if at < end else entries + 1, version, 0, horizon)
+    entry = _ENTRY.pack(origin, number, version)
+    return b"".join((head, encoded[HEAD_BYTES:at], entry, encoded[at + ENTRY_BYTES : end], value))
 
 
 def decode(encoded: bytes) -> Register:

@@ -46,7 +46,7 @@ class Relaying:
         self._relays: dict[int, Chain] = {}
         self._given_up: dict[int, tuple[int, list[Operation]]] = {}
         """Relays that are waited for no more, as far as their operations are unanswered: the ballot and the list."""
-        self._hints: dict[bytes, float] = {}
+        self.hints: dict[bytes, float] = {}
         """Keys of which a relay was answered, and until when the next operations had better go the same way."""
 
     @property
@@ -56,7 +56,7 @@ class Relaying:
 
     def hinted_ballot(self, chain: Chain) -> int:
         """The ballot to relay to, since that was right a moment ago; 0 for none. A hint serves once."""
-        hint = self._hints.pop(chain.key, 0.0) if self._hints else 0.0
+        hint = self.hints.pop(chain.key, 0.0) if self.hints else 0.0
         record = chain.record
         context = self._context
         if hint <= context.now or record is None:
@@ -130,9 +130,9 @@ class Relaying:
         chain.unresolved = [operation for operation in chain.unresolved if not operation.done]
         chain.phase = IDLE
         chain.attempt = 0
-        if len(self._hints) >= _HINTS_MAX:
-            self._hints.pop(next(iter(self._hints)))
-        self._hints[chain.key] = self._context.now + self._context.patience(self._context.timing.hint_s)
+        if len(self.hints) >= _HINTS_MAX:
+            self.hints.pop(next(iter(self.hints)))
+        self.hints[chain.key] = self._context.now + self._context.patience(self._context.timing.hint_s)
         self._chains.go_on(chain)
 
     def _refused(self, chain: Chain, promised: int) -> None:

@@ -1,28 +1,41 @@
-"""Operations that are alone on a key which this node holds: most of what a cluster does.
+"""Operations that are alone on their key: most of what a cluster does.
 
-What becomes of such an operation is known when it comes: it goes on from the own record, at the ballot at which that
-was accepted, and there is nobody else to answer. So it needs no chain. It travels in the columns of its batch, and is
-answered from them once a quorum has the batch. As soon as anything else happens to its key (another operation, a
-refusal, a time-out, a lost message), the proposer gives it the chain that it would have had, and goes on with that.
+What becomes of such an operation is known when it comes. It goes on from the own record: at once where the key is held
+here or begins here, and else when a quorum has promised it and has accepted nothing else. There is nobody else to
+answer. So it needs no chain: it is a row of its batch, and promises and acknowledgements count for all rows at once. As
+soon as anything else happens to its key (another operation, a refusal, another version, a time-out), the proposer gives
+it the chain that it would have had, and goes on with that.
 
 Between the two stands `Record.solo`: the operation, from its arrival until it is chosen or has a chain.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterable
 from typing import Final, Protocol
 
-from paxoskv.core import operations
-from paxoskv.core.operations import Operation
+from paxoskv.core.operations import OK, PUT, Operation
 from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
-from paxoskv.paxos.batch import AT_ONCE, BATCH_BYTES_MAX, TURN_BYTES_MAX, Batch, Outbox
-from paxoskv.paxos.chain import HOLDING, Chain, Flight, enter, lapse
+from paxoskv.paxos.batch import (
+    AT_ONCE,
+    BATCH_BYTES_MAX,
+    LARGE_BYTES,
+    OWN_FIRST,
+    ROW_BYTES,
+    TURN_BYTES_MAX,
+    Batch,
+    Outbox,
+    SoloPrepares,
+    SoloSteps,
+)
+from paxoskv.paxos.chain import HOLDING, PREPARING, Chain, Flight, enter, lapse
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.initial import InitialBallots
+from paxoskv.paxos.messages import Promised
 from paxoskv.paxos.records import Record
 
-# So many steps an operation takes at the most, with what expires before and after it.
+# An operation takes three steps at the most, with what expires before and after it.
 _STEPS_OF_ONE: Final = 3
 
 
@@ -32,12 +45,20 @@ class Turn(Protocol):
     counters: dict[str, int]
     turn_bytes: int
     """Of registers that it proposes."""
+    voting: bool
+    initial: InitialBallots
 
     def outbox(self, group: ReplicaSet, kind: int) -> Outbox:
-        """Where to put what these replicas are proposed."""
+        """Where to put what these replicas are proposed. One that is full leaves, and anything may come of that."""
 
     def touch(self, chain: Chain) -> None:
         """Look at the chain at the end of the turn."""
+
+    def hold(self, chain: Chain) -> None:
+        """A quorum has promised."""
+
+    def last_round(self, record: Record | None) -> int:
+        """Which a Prepare of that key has to exceed."""
 
 
 class SoloOperations:
@@ -48,89 +69,201 @@ class SoloOperations:
         context: Context,
         turn: Turn,
         batches: dict[int, Batch],
+        relayed: Container[bytes],
         open_chain: Callable[[bytes, Record], Chain],
     ) -> None:
-        """`batches` are those on their way; `open_chain` begins a chain, which takes the solo operation on its key."""
+        """`batches` are those on their way, `relayed` the keys whose operations may be better off at another node;
+        `open_chain` begins a chain, which takes the solo operation on its key."""
         self.arrived: list[Record] = []
         """Whose `solo` came in this turn."""
+        self.promised: list[SoloPrepares] = []
+        """That got their quorum in this turn."""
         self._context = context
         self._turn = turn
         self._on_their_way = batches
+        self._relayed = relayed
         self._open = open_chain
 
     def propose(self) -> None:
-        """Put what came in this turn into its batch: what a chain for each would, bytes and all."""
+        """Put into this turn's batches what a chain for each would, bytes and all."""
+        while self.promised:
+            self._go_on(self.promised.pop(0))
         records, self.arrived = self.arrived, []
+        last_step = ballots.STEP_MAX - _STEPS_OF_ONE
+        held: list[Record] = []
+        others: list[Record] = []
+        for record in records:
+            (held if record.held and record.accepted & ballots.STEP_MAX <= last_step else others).append(record)
+        if held:
+            self._step(held, AT_ONCE, 0)
+        if others:
+            self._take(others)
+
+    def _take(self, records: list[Record]) -> None:
+        """Come to hold these keys."""
+        turn = self._turn
+        initial = turn.initial
+        own: list[Record] = []
+        wanted: list[Record] = []
+        group: ReplicaSet | None = None
+        may_begin = False
+        for record in records:
+            if record.held or not turn.voting or record.key in self._relayed or len(record.register) > LARGE_BYTES:
+                self.give_chains((record,))
+            elif initial.is_own(record):
+                if (replicas := self._context.placement.replicas(record.key)) is not group:
+                    group, may_begin = replicas, initial.may_begin(replicas)
+                (own if may_begin else wanted).append(record)
+            else:
+                wanted.append(record)
+        if own:
+            begun = self._step(own, OWN_FIRST, 0)
+            turn.counters["initial_ballots"] += begun
+        if wanted:
+            self._prepare(wanted)
+
+    def _prepare(self, records: list[Record]) -> None:
+        context = self._context
+        turn = self._turn
+        outbox: Outbox | None = None
+        for record in records:
+            key = record.key
+            group = context.placement.replicas(key)
+            if outbox is None or outbox.group is not group or outbox.bytes > BATCH_BYTES_MAX:
+                outbox = turn.outbox(group, AT_ONCE)
+            operation = record.solo
+            if operation is None or record.solos is not None:
+                continue  # It has a chain by now; or its key was named twice.
+            round_ = turn.last_round(record)
+            if round_ >= ballots.ROUND_MAX or turn.turn_bytes > TURN_BYTES_MAX:
+                self._open(key, record)
+                continue
+            solos = outbox.solo_prepares
+            if solos is None:
+                solos = outbox.solo_prepares = SoloPrepares(context.now + context.patience(context.timing.resend_s))
+            record.solos = solos
+            solos.rows[key] = (len(solos.ballots), record, record.register)
+            solos.ballots.append(ballots.make_ballot(round_ + 1, context.node))
+            solos.known.append(record.accepted)
+            if operation.deadline < solos.deadline:
+                solos.deadline = operation.deadline
+            size = len(key) + len(record.register) + ROW_BYTES
+            outbox.bytes += size
+            turn.turn_bytes += size
+            turn.counters["prepares"] += 1
+
+    def on_promised(self, batch: Batch, bit: int, message: Promised) -> None:
+        """Count a replica's promises. Those of which it says anything else get a chain, which has not heard it yet."""
+        solos = batch.solo_prepares
+        assert solos is not None
+        known = solos.known
+        accepted = list(message.accepted[: len(known)])
+        if message.start or len(accepted) < len(known):
+            self.give_up_prepares(batch)
+            return
+        unusual = [refusal.key for refusal in message.exceptions]
+        if accepted != known:
+            unusual += [key for key, theirs, own in zip(solos.rows, accepted, known, strict=True) if theirs != own]
+        for key in unusual:
+            if (row := solos.rows.get(key)) is not None and row[1].solos is solos:
+                self._open(key, row[1])
+        solos.promises |= bit
+        if message.floor > solos.floor:
+            solos.floor = message.floor
+            self._context.note_floor(ballots.ballot_of(message.floor))
+        if solos.promises.bit_count() == batch.group.quorum:
+            batch.solo_prepares = None
+            self.promised.append(solos)
+
+    def _go_on(self, solos: SoloPrepares) -> None:
+        """Propose what a quorum has promised, as far as the own record can stand for that."""
+        floor = ballots.ballot_of(solos.floor)
+        held: list[Record] = []
+        for index, record, _ in solos.rows.values():
+            if record.solos is not solos:
+                continue
+            ballot, known = solos.ballots[index], solos.known[index]
+            if record.promised == ballot and record.accepted == known and (known or floor < ballot):
+                held.append(record)
+            else:
+                self._open(record.key, record)
+        self._step(held, AT_ONCE, solos.floor)
+
+    def _step(self, records: list[Record], kind: int, horizon: int) -> int:
+        """Propose the next step of keys that are held at the ballot which their records have promised, or at the
+        initial one. `horizon` is for those that begin. Answers how many it were."""
         context = self._context
         turn = self._turn
         node = context.node
-        replicas = context.placement.replicas
-        last_step = ballots.STEP_MAX - _STEPS_OF_ONE
-        turn_bytes = turn.turn_bytes
+        placement = context.placement
         count = 0
         outbox: Outbox | None = None
         for record in records:
+            key = record.key
+            group = placement.replicas(key)
+            if outbox is None or outbox.group is not group or outbox.bytes > BATCH_BYTES_MAX:
+                outbox = turn.outbox(group, kind)
+                solos = outbox.solo_steps = outbox.solo_steps or SoloSteps(outbox)
             operation = record.solo
             if operation is None or operation.number:
-                continue  # It has a chain by now.
-            before = record.accepted
-            if (
-                not record.held
-                or operation.done
-                or before & ballots.STEP_MAX > last_step
-                or turn_bytes > TURN_BYTES_MAX
-            ):
-                self._open(record.key, record)
+                continue  # It has a chain by now; or its key was named twice.
+            if operation.done or turn.turn_bytes > TURN_BYTES_MAX:
+                self._open(key, record)
                 continue
             operation.number = number = context.next_operation()
-            operation.exposed = record.promised
+            if record.held:
+                record.held = False
+                operation.exposed = record.promised
+                before, base = record.accepted, record.register
+            else:
+                operation.exposed = record.promised or ballots.initial_ballot(node)
+                assert operation.exposed & ballots.NODE_MAX == node, "(A3)"
+                before, base = operation.exposed << ballots.STEP_BITS, record.register or registers.beginning(horizon)
+                assert before > record.accepted, "(A3)"
             version = before + 1
             register: bytes | None = None
-            if operation.kind == operations.PUT and operation.condition is None and operation.expiry is None:
+            if operation.kind == PUT and operation.condition is None and operation.expiry is None:
                 # Most of what a cluster does is this.
                 argument = operation.argument
                 assert type(argument) is bytes
-                register = registers.successor(record.register, node, number, version, argument)
-                result = Result(operations.OK, None, version)
+                register = registers.successor(base, node, number, version, argument)
+                result = Result(OK, None, version)
             if register is None:
-                version, register, result = _evaluate(record, operation, context)
-            group = replicas(record.key)
-            if outbox is None or outbox.group is not group or outbox.bytes > BATCH_BYTES_MAX:
-                outbox = turn.outbox(group, AT_ONCE)
-                solos = outbox.begin_solos()
-            record.held = False
+                version, register, result = _evaluate(Chain(key, group, record), before, base, operation, context)
             record.solos = solos
-            solos.records.append(record)
-            solos.operations.append(operation)
-            solos.results.append(result)
+            solos.rows.append((record, operation, version, register, result))
             if operation.deadline < solos.deadline:
                 solos.deadline = operation.deadline
-            outbox.keys.append(record.key)
+            outbox.keys.append(key)
             outbox.versions.append(version)
             outbox.registers.append(register)
-            size = len(record.key) + len(register) + 24
+            size = len(key) + len(register) + ROW_BYTES
             outbox.bytes += size
-            turn_bytes += size
+            turn.turn_bytes += size
             count += 1
-        turn.turn_bytes = turn_bytes
         turn.counters["solo_operations"] += count
         turn.counters["folded_operations"] += count
+        return count
 
     def chosen(self, batch: Batch) -> None:
         """A quorum has the batch: answer those that still have no chain. The next ones go on from the records."""
-        solos, batch.solos = batch.solos, None
+        solos, batch.solo_steps = batch.solo_steps, None
         assert solos is not None
-        answer = self._context.answer
-        for record, operation, version, result in zip(
-            solos.records, solos.operations, solos.versions, solos.results, strict=False
-        ):
+        context = self._context
+        for record, operation, version, _, result in solos.rows:
             if record.solo is not operation:
                 continue
             record.solo = record.solos = None
             record.busy = False
             # Unless the own acceptor took nothing while its disk hung, or has promised the key to another node.
             record.held = record.accepted == version and record.promised == version >> ballots.STEP_BITS
-            answer(operation, result)
+            context.answer(operation, result)
+
+    def give_chains(self, records: Iterable[Record]) -> None:
+        """To the solo operations on these keys, as far as there are any."""
+        for record in records:
+            if record.solo is not None:
+                self._open(record.key, record)
 
     def hand_over(self, record: Record, chain: Chain) -> None:
         """Something else has happened to the key: give the operation that was alone on it to its chain."""
@@ -139,29 +272,44 @@ class SoloOperations:
         assert operation is not None
         self._turn.counters["solos_given_chains"] += 1
         chain.deadline = operation.deadline
+        if isinstance(solos, SoloSteps):
+            version, chain.base_register, result = solos.step(operation)
+            chain.phase = HOLDING
+            chain.own_first = solos.own_first
+            chain.ballot = ballots.ballot_of(version)
+            chain.step = version & ballots.STEP_MAX
+            flight = Flight(chain, version, chain.base_register, [(operation, result)], [])
+            chain.flights.append(flight)
+            solos.flights.append(flight)
+            return
+        chain.waiting.append(operation)
         if solos is None:
-            chain.waiting.append(operation)
             self._turn.touch(chain)
             return
-        index = solos.index(operation)
-        version = solos.versions[index]
-        chain.phase = HOLDING
-        chain.ballot = ballots.ballot_of(version)
-        chain.step = version & ballots.STEP_MAX
-        chain.base_register = solos.registers[index]
-        flight = Flight(chain, version, chain.base_register, [(operation, solos.results[index])], [])
-        chain.flights.append(flight)
-        solos.flights.append(flight)
+        index, _, chain.known_register = solos.rows[record.key]
+        chain.phase = PREPARING
+        chain.ballot = solos.ballots[index]
+        chain.attempt, chain.wake = 1, solos.wake
+        chain.promises, chain.floor = solos.promises, solos.floor
+        if solos.promises:
+            chain.base_version, chain.base_register = solos.known[index], chain.known_register
+        solos.asked.append((index, chain, chain.ballot))
+        if solos.promises.bit_count() == chain.group.quorum:
+            self._turn.hold(chain)
 
     def tick(self) -> None:
         """Have chains for what is overdue, which see to the rest."""
-        now = self._context.now
+        context = self._context
+        now = context.now
         for batch in self._on_their_way.values():
-            solos = batch.solos
+            asking = batch.solo_prepares
+            if asking is not None and (asking.wake <= now or asking.deadline <= now or context.is_alone):
+                self.give_up_prepares(batch)
+            solos = batch.solo_steps
             if solos is None or solos.deadline > now:
                 continue
             solos.deadline = float("inf")
-            for record, operation in zip(solos.records, solos.operations, strict=True):
+            for record, operation, _, _, _ in solos.rows:
                 if record.solo is not operation:
                     continue
                 if operation.deadline <= now:
@@ -169,13 +317,21 @@ class SoloOperations:
                 elif operation.deadline < solos.deadline:
                     solos.deadline = operation.deadline
 
+    def give_up_prepares(self, batch: Batch) -> None:
+        """Leave it to chains to get the promises that the batch's solo operations lack."""
+        solos, batch.solo_prepares = batch.solo_prepares, None
+        assert solos is not None
+        self.give_chains(solos.records())
 
-def _evaluate(record: Record, operation: Operation, context: Context) -> tuple[int, bytes, Result]:
-    """Have a chain that begins and ends with this operation; its version, its register and the operation's result."""
-    chain = Chain(record.key, context.placement.replicas(record.key), record)
-    chain.ballot = record.promised
-    chain.step = record.accepted & ballots.STEP_MAX
-    tail = chain.tail = registers.decode(record.register)
+
+def _evaluate(
+    chain: Chain, version: int, base: bytes, operation: Operation, context: Context
+) -> tuple[int, bytes, Result]:
+    """Have a chain that stands at that version and ends with this operation; its version and its register then, and the
+    operation's result."""
+    chain.ballot = operation.exposed
+    chain.step = version & ballots.STEP_MAX
+    tail = chain.tail = registers.decode(base)
     result = enter(chain, context.node, operation, context.value_bytes_max, context.wall_ms)
     if tail.expires_at:
         lapse(chain, context.wall_ms)

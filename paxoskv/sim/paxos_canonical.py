@@ -19,7 +19,7 @@ from msgspec.structs import astuple
 
 from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.batch import Batch
+from paxoskv.paxos.batch import Batch, SoloPrepares
 from paxoskv.paxos.chain import Chain, RelayJob
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.directed import Directed
@@ -85,6 +85,7 @@ _IGNORED: Final = frozenset(
         "_preparing_by_key",
         "_read",
         "_records",
+        "_relayed",
         "_renew",
         "_runs",
         "_settle",
@@ -406,6 +407,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (Context, "up"): _nodes,
     (Batch, "acks"): _bits,
     (Chain, "promises"): _bits,
+    (SoloPrepares, "promises"): _bits,
     (ReadBatch, "answers"): _by_node,
     (KeyRead, "holders"): _bits,
     (KeyRead, "asked"): _bits,

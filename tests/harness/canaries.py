@@ -198,9 +198,9 @@ PAXOS = (
     Canary(
         "failed condition answered without a quorum",
         "B2",
-        _SOLOS + "propose",
-        "solos.results.append(result)",
-        "solos.results.append(result)\n        if result.status:\n            context.answer(operation, result)",
+        _SOLOS + "_step",
+        "record.solos = solos",
+        "record.solos = solos\n        if result.status:\n            context.answer(operation, result)",
     ),
     Canary(
         "failed condition leaves no trace",
@@ -331,7 +331,7 @@ PAXOS = (
     Canary(
         "nobody wakes the chain that a promise completed",
         "liveness",
-        _PROPOSER + "_hold",
+        _PROPOSER + "hold",
         "if not chain.touched:",
         "if False:",
     ),
@@ -345,16 +345,16 @@ PAXOS = (
     Canary(
         "initial ballots are anybody's",
         "section 3",
-        _INITIAL + "may_begin",
-        "or context.placement.home(chain.key) != context.node",
+        _INITIAL + "is_own",
+        " and context.placement.home(record.key) == context.node",
         "",
     ),
     Canary(
         "an initial ballot begins twice",
         "section 3",
-        _INITIAL + "may_begin",
-        "or record.promised\n",
-        "\n",
+        _INITIAL + "is_own",
+        "not record.promised and ",
+        "",
     ),
     Canary(
         "what was read as expired is deleted whatever stands",

@@ -12,7 +12,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.placement import EveryNode
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos import proposer
+from paxoskv.paxos import proposer, solo
 from paxoskv.paxos.batch import Batch
 from paxoskv.paxos.chain import PREPARING
 from paxoskv.paxos.engine import PaxosEngine
@@ -360,7 +360,8 @@ def test_what_waits_for_large_records_is_not_counted_for_each_of_them(monkeypatc
     cluster.submit(1, *[Operation(operations.PUT, key, b"v" * 200, deadline=1e9) for key in keys])
     cluster.settle(5.0)
     # As if each had 64 KB, and 512 of them fitted.
-    monkeypatch.setattr(proposer, "_LARGE_BYTES", 100)
+    monkeypatch.setattr(proposer, "LARGE_BYTES", 100)
+    monkeypatch.setattr(solo, "LARGE_BYTES", 100)
     monkeypatch.setattr(proposer, "TURN_BYTES_MAX", 512 * 250)
     monkeypatch.setattr(proposer, "BATCH_BYTES_MAX", 8 * 250)
     cluster.submit(2, *[Operation(operations.DELETE, key, deadline=1e9) for key in keys])

@@ -16,6 +16,7 @@ from paxoskv.paxos.initial import InitialBallots
 from paxoskv.paxos.records import Record
 
 PLACEMENT = EveryNode((1, 2, 3))
+GROUP = PLACEMENT.replicas(b"")
 TIMING = Timing()
 
 
@@ -50,64 +51,62 @@ def test_every_node_is_home_to_some_keys_and_says_the_same() -> None:
     assert all(others.home(key) == PLACEMENT.home(key) for key in names(2))
 
 
-def test_only_what_was_never_used_is_begun(initial: InitialBallots) -> None:
+def test_only_what_was_never_used_is_begun() -> None:
+    may_begin = Cluster().engine(1).proposer._may_begin
     key = names(1)[0]
-    assert initial.may_begin(fresh(key))
-    assert not initial.may_begin(fresh(names(2)[0]))
-    assert not initial.may_begin(Chain(key, PLACEMENT.replicas(key), None))  # Nobody knows.
+    assert may_begin(fresh(key))
+    assert not may_begin(fresh(names(2)[0]))
+    assert not may_begin(Chain(key, PLACEMENT.replicas(key), None))  # Nobody knows.
     promised, lost, heard = fresh(key), fresh(key), fresh(key)
     assert promised.record is not None
     promised.record.promised = 1 << 8 | 2
     lost.ballot = 1
     heard.round_seen = 1
-    assert not any(map(initial.may_begin, (promised, lost, heard)))
+    assert not any(map(may_begin, (promised, lost, heard)))
 
 
 def test_a_disk_that_has_not_answered_for_a_while_is_not_waited_for(initial: InitialBallots) -> None:
-    chain = fresh(names(1)[0])
     initial.journaling_since = 10.0 - TIMING.own_first_lag_s / 2
-    assert initial.may_begin(chain)
+    assert initial.may_begin(GROUP)
     initial.journaling_since = 10.0 - 2 * TIMING.own_first_lag_s
-    assert not initial.may_begin(chain)
+    assert not initial.may_begin(GROUP)
 
 
 def test_a_disk_that_is_slow_in_the_mean_is_not_waited_for(initial: InitialBallots) -> None:
     """Alone, each Accept would find a disk that owes nothing, and wait for it."""
-    chain = fresh(names(1)[0])
     initial.disk_took(initial._context.now - 0.05)
-    assert initial.may_begin(chain)  # Once is no mean.
+    assert initial.may_begin(GROUP)  # Once is no mean.
     initial.disk_took(initial._context.now - 0.05)
-    assert not initial.may_begin(chain)
+    assert not initial.may_begin(GROUP)
     context = initial._context
     context.now += TIMING.own_first_pause_s
-    assert initial.may_begin(chain)
+    assert initial.may_begin(GROUP)
     for _ in range(100):
         initial.disk_took(context.now - 0.001)
-    assert initial.may_begin(chain)
+    assert initial.may_begin(GROUP)
 
 
 def test_where_every_majority_needs_the_own_disk_its_speed_does_not_matter(initial: InitialBallots) -> None:
     """Asking the others first would need it twice."""
-    chain = fresh(names(1)[0])
     initial._context.up.discard(3)
     for _ in range(10):
         initial.disk_took(initial._context.now - 0.05)
     initial.journaling_since = 10.0 - 2 * TIMING.own_first_lag_s
-    assert initial.may_begin(chain)
+    assert initial.may_begin(GROUP)
     initial.journaling_since = 10.0 - 2 * TIMING.resend_s
-    assert not initial.may_begin(chain)  # It hangs.
+    assert not initial.may_begin(GROUP)  # It hangs.
 
 
 def test_below_a_floor_nothing_is_begun(initial: InitialBallots) -> None:
     initial.floor = 5 << 28
-    assert not initial.may_begin(fresh(names(1)[0]))
+    assert not initial.may_begin(GROUP)
 
 
 def test_where_nodes_were_replaced_nothing_is_begun(initial: InitialBallots) -> None:
     """Keys had other homes, who may have begun them; and who has just joined does not have all that others know."""
     context = initial._context
     for context.founding, context.joining in ((False, False), (True, True), (False, True)):
-        assert not initial.may_begin(fresh(names(1)[0]))
+        assert not initial.may_begin(GROUP)
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 5])

@@ -41,12 +41,14 @@ def test_what_is_decoded_is_what_was_encoded(given_register: Register) -> None:
 
 @st.composite
 def plain(draw: st.DrawFn) -> Register:
-    """Mostly one that was written by ORIGIN alone, and has nothing but a value."""
+    """Mostly one that was written by few origins, and has nothing but a value."""
     found = draw(made())
     if draw(st.booleans()):
         found.horizon, found.expires_at = draw(st.sampled_from((0, 2**28 + 1))), 0
     if draw(st.booleans()):
-        found.lineage = {ORIGIN: (draw(st.integers(0, 9)), found.modified)}
+        found.lineage = draw(st.dictionaries(st.integers(1, 3), st.tuples(u64, u64)))
+    if ORIGIN in found.lineage:
+        found.lineage[ORIGIN] = (draw(st.integers(0, 9)), found.modified)
     return found
 
 
@@ -61,15 +63,11 @@ def test_a_plain_put_on_the_bytes_is_the_one_on_the_register(
     if ballots.ballot_of(before.horizon) >= ballot:
         before.horizon = 0  # Nobody holds a key at a ballot that is not above its horizon's.
     encoded = register.encode(before)
-    is_plain = not before.expires_at and list(before.lineage) == [ORIGIN]
+    is_plain = not before.expires_at
     enter(chain, ORIGIN, operation, 1000, wall_ms=0)
     version = ballot << ballots.STEP_BITS | step + 1
     found = register.successor(encoded, ORIGIN, number, version, value)
     assert found == (register.encode(before) if is_plain else None)
-
-
-def test_nothing_written_yet_has_no_successor() -> None:
-    assert register.successor(register.EMPTY, ORIGIN, 1, 1, b"x") is None
 
 
 @given(st.binary(max_size=80))

@@ -257,7 +257,6 @@ def test_a_key_that_was_promised_since_the_operation_came_is_asked_for_again() -
     [prepare] = cluster.of(2, 1, Proposals)
     cluster.engine(1).submit([operation], cluster.now)
     cluster.deliver(prepare)
-    assert solos(cluster) == 0
     assert [packet.message.accept_keys for packet in cluster.of(1, 3, Proposals)] in ([], [()])  # type: ignore[union-attr]
     cluster.settle()
     assert None not in [cluster.result(each) for each in (other, operation)]
