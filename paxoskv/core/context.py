@@ -134,9 +134,9 @@ class EngineContext(Generic[MessageT]):
                     self.answers.append((operation, result))
 
     def end_turn(self, effects: Effects[MessageT]) -> None:
-        """Hand over what goes to each peer, and who is answered what."""
-        effects.sends, self.sends = self.sends, {}
-        effects.answers, self.answers = self.answers, []
+        """Hand over what goes to each peer, and who is answered what, for the empty ones that `effects` has."""
+        effects.sends, self.sends = self.sends, effects.sends
+        effects.answers, self.answers = self.answers, effects.answers
         self.owed_bytes = 0
 
 

@@ -51,8 +51,8 @@ class Acceptor:
         registers: list[bytes | None] = []
         refusals: list[Refusal] = []
         wait = 0
-        for key, ballot, known_version in zip(keys, prepared, known, strict=True):
-            record = resident[key]
+        for index, key in enumerate(keys):
+            record, ballot = resident[key], prepared[index]
             record.used = True
             # An equal ballot is refused too (strictness). A proposer that forgot its rounds in a crash would use one
             # again, and two chains under one ballot break (A3).
@@ -64,19 +64,21 @@ class Acceptor:
                     # Who asks twice takes this answer to mean that the promise has left, which waits for the disk.
                     wait = record.sequence
                 continue
-            if record.promised == 0 and ballot <= ballots.ballot_of(self.floor):
+            if not record.promised and ballot <= ballots.ballot_of(self.floor):
                 accepted.append(0)
                 registers.append(None)
                 refusals.append(Refusal(key, ballots.ballot_of(self.floor), True))
                 continue
             accepted.append(record.accepted)
-            registers.append(record.register if record.accepted != known_version else None)
+            registers.append(record.register if record.accepted != known[index] else None)
             wait = self.sequence
-            if record.sequence != wait or record.state != DIRTY:
+            if record.shadow is None and record.state == DIRTY:
+                record.sequence = wait  # What reads see stays as it is.
+            elif record.sequence != wait or record.state != DIRTY:
                 self._touch(record)
             record.promised = ballot
             record.held = False
-            assert ballots.ballot_of(record.accepted) <= record.promised, "(A2)"
+            assert record.accepted >> ballots.STEP_BITS <= ballot, "(A2)"
         return accepted, registers, refusals, wait
 
     def accept(
@@ -92,8 +94,10 @@ class Acceptor:
         refusals: list[Refusal] = []
         wait = 0
         size = 0
-        found = map(records.resident.__getitem__, keys)
-        for record, version, register in zip(found, versions, registers, strict=True):
+        resident = records.resident
+        changed = self._changed
+        for index, key in enumerate(keys):
+            record, version, register = resident[key], versions[index], registers[index]
             ballot = version >> ballots.STEP_BITS
             if ballot < record.promised:
                 if version <= record.accepted and ballot == ballots.ballot_of(record.accepted) and not begin:
@@ -113,10 +117,15 @@ class Acceptor:
                 if record.sequence > wait:
                     wait = record.sequence
                 continue
-            if record.promised == 0 and version <= self.floor:
+            if not record.promised and version <= self.floor:
                 refusals.append(Refusal(record.key, ballots.ballot_of(self.floor), True))
                 continue
-            if record.sequence != sequence or record.state != DIRTY:
+            if record.shadow is None and record.state == DIRTY:
+                # As `_touch` has it, without a call for nearly every write on every node.
+                record.shadow = (0, record.accepted, record.register, None)
+                record.sequence = sequence
+                changed.append(record)
+            elif record.sequence != sequence or record.state != DIRTY:
                 self._touch(record)
             wait = sequence
             if record.promised != ballot:
@@ -252,8 +261,8 @@ class Acceptor:
 
         Once for each turn, and once more when a checkpoint's slice comes in between.
         """
-        older = record.shadow if record.sequence > self.durable else None
-        record.shadow = (record.sequence, record.accepted, record.register, older)
+        older = record.shadow
+        record.shadow = (0 if older is None else record.sequence, record.accepted, record.register, older)
         record.sequence = self.sequence
         self._changed.append(record)
         if record.state != DIRTY:
@@ -276,11 +285,11 @@ class Acceptor:
                 registers.append(EMPTY)
                 continue
             record.used = record.used or use
-            if record.sequence <= durable:
+            state = record.shadow
+            if state is None:
                 versions.append(record.accepted)
                 registers.append(record.register)
                 continue
-            state = record.shadow
             while state is not None and state[0] > durable:
                 state = state[3]
             assert state is not None, "what is not durable has a shadow"

@@ -148,5 +148,9 @@ class Context(EngineContext[Message]):
 
         Not for ever: what was lost while a link was bad is asked for soon after it has become good.
         """
-        least = max(seconds, 4 * self.round_s)
+        least = 4 * self.round_s
+        if least < seconds:
+            least = seconds
+        if not attempt:
+            return least
         return min(least * 2.0 ** min(attempt, 6), max(least, self.timing.patience_s_max))

@@ -173,8 +173,9 @@ class PaxosEngine:
         resident = records.resident
         solos = self.proposer.solos.arrived
         chains = self.proposer.chains
+        count = 0
         for operation in operations_:
-            self.counters["operations"] += 1
+            count += 1
             if not context.admit(operation):
                 continue
             record = resident.get(operation.key)
@@ -192,6 +193,7 @@ class PaxosEngine:
                     self.proposer.submit(operation, record)
                 continue
             self._park(operation)
+        self.counters["operations"] += count
 
     def scan(self, operation: ScanOperation, now: float) -> None:
         context = self.context
@@ -361,8 +363,9 @@ class PaxosEngine:
             )
             # After the promises: an acknowledged batch that everybody has is forgotten.
             answers.append(Accepted(message.number, tuple(refused)))
-            wait = max(wait, accept_wait)
-            refusals = refusals + refused
+            if accept_wait > wait:
+                wait = accept_wait
+            refusals += refused
         if wait == acceptor.sequence:
             self._journal(message)
         if wait <= acceptor.durable:
@@ -522,7 +525,7 @@ class PaxosEngine:
 
     def wall(self, milliseconds: int) -> None:
         # A clock before 1970 says nothing, and is no reason to write what no node would decode.
-        self.context.wall_ms = max(0, milliseconds)
+        self.context.wall_ms = milliseconds if milliseconds > 0 else 0
 
     def owes(self, value_bytes: int) -> None:
         self.context.owed_bytes = value_bytes
@@ -663,7 +666,7 @@ class PaxosEngine:
         context = self.context
         if self._tick_at > context.now + context.timing.tick_s:
             self._tick_at = self._next_tick()
-        soonest = min(self._tick_at, context.wake_at)
+        soonest = self._tick_at if self._tick_at < context.wake_at else context.wake_at
         return None if soonest == _NEVER else soonest
 
     def _next_tick(self) -> float:
@@ -731,9 +734,12 @@ class PaxosEngine:
             if self.pages.ready:
                 context.wake_by(context.now)
         # A vote of the own acceptor, or its own copy, can answer a get at once, so that there may be some again.
-        while self.proposer.busy or self.directed.queues or self.reader.busy or context.has_inner:
-            context.take_inner()
+        while True:
+            if context.inner:
+                context.take_inner()
             self.proposer.advance()
+            if not (self.directed.queues or self.reader.busy or (context.inner and context.has_inner)):
+                break
             self.directed.flush()
             self.reader.flush()
         self.proposer.end_turn()
@@ -771,6 +777,8 @@ def _promised(
     floor: int,
 ) -> list[Message]:
     """The answer to a batch's Prepares, in parts that fit a frame each."""
+    if not any(registers):
+        return [Promised(message.number, 0, tuple(accepted), tuple(registers), tuple(refusals), floor)]
     bounds = [0]
     size = 0
     for index, register in enumerate(registers):

@@ -125,13 +125,11 @@ class Parking:
 
 def changes_bytes(message: Proposals | Forgets | Copied) -> int:
     """About what the changes keep in memory until they are on disk: the row, the records, and what those were."""
-    if isinstance(message, Forgets):
-        return _CHANGE_BYTES * len(message.keys)
+    if isinstance(message, Proposals):
+        size = len(message.encoded)
+        if not size:  # This node's own.
+            size = sum(map(len, message.accept_registers + message.accept_keys + message.prepare_keys))
+        return size + _CHANGE_BYTES * (len(message.accept_keys) + len(message.prepare_keys))
     if isinstance(message, Copied):
         return _CHANGE_BYTES * len(message.keys) + sum(map(len, message.registers))
-    return (
-        sum(map(len, message.accept_registers))
-        + sum(map(len, message.accept_keys))
-        + sum(map(len, message.prepare_keys))
-        + _CHANGE_BYTES * (len(message.accept_keys) + len(message.prepare_keys))
-    )
+    return _CHANGE_BYTES * len(message.keys)

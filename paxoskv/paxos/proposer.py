@@ -214,7 +214,7 @@ class Proposer:
             return
         start = message.start
         end = start + len(message.accepted)
-        refused = {refusal.key for refusal in message.exceptions}
+        refused = {refusal.key for refusal in message.exceptions} if message.exceptions else ()
         bit = 1 << sender
         if batch.solo_prepares is not None:
             self.solos.on_promised(batch, bit, message)

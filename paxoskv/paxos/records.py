@@ -55,6 +55,7 @@ class Record:
         self.register = register.EMPTY
         self.sequence = 0
         self.shadow: Shadow | None = None
+        """None where `accepted` and `register` are on disk."""
         self.held = False
         self.state = BLANK
         self.used = True
@@ -147,14 +148,12 @@ class Records(RecordCache[Record]):
         """Which of the keys must be loaded before their records can be used. Records that are known not to exist are
         created."""
         resident = self.resident
-        if all(map(resident.__contains__, keys)):
-            return []
-        missing = []
-        for key in dict.fromkeys(keys):
+        missing: dict[bytes, None] = {}
+        for key in keys:
             if key in resident:
                 continue
             if self._has_none(key):
                 self.add(Record(key))
             else:
-                missing.append(key)
-        return missing
+                missing[key] = None
+        return [*missing]

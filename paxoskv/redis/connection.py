@@ -156,7 +156,7 @@ class RedisConnection(asyncio.Protocol):
         at_first = self._sessions.commands_processed
         while True:
             # Mostly there is nothing to answer: a command has just come, or has just gone to the engine.
-            if not calls or calls[0].reply is not None:
+            if calls[0].reply is not None if calls else self._ended or self._half_closed:
                 self._answer()
             before = len(commands)
             if before:
@@ -169,7 +169,7 @@ class RedisConnection(asyncio.Protocol):
             if self._submitting:
                 operations, self._submitting = self._submitting, []
                 self._host.submit(operations)
-            if len(commands) == before:
+            if len(commands) == before or (not commands and calls[0].reply is None):
                 break
             if commands and self._sessions.commands_processed - at_first >= _COMMANDS_AT_ONCE:
                 self._resume_soon()
@@ -409,7 +409,7 @@ class RedisConnection(asyncio.Protocol):
         calls = self._calls
         ready: list[bytes] = []
         while calls and (reply := calls[0].reply) is not None:
-            if reply[:1] == b"-":
+            if reply and reply[0] == _ERROR:
                 self._sessions.error_replies += 1
             if not calls.popleft().silent:
                 ready.append(reply)
@@ -481,6 +481,7 @@ class _Farewell(asyncio.Protocol):
 _NOTHING: Final = Result(0, None, 0)
 _UNDER_WAY: Final = Operation(GET, b"")
 _ONE_ELSE: Final = -1
+_ERROR: Final = ord("-")
 # Without it, which only Linux has, one learns of resets alone.
 _POLLRDHUP: Final[int] = getattr(select, "POLLRDHUP", 0)
 _GIVEN_UP: Final = replies.error("UNKNOWN given up half-way: the client closed the connection, or its own half of it")

@@ -183,10 +183,12 @@ def _short(data: bytes, commands: list[list[bytes]]) -> int:
         end = at + 1 + 2 * count
         if end > last:
             break
-        command = lines[at + 2 : end : 2]
-        if [*map(len, command)] != [*map(length_of, lines[at + 1 : end : 2])]:
+        line = at + 1
+        while line < end and length_of(lines[line]) == len(lines[line + 1]):
+            line += 2
+        if line < end:
             break
-        commands.append(command)
+        commands.append(lines[at + 2 : end : 2])
         at = end
     return len(data) if at == last and not lines[last] else sum(map(len, lines[:at])) + 2 * at
 

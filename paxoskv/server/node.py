@@ -11,7 +11,7 @@ import random
 import resource
 import time
 from collections.abc import Sequence
-from typing import Any, Final, cast
+from typing import Any, Final
 
 import msgpack
 
@@ -314,7 +314,8 @@ class Node:
             waiting: list[ClientConnection | RedisConnection] = []
             for operation, result in effects.answers:
                 # A connection of either kind, or what takes a scan's page in the place of one and has nothing to flush.
-                connection, identifier = cast("tuple[Any, Any]", operation.reply)
+                reply: Any = operation.reply
+                connection, identifier = reply
                 if connection.completed(identifier, result):
                     waiting.append(connection)
             for connection in waiting:

@@ -37,7 +37,7 @@ _FILES: Final = ctypes.c_long(2)
 # One mapping for both rings, and IORING_OP_WRITE.
 _FEATURES: Final = 1 | 8
 _ENTRIES_AT: Final = 0x10000000
-_ENTRY: Final = struct.Struct("<BBHiQQIIQHHiQQ")
+_ENTRY: Final = struct.Struct("<B3xiQQI36x")
 _WRITE: Final = 23
 _COMPLETION: Final = struct.Struct("<QiI")
 _NUMBER: Final = struct.Struct("<I")
@@ -129,7 +129,7 @@ class DirectFile:
         self._buffer[begin:end] = body
         # Behind the end lies what was there before, up to the block's end.
         self._size = size = -(-end // BLOCK_BYTES) * BLOCK_BYTES
-        _ENTRY.pack_into(self._entry, 0, _WRITE, 0, 0, self._file, offset, self._address, size, *(0,) * 7)
+        _ENTRY.pack_into(self._entry, 0, _WRITE, self._file, offset, self._address, size)
         self._gate.when_open(self._begin)
 
     def close(self) -> None:

@@ -97,8 +97,8 @@ class Journal:
 
     def place(self, size: int) -> int | None:
         """The offset for the next record with so many bytes in it; None if there is no room until `trim` or `grown`."""
-        assert _room(size) <= EXTENT_BYTES, "a part fits into an extent"
-        if self._at + _room(size) > EXTENT_BYTES:
+        if self._at + _HEAD.size + size > EXTENT_BYTES:
+            assert _room(size) <= EXTENT_BYTES, "a part fits into an extent"
             free = self._free()
             if free is None:
                 return None

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-import msgpack
+import msgspec
 
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import datafile, durable, health, journal
@@ -29,8 +29,7 @@ GATHER_TRIES = 8
 """So many times in a row nothing may come of it; then rows are committed at once, until two of them meet again."""
 SAMPLES = 1024
 
-# Making one takes half as long as packing a small group does.
-_PACKER: Final = msgpack.Packer()
+_ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 def _ignore(_sequence: int) -> None:
@@ -166,7 +165,7 @@ class Writer:
             self._rows_bytes -= size
             rows, sequences = rows[:count], sequences[:count]
         self._group = (rows, sequences)
-        self._parts = journal.parts_of(_PACKER.pack(rows))
+        self._parts = journal.parts_of(_ENCODER.encode(rows))
         self._part = 0
         self._write()
 
@@ -196,7 +195,9 @@ class Writer:
                 self._busy = False
                 self._health.fail(failure)
         else:
-            self.journal.add(len(self._parts[self._part]))
+            size = len(self._parts[self._part])
+            self.journal.add(size)
+            self._bytes_committed += size
             self._part += 1
             if self._part < len(self._parts):
                 self._write()
@@ -211,7 +212,6 @@ class Writer:
         self._began = None
         self._commits += 1
         self._rows_committed += len(rows)
-        self._bytes_committed += sum(map(len, self._parts))
         self._parts = ()
         self.is_full = False
         self._busy = False

@@ -139,7 +139,7 @@ PAXOS = (
         "if record.sequence > wait:",
         "if False:",
     ),
-    Canary("reads see what is not on disk", "D1", _ACCEPTOR + "read", "if record.sequence <= durable:", "if True:"),
+    Canary("reads see what is not on disk", "D1", _ACCEPTOR + "read", "if state is None:", "if True:"),
     Canary("promise check skipped on accept", "A1", _ACCEPTOR + "accept", "if ballot < record.promised:", "if False:"),
     Canary(
         "equal ballot promised",
