@@ -52,9 +52,11 @@ def lifetime_ms_of(ttl: float | None) -> int | None:
 
 def expiry_of(ttl: float | None, keep_ttl: bool) -> tuple[Expiry, int | None]:
     """What a value that is set gets: an expiry, and a time to live in milliseconds that stands in place of it."""
-    if keep_ttl and ttl is not None:
+    if ttl is None:
+        return operations.KEEP if keep_ttl else None, None
+    if keep_ttl:
         raise BadRequest("give ttl or keep_ttl, not both")
-    return operations.KEEP if keep_ttl else None, lifetime_ms_of(None if ttl == math.inf else ttl)
+    return None, lifetime_ms_of(None if ttl == math.inf else ttl)
 
 
 def version_of(if_version: int | None) -> int | None:

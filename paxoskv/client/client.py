@@ -41,6 +41,8 @@ _OTHERS_S_MIN: Final = 0.01
 _OTHERS_S_MAX: Final = 0.1
 # A write that was refused is not tried again with less time than this left.
 _ATTEMPT_S_MIN: Final = 0.2
+# `arguments` has looked at all that goes with these.
+_WELL_FORMED: Final = (operations.GET, operations.PUT)
 
 
 class Client:
@@ -64,7 +66,9 @@ class Client:
         self._timeout = seconds_of(timeout)
         self._preferred = _choose(self._links, prefer)
         # In an order that does not depend on the order in which this client was told of them.
-        self._ring = sorted(self._links, key=lambda link: (link.host, link.port))
+        ring = sorted(self._links, key=lambda link: (link.host, link.port))
+        self._orders = [ring[home:] + ring[:home] for home in range(len(ring))]
+        """Whom to ask first, and whom then, by a key's home."""
         self._closing = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop that it began in, and where its connections are."""
@@ -153,7 +157,7 @@ class Client:
 
     async def get(self, key: Data, *, timeout: float | None = None) -> Entry:
         """The key's value and version, linearizable."""
-        _, value, version, *_ = await self._call(operations.GET, key, None, None, timeout)
+        value, version = (await self._call(operations.GET, key, None, None, timeout))[1:3]
         assert not isinstance(value, int)
         return Entry(value, version)
 
@@ -173,8 +177,9 @@ class Client:
         infinity, a former time to live is forgotten, unless `keep_ttl` says that it stays. Raises ConditionFailed, with
         the current value and version, if the key has another version.
         """
-        data, expiry, condition = bytes_of(value, "value"), expiry_of(ttl, keep_ttl), version_of(if_version)
-        return (await self._call(operations.PUT, key, data, condition, timeout, *expiry))[2]
+        data, condition = bytes_of(value, "value"), version_of(if_version)
+        expiry, lifetime_ms = expiry_of(ttl, keep_ttl)
+        return (await self._call(operations.PUT, key, data, condition, timeout, expiry, lifetime_ms))[2]
 
     async def expire(
         self, key: Data, ttl: float, *, if_version: int | None = None, timeout: float | None = None
@@ -382,7 +387,7 @@ class Client:
         lifetime_ms: int | None = None,
     ) -> Answered:
         key = bytes_of(key, "key")
-        if not operations.is_well_formed(
+        if kind not in _WELL_FORMED and not operations.is_well_formed(
             kind, argument, condition, expiry if lifetime_ms is None else operations.EXPIRY_MAX
         ):
             # A node would close the connection, to the harm of other calls.
@@ -412,7 +417,8 @@ class Client:
         read: Read | None,
     ) -> Answered:
         """Ask one node after the other, as far as that is safe. `read` is that of a get."""
-        loop = asyncio.get_running_loop()
+        loop = self._loop
+        assert loop is not None
         deadline = loop.time() + seconds
         avoid: set[Link] = set()
         silent: set[Link] = set()
@@ -469,9 +475,9 @@ class Client:
                 answer = await link.read(key, _patience(left), left, read)
             else:
                 answer = await link.exchange(kind, key, argument, condition, left, expiry, lifetime_ms)
-            status, value, version = answer[:3]
-            if 0 <= status < operations.CONDITION_FAILED:
+            if 0 <= answer[0] < operations.CONDITION_FAILED:
                 return _checked(kind, answer)
+            status, value, version = answer[:3]
             if status == UNSENT:
                 error = Unavailable(f"{link.address}: {answers.text_of(value)}; it was not sent")
             elif status == LOST:
@@ -514,14 +520,11 @@ class Client:
             preferred = self._favoured
         if preferred is not None and preferred.usable and preferred not in avoid:
             return preferred
-        ring = self._ring
-        start = home_index(key, len(ring))
         fallback = None
-        for index in range(start, start + len(ring)):
-            link = ring[index % len(ring)]
+        for link in self._orders[home_index(key, len(self._orders))]:
             if link in avoid or link.connection is None:
                 continue
-            if link.usable and not link.health.avoids(kind == operations.GET):
+            if not link.connection.suspect and not link.health.avoids(kind == operations.GET):
                 return link
             if fallback is None or (link.usable and not fallback.usable):
                 fallback = link
@@ -587,7 +590,7 @@ def _checked(kind: int, answer: Answered) -> Answered:
 
 def _patience(seconds: float) -> float:
     """How much of the time that is left one node gets, where another one can be asked after it."""
-    return max(seconds / 3, min(seconds, 0.25))
+    return seconds / 3 if seconds > 0.75 else min(seconds, 0.25)
 
 
 def _choose(links: list[Link], prefer: str | int | None) -> Link | None:

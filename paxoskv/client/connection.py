@@ -71,7 +71,7 @@ class Connection(asyncio.Protocol):
         self._on_lost = on_lost
         self._introduced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._frames = framing.FrameBuffer(framing.FRAME_BYTES_CEILING - 1)
-        self._loop = asyncio.get_running_loop()
+        self.loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._last_id = 0
         self._heard_at = 0.0
@@ -147,13 +147,13 @@ class Connection(asyncio.Protocol):
         self._requests_bytes = size
         if not self._flushing:
             self._flushing = True
-            now = self._waiting_since = self._loop.time()
+            now = self._waiting_since = self.loop.time()
             if len(self.in_flight) == 1 and now - self._heard_at > _PAUSE_S:
                 # Nobody may have looked at the socket for long. The loop does once more before anything is written:
                 # what meets a connection that has ended by then certainly did not happen.
-                self._loop.call_soon(self._loop.call_soon, self.flush)
+                self.loop.call_soon(self.loop.call_soon, self.flush)
             else:
-                self._loop.call_soon(self.flush)
+                self.loop.call_soon(self.flush)
         if size > _FRAME_BYTES:
             self.flush()
         return identifier
@@ -193,7 +193,7 @@ class Connection(asyncio.Protocol):
         if requests and self._transport is not None and not self._transport.is_closing():
             self._requests = []
             self._requests_bytes = 0
-            waited_s = self._loop.time() - self._waiting_since
+            waited_s = self.loop.time() - self._waiting_since
             if waited_s > _PAUSE_S:
                 requests = self._without_expired(requests, waited_s)
             if requests:
@@ -239,7 +239,7 @@ class Connection(asyncio.Protocol):
         if self.closed or self._transport is None:
             raise NotReached(f"{self.address}: {self._reason}")
         identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
-        future = self._asked[identifier] = self._loop.create_future()
+        future = self._asked[identifier] = self.loop.create_future()
         self._transport.write(framing.pack((*head, identifier, *rest)))
         try:
             return await future
@@ -276,7 +276,7 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         self.suspect = self._leaving
         self.heard = True
-        self._heard_at = self._loop.time()
+        self._heard_at = self.loop.time()
         try:
             for body in self._frames.feed(data):
                 if body[:2] == wire.ANSWERS_BEGIN:

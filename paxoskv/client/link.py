@@ -1,5 +1,8 @@
 """One node of the cluster, as a client sees it."""
 
+# Or each call would evaluate those of the functions that it makes.
+from __future__ import annotations
+
 import asyncio
 import collections
 import contextlib
@@ -11,6 +14,7 @@ from typing import Any, Final, TypeVar
 
 from paxoskv.client.answers import Answered
 from paxoskv.client.connection import LOST, Connection, explain
+from paxoskv.client.deadlines import Deadlines, after
 from paxoskv.client.health import Health
 from paxoskv.client.names import Name
 from paxoskv.core import operations
@@ -39,7 +43,7 @@ _MARGIN_S: Final = 0.05
 class Hooks:
     """What a client hears of its links."""
 
-    admit: Callable[["Link", Connection], bool]
+    admit: Callable[[Link, Connection], bool]
     """Whether a new connection leads to the cluster of the others."""
     connected: Callable[[], None]
     """There is a link with a connection."""
@@ -66,7 +70,7 @@ class Read:
         """Nobody is asked any more."""
         self.answered_by = ""
 
-    def waits(self, future: "asyncio.Future[Answered]") -> None:
+    def waits(self, future: asyncio.Future[Answered]) -> None:
         """From now on it is for this that an answer is wanted."""
         self._waiting = future
         if self._answer is not None:
@@ -99,7 +103,7 @@ class Read:
         future: asyncio.Future[Answered] = loop.create_future()
         self._is_last = True
         self.waits(future)
-        timer = _after(seconds, _resolve, future, (LOST, b"no answer within %.3g s" % seconds, 0))
+        timer = after(seconds, _resolve, future, (LOST, b"no answer within %.3g s" % seconds, 0))
         try:
             return await future
         finally:
@@ -137,6 +141,8 @@ class Link:
         self._waiting: collections.deque[asyncio.Future[bool]] = collections.deque()
         self._suspected_at = 0.0
         self._verdict: asyncio.TimerHandle | None = None
+        self._write_deadlines = Deadlines()
+        self._read_deadlines = Deadlines()
         self._reads: set[asyncio.Future[Answered]] = set()
         """Gets that wait for this node."""
         self._scans: set[asyncio.Future[Page]] = set()
@@ -327,7 +333,7 @@ class Link:
         """Send one operation, and wait so long for its answer; LOST as status when none came."""
         connection = self.connection
         assert connection is not None
-        loop = asyncio.get_running_loop()
+        loop = connection.loop
         future: asyncio.Future[Answered] = loop.create_future()
 
         def answered(status: int, value: Argument, version: int, *expiry: int) -> None:
@@ -345,17 +351,18 @@ class Link:
 
         timeout_ms = node_timeout_ms(seconds)
         identifier = connection.submit(kind, key, argument, condition, timeout_ms, answered, expiry, lifetime_ms)
-        timer = _after(seconds, expired)
-        began = self._begin()
+        began = loop.time()
+        deadline = self._write_deadlines.add(began, seconds, expired)
+        is_timed = self._begin()
         try:
             answer = await future
         finally:
-            timer.cancel()
+            deadline.cancel(expired)
             connection.forget(identifier)
             if self._waiting:
                 self._wake()
         # A large value takes longer, wherever it goes.
-        if began and answer[0] >= 0 and (type(argument) is not bytes or len(argument) <= _SMALL_BYTES):
+        if is_timed and answer[0] >= 0 and (type(argument) is not bytes or len(argument) <= _SMALL_BYTES):
             self.health.took(False, loop.time() - began)
         return answer
 
@@ -363,7 +370,7 @@ class Link:
         """Send a get, and wait for `patience`; LOST as status when no answer came by then. For `seconds` it may yet."""
         connection = self.connection
         assert connection is not None
-        loop = asyncio.get_running_loop()
+        loop = connection.loop
         future: asyncio.Future[Answered] = loop.create_future()
         read.waits(future)
 
@@ -381,17 +388,18 @@ class Link:
 
         identifier = connection.submit(operations.GET, key, None, None, node_timeout_ms(seconds), answered)
         read.asked(connection, identifier)
-        timer = _after(patience, expired)
-        began = self._begin()
+        began = loop.time()
+        deadline = self._read_deadlines.add(began, patience, expired)
+        is_timed = self._begin()
         self._reads.add(future)
         try:
             answer = await future
         finally:
-            timer.cancel()
+            deadline.cancel(expired)
             self._reads.discard(future)
             if self._waiting:
                 self._wake()
-        if began and answer[0] >= 0 and not read.answered_by:
+        if is_timed and answer[0] >= 0 and not read.answered_by:
             self.health.took(True, loop.time() - began)
         return answer
 
@@ -414,7 +422,7 @@ class Link:
 
         timeout_ms = node_timeout_ms(patience)
         identifier = connection.submit_scan(start, end, cursor, keys_only, timeout_ms, limit, answered)
-        timer = _after(patience, expired)
+        timer = after(patience, expired)
         self._begin()
         self._scans.add(future)
         try:
@@ -424,12 +432,12 @@ class Link:
             self._scans.discard(future)
             connection.forget(identifier)
 
-    def _begin(self) -> float:
-        """Something was asked of the node: see whether it says anything. The time, if the answer's is to be taken."""
+    def _begin(self) -> bool:
+        """Something was asked of the node: see whether it says anything. True if the answer is to be timed."""
         health = self.health
         if health.watched is not self.connection and self.connection is not None:
             health.watch(self.connection)
-        return asyncio.get_running_loop().time() if health.samples else 0.0
+        return health.samples
 
     def _hangs(self, connection: Connection) -> None:
         """The node says nothing. Reads go elsewhere, and everything that is asked from now on."""
@@ -449,7 +457,7 @@ class Link:
         self._suspected_at = loop.time()
         if self._verdict is None:  # Else it was asked a moment ago. A node that is late needs no more work.
             connection.probe()
-            self._verdict = _after(_SILENCE_S_MAX, self._judge, connection)
+            self._verdict = after(_SILENCE_S_MAX, self._judge, connection)
 
     def _judge(self, connection: Connection) -> None:
         self._verdict = None
@@ -483,17 +491,8 @@ class Link:
 
 def node_timeout_ms(seconds: float) -> int:
     """The node's own timeout, for a caller that waits so long."""
-    return max(1, int((seconds - min(_MARGIN_S, seconds / 10)) * 1000))
-
-
-def _after(seconds: float, judge: Callable[..., object], *arguments: object) -> asyncio.TimerHandle:
-    """Have `judge` called in so long, to give up what has not come; it may be called just after it was cancelled.
-
-    A process that was stopped, as a suspended laptop is, finds its timers due before it looks at its sockets, where
-    the answers are. So the loop turns twice more: what one turn reads is handed out behind what was waiting for it.
-    """
-    loop = asyncio.get_running_loop()
-    return loop.call_later(seconds, loop.call_soon, loop.call_soon, judge, *arguments)
+    margin = _MARGIN_S if seconds > 10 * _MARGIN_S else seconds / 10
+    return int((seconds - margin) * 1000) or 1
 
 
 def _resolve(future: asyncio.Future[T], result: T) -> None:

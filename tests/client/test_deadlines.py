@@ -1,0 +1,69 @@
+"""Calls share timers, and none is given up early, much too late, or not at all."""
+
+from collections.abc import Callable
+from functools import partial
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from paxoskv.client import deadlines
+
+
+class Timer:
+    def __init__(self, at: float, fire: Callable[[], object]) -> None:
+        self.at = at
+        self.fire = fire
+        self.is_set = True
+
+    def cancel(self) -> None:
+        self.is_set = False
+
+
+class Clock:
+    def __init__(self) -> None:
+        self.now = 0.0
+        self.timers: list[Timer] = []
+
+    def after(self, seconds: float, judge: Callable[..., object], *arguments: object) -> Timer:
+        self.timers.append(Timer(self.now + seconds, partial(judge, *arguments)))
+        return self.timers[-1]
+
+    def advance(self, seconds: float) -> None:
+        end = self.now + seconds
+        for timer in sorted(self.timers, key=lambda timer: timer.at):
+            if timer.is_set and timer.at <= end:
+                self.now, timer.is_set = timer.at, False
+                timer.fire()
+        self.now = end
+
+
+# The pause before it, its timeout, and whether it is answered at once.
+CALLS = st.tuples(st.sampled_from((0, 0.001, 0.004, 1)), st.sampled_from((0.001, 1, 0.98, 5)), st.booleans())
+
+
+@given(st.lists(CALLS, max_size=20))
+def test_each_call_without_an_answer_is_given_up_in_its_time(calls: list[tuple[float, float, bool]]) -> None:
+    clock, shared = Clock(), deadlines.Deadlines()
+    late: list[float] = []
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(deadlines, "after", clock.after)
+        for pause, seconds, is_answered in calls:
+            clock.advance(pause)
+            judge = partial(lambda due: late.append(clock.now - due), clock.now + seconds)
+            deadline = shared.add(clock.now, seconds, judge)
+            if is_answered:
+                deadline.cancel(judge)
+    clock.advance(10)
+    assert len(late) == sum(not is_answered for _, _, is_answered in calls)
+    assert all(0 <= seconds <= 0.01 for seconds in late)
+
+
+def test_calls_of_one_moment_have_one_timer_and_leave_none(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock, shared = Clock(), deadlines.Deadlines()
+    monkeypatch.setattr(deadlines, "after", clock.after)
+    judges = [partial(pytest.fail, "it was answered") for _ in range(100)]
+    added = [shared.add(number * 1e-5, 5.0, judge) for number, judge in enumerate(judges)]
+    for deadline, judge in zip(added, judges, strict=True):
+        deadline.cancel(judge)
+    assert [timer.is_set for timer in clock.timers] == [False]
