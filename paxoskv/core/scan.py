@@ -248,7 +248,8 @@ class LocalPages:
                     blobs.pop(key, None)
                     unsaved.append(key)
             goes_on = until if beyond is not None else None
-            keys = sorted({*unsaved, *blobs})
+            # No key is in both, and both are in order, which the sort makes use of.
+            keys = sorted([*unsaved, *blobs])
             if len(memory) == most:
                 goes_on = after(memory[-1])
                 keys = keys[: bisect_left(keys, goes_on)]

@@ -77,9 +77,9 @@ class ReadBatch:
         self.wanted = list(wanted.values())
         self.answers: dict[int, tuple[int, ...]] = {}
         self.own: list[bytes] = []
+        """The own acceptor's registers, of the versions that it answered."""
         self.found: dict[bytes, tuple[int, bytes]] = {}
         """What the own acceptor has of each key, until its disk has brought all of them."""
-        """The own acceptor's registers, of the versions that it answered."""
         self.floor = 0
         """The highest of those who have answered."""
         self.partial: dict[int, KeyRead | None] | None = None
@@ -180,7 +180,8 @@ class Reader:
             wanted = pending.wanted[operation.key] = _Wanted()
             pending.bytes += len(operation.key) + 16
         wanted.operations.append(operation)
-        wanted.attempt = max(wanted.attempt, attempt)
+        if attempt > wanted.attempt:
+            wanted.attempt = attempt
         if pending.bytes > _BATCH_BYTES_MAX:
             del self.pending[(group, local)]
             self._send(group, local, pending)

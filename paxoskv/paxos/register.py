@@ -17,8 +17,9 @@ _HEAD: Final = Struct(">BBQQQ")
 _ENTRY: Final = Struct(">BQQ")
 # Most registers have been written through one node.
 _HEAD_AND_ENTRY: Final = Struct(">BBQQQBQQ")
-# Of the head, what a put looks at.
+# Of the head, what a put looks at, and what a read does.
 _KEPT: Final = Struct(">BB16xQ")
+_SEEN: Final = Struct(">BBQQ")
 HEAD_BYTES: Final = _HEAD.size
 ENTRY_BYTES: Final = _ENTRY.size
 
@@ -129,8 +130,8 @@ def user_view(encoded: bytes) -> tuple[bytes | None, int, int]:
     """Value, user-visible version and expiry alone, which is all that a read needs."""
     if not encoded or not encoded[0]:
         return None, 0, 0
-    expires_at = expiry(encoded) if encoded[0] == EXPIRING else 0
-    return encoded[HEAD_BYTES + encoded[1] * ENTRY_BYTES :], int.from_bytes(encoded[2:10], "big"), expires_at
+    flags, entries, modified, expires_at = _SEEN.unpack_from(encoded)
+    return encoded[HEAD_BYTES + entries * ENTRY_BYTES :], modified, expires_at if flags == EXPIRING else 0
 
 
 def expiry(encoded: bytes) -> int:

@@ -100,12 +100,13 @@ class Scanner:
             own: dict[bytes, bytes] = {}
             size = 0
             page_bytes = self._context.capacity.page_bytes
+            durable = zip(*self._acceptor.read([key for key in keys if key in resident], use=False), strict=True)
             for key in keys:
                 if size > page_bytes:
                     following = key
                     break
                 if key in resident:
-                    [version], [register] = self._acceptor.read([key], use=False)
+                    version, register = next(durable)
                     if not version:
                         continue  # Nothing is accepted, or all is forgotten: as if there were no record.
                     if keys_only:

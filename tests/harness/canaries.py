@@ -408,7 +408,7 @@ PAXOS_SCANS = (
         "a scan shows what is not on disk",
         "D1",
         _SCANNER + "read",
-        "[version], [register] = self._acceptor.read([key], use=False)",
+        "version, register = next(durable)",
         "version, register = resident[key].accepted, resident[key].register",
     ),
     *SCANS_OF_BOTH,
