@@ -33,7 +33,7 @@ Asked = tuple[int, Chain, int]
 class SoloSteps:
     """The Accepts of one batch that are solo operations'; those that were given a chain meanwhile among them."""
 
-    __slots__ = ("deadline", "flights", "own_first", "rows")
+    __slots__ = ("deadline", "flights", "own_first", "prepared", "rows")
 
     def __init__(self, outbox: "Outbox") -> None:
         self.rows: list[tuple[Record, Operation, int, bytes, Result]] = []
@@ -42,6 +42,8 @@ class SoloSteps:
         """Where those fly that were given a chain."""
         self.own_first = outbox.kind == OWN_FIRST
         """As of a chain."""
+        self.prepared = 0
+        """Operations up to this number have just taken their keys, and pause before they do so again."""
         self.deadline = _NEVER
         """The first of the operations'."""
 

@@ -212,6 +212,8 @@ class Proposer:
         batch = self._batches.get(message.number)
         if batch is None:
             return
+        if message.floor:
+            self._context.note_floor(ballots.ballot_of(message.floor))
         start = message.start
         end = start + len(message.accepted)
         refused = {refusal.key for refusal in message.exceptions} if message.exceptions else ()
@@ -225,7 +227,6 @@ class Proposer:
             chain.promises |= bit
             if message.floor > chain.floor:
                 chain.floor = message.floor
-                self._context.note_floor(ballots.ballot_of(message.floor))
             if accepted > chain.base_version:
                 chain.base_version = accepted
                 chain.base_register = chain.known_register if register is None else register

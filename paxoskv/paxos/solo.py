@@ -164,26 +164,28 @@ class SoloOperations:
         unusual = [refusal.key for refusal in message.exceptions]
         if accepted != known:
             unusual += [key for key, theirs, own in zip(solos.rows, accepted, known, strict=True) if theirs != own]
+        floor = ballots.ballot_of(message.floor)
+        if floor and floor >= min(solos.ballots):
+            # What begins from absent has to do so above the floor.
+            rows = zip(solos.rows, known, solos.ballots, strict=True)
+            unusual += [key for key, version, ballot in rows if not version and ballot <= floor]
         for key in unusual:
             if (row := solos.rows.get(key)) is not None and row[1].solos is solos:
                 self._open(key, row[1])
         solos.promises |= bit
         if message.floor > solos.floor:
             solos.floor = message.floor
-            self._context.note_floor(ballots.ballot_of(message.floor))
         if solos.promises.bit_count() == batch.group.quorum:
             batch.solo_prepares = None
             self.promised.append(solos)
 
     def _go_on(self, solos: SoloPrepares) -> None:
         """Propose what a quorum has promised, as far as the own record can stand for that."""
-        floor = ballots.ballot_of(solos.floor)
         held: list[Record] = []
         for index, record, _ in solos.rows.values():
             if record.solos is not solos:
                 continue
-            ballot, known = solos.ballots[index], solos.known[index]
-            if record.promised == ballot and record.accepted == known and (known or floor < ballot):
+            if record.promised == solos.ballots[index] and record.accepted == solos.known[index]:
                 held.append(record)
             else:
                 self._open(record.key, record)
@@ -220,6 +222,8 @@ class SoloOperations:
                 assert operation.exposed & ballots.NODE_MAX == node, "(A3)"
                 before, base = operation.exposed << ballots.STEP_BITS, record.register or registers.beginning(horizon)
                 assert before > record.accepted, "(A3)"
+                if kind == AT_ONCE:
+                    solos.prepared = number
             version = before + 1
             register: bytes | None = None
             if operation.kind == PUT and operation.condition is None and operation.expiry is None:
@@ -276,6 +280,7 @@ class SoloOperations:
             version, chain.base_register, result = solos.step(operation)
             chain.phase = HOLDING
             chain.own_first = solos.own_first
+            chain.attempt = int(operation.number <= solos.prepared)
             chain.ballot = ballots.ballot_of(version)
             chain.step = version & ballots.STEP_MAX
             flight = Flight(chain, version, chain.base_register, [(operation, result)], [])
@@ -299,11 +304,10 @@ class SoloOperations:
 
     def tick(self) -> None:
         """Have chains for what is overdue, which see to the rest."""
-        context = self._context
-        now = context.now
+        now, is_alone = self._context.now, self._context.is_alone
         for batch in self._on_their_way.values():
             asking = batch.solo_prepares
-            if asking is not None and (asking.wake <= now or asking.deadline <= now or context.is_alone):
+            if asking is not None and (asking.wake <= now or asking.deadline <= now or is_alone):
                 self.give_up_prepares(batch)
             solos = batch.solo_steps
             if solos is None or solos.deadline > now:

@@ -1,5 +1,7 @@
 """The acceptor's rules, one at a time; docs/protocol.md, section 2."""
 
+import itertools
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -170,3 +172,31 @@ def test_promises_never_decrease_and_replay_gives_the_same_record(
         replayed.accept(*message[3:])
     again = replayed.records.resident[KEY]
     assert (again.promised, again.accepted, again.register) == final
+
+
+def test_reads_see_what_is_on_disk_and_a_repeated_prepare_waits_for_it_in_any_order_of_turns() -> None:
+    """A promise alone keeps no shadow, and must take none away."""
+    for course in itertools.product(("promise", "accept", "turn", "commit", "checkpoint"), repeat=6):
+        records = Records(1 << 20)
+        records.admit(b"k", None)
+        voter = Acceptor(records)
+        accepted_after = [0]
+        promised = accepted = promised_in = 0
+        for step, event in enumerate(course, 1):
+            if event == "promise":
+                promised, promised_in = promised + 1, voter.sequence
+                voter.prepare([b"k"], [promised], [0])
+            elif event == "accept":
+                promised = promised or 1
+                accepted = promised << 20 | step
+                voter.accept([b"k"], [accepted], [bytes(26)])
+            elif event == "turn":
+                accepted_after.append(accepted)
+                voter.end_turn()
+            elif event == "commit":
+                voter.committed(min(voter.durable + 1, voter.sequence - 1))
+            else:
+                records.begin_checkpoint()
+                records.checkpoint_slice(1)
+            assert voter.read([b"k"])[0] == [accepted_after[voter.durable]], course
+            assert voter.prepare([b"k"], [promised], [0])[3] >= promised_in, course

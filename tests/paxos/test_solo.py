@@ -1,4 +1,7 @@
-"""Operations that are alone on a key which their node holds do without a chain, and nobody can tell."""
+"""Operations that are alone on their key do without a chain, and nobody can tell."""
+
+import random
+from collections.abc import Iterator
 
 import pytest
 from harness.cluster import Cluster
@@ -9,7 +12,7 @@ from paxoskv.core import errors, operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.messages import Proposals
+from paxoskv.paxos.messages import Promised, Proposals
 
 KEY = b"k"
 LATER = 10.0
@@ -76,6 +79,97 @@ def test_what_is_proposed_and_answered_is_what_a_chain_would_have(
             cluster.settle(0.1)
         assert without.result(alone) == chained.result(other) is not None
         assert without.engine(1).records.resident[KEY].held
+
+
+def course(seed: int, chained: bool) -> Iterator[object]:
+    """What is on its way and what is answered, after each of some accidents to one key, which nobody has at first."""
+    rng = random.Random(seed)
+    cluster = Cluster(rng.choice((3, 3, 5)), watched=True)
+    if rng.random() < 0.3:
+        for number in cluster.up:
+            # With a promise that is older than the floor, the floor forbids nothing.
+            record = cluster.engine(number).records.get(KEY)
+            assert record is not None
+            record.promised = rng.choice((0, 1, 1))
+            cluster.engine(number).acceptor.restore_floor(rng.randrange(4) << 28)
+    loss = rng.choice((0.0, 0.2, 0.5))
+    for _ in range(100):
+        number, draw = rng.choice(cluster.up), rng.random()
+        engine = cluster.engine(number)
+        if draw < 0.08:
+            operation = build((rng.choice((operations.PUT, operations.INCR)), rng.randrange(9), None, None))
+            operation.deadline = cluster.now + rng.choice((0.03, LATER))
+            engine.submit([operation], cluster.now)
+            if chained:
+                engine.proposer.solos.give_chains(engine.proposer.solos.arrived)
+            cluster.turn(number)
+        elif draw < 0.12:
+            cluster.tick(rng.choice((0.02, 0.04, 0.2)))
+        elif draw < 0.5:
+            cluster.commit(number)
+        else:
+            # Several in one turn.
+            for packet in [packet for packet in cluster.packets if packet.target == number]:
+                if rng.random() < loss:
+                    cluster.packets.remove(packet)
+                elif rng.random() < 0.7:
+                    cluster.receive(packet, keep=rng.random() < 0.1)
+            cluster.turn(number)
+        yield [(packet.target, packet.message) for packet in cluster.packets], [result for _, result in cluster.answers]
+
+
+def test_whatever_happens_to_it_every_message_is_what_a_chain_would_have_sent() -> None:
+    for seed in range(300):
+        for without, chained in zip(course(seed, False), course(seed, True), strict=True):
+            assert without == chained, f"seed {seed}"
+
+
+def test_keys_are_begun_and_taken_without_chains_but_for_one_of_which_others_know_more() -> None:
+    cluster = Cluster(3, watched=True)
+    keys = [b"%d" % number for number in range(12)]
+    for node in (1, 2):
+        cluster.submit(node, *[Operation(operations.INCR, key, 1, deadline=LATER) for key in keys])
+        cluster.settle(0.1)
+        counters = cluster.engine(node).proposer.counters
+        assert (counters["solo_operations"], counters["solos_given_chains"]) == (len(keys), 0)
+    cluster.submit(2, Operation(operations.INCR, keys[5], 1, deadline=LATER))
+    cluster.exchange(1, 2)
+    cluster.packets.clear()
+    # The first key twice, so that a chain's Prepare is in the same batch.
+    increments = [Operation(operations.INCR, key, 1, deadline=LATER) for key in (*keys, keys[0])]
+    cluster.submit(3, *increments)
+    cluster.settle(0.05)
+    values = [result and result.value for result in map(cluster.result, increments)]
+    assert values == [3] * 5 + [4] + [3] * 6 + [4]
+    assert cluster.engine(3).proposer.counters["solo_operations"] == len(keys) - 2
+
+
+def test_a_later_part_of_promises_says_nothing_of_the_first_keys() -> None:
+    cluster = held()
+    cluster.run(1, Operation(operations.PUT, b"l", b"1", deadline=LATER))
+    cluster.submit(2, put(b"2"), *[Operation(operations.INCR, b"l", 1, deadline=LATER) for _ in range(2)])
+    cluster.commit(2)
+    asked = cluster.of(2, 3)[0].message
+    assert isinstance(asked, Proposals)
+    cluster.engine(2).receive(3, [Promised(asked.number, 1, asked.prepare_known[:1], (None,), (), 0)], cluster.now)
+    [proposed] = cluster.engine(2).take_effects().sends[3]
+    assert isinstance(proposed, Proposals)
+    assert proposed.accept_keys == (b"l",)
+
+
+def test_promises_are_asked_for_again_though_all_have_acknowledged_their_batch() -> None:
+    cluster = held()
+    cluster.run(2, Operation(operations.PUT, b"other", b"1", deadline=LATER))
+    taking = Operation(operations.PUT, b"other", b"2", deadline=LATER)
+    cluster.submit(1, put(b"2"), taking)
+    for number in (2, 3):
+        cluster.deliver(*cluster.of(1, number))
+        cluster.commit(number)
+        cluster.packets.remove(*cluster.of(number, 1, Promised))
+    cluster.settle(1.0)
+    result = cluster.result(taking)
+    assert result is not None
+    assert result.status == operations.OK
 
 
 def test_an_operation_that_comes_while_one_is_on_its_way_follows_it() -> None:
