@@ -26,8 +26,8 @@ ROW_BYTES: Final = 24
 
 _NEVER: Final = float("inf")
 
-Asked = tuple[int, Chain, int]
-"""A chain's Prepare: where it stands in its batch, the chain, and the ballot."""
+Asked = dict[int, tuple[Chain, int]]
+"""The Prepares of a batch that are chains', with their ballots, by where they stand."""
 
 
 class SoloSteps:
@@ -66,7 +66,7 @@ class SoloPrepares:
         """By key: where it stands in the columns, its record, and the register of the known version."""
         self.ballots: list[int] = []
         self.known: list[int] = []
-        self.asked: list[Asked] = []
+        self.asked: Asked = {}
         """Where those wait that were given a chain."""
         self.promises = 0
         """Bits by node: who has promised, and has accepted the known version last. No more than a quorum."""
@@ -112,7 +112,7 @@ class Outbox:
         self.registers: list[bytes] = []
         self.bytes = 0
 
-    def seal(self, number: int) -> tuple[Proposals, list[Asked]]:
+    def seal(self, number: int) -> tuple[Proposals, Asked]:
         """The message, and which of its Prepares are chains'.
 
         Without those of chains that have moved on within the turn: a batch names each key once, since refusals go by
@@ -123,12 +123,12 @@ class Outbox:
         solos = self.solo_prepares
         if solos is None:
             if not self.preparing:
-                return message, []
+                return message, {}
             solos = SoloPrepares(_NEVER)
         keys, ballots, versions = list(solos.rows), solos.ballots[:], solos.known[:]
         for chain, ballot, known in self.preparing:
             if chain.ballot == ballot and chain.phase == PREPARING:
-                solos.asked.append((len(keys), chain, ballot))
+                solos.asked[len(keys)] = chain, ballot
                 keys.append(chain.key)
                 ballots.append(ballot)
                 versions.append(known)
@@ -153,7 +153,7 @@ class Batch:
         "group",
         "keys",
         "number",
-        "prepares",
+        "prepare_keys",
         "preparing",
         "sent_at",
         "solo_prepares",
@@ -162,7 +162,7 @@ class Batch:
         "wake",
     )
 
-    def __init__(self, outbox: Outbox, message: Proposals, asked: list[Asked], now: float, wake: float) -> None:
+    def __init__(self, outbox: Outbox, message: Proposals, asked: Asked, now: float, wake: float) -> None:
         self.number = message.number
         self.group = outbox.group
         self.keys = message.accept_keys
@@ -173,7 +173,7 @@ class Batch:
         self.solo_prepares = outbox.solo_prepares
         """Until a quorum has promised."""
         self.preparing = asked
-        self.prepares = len(message.prepare_keys)
+        self.prepare_keys = message.prepare_keys
         self.bytes = outbox.bytes
         self._begins = message.begins
         self.sent_at = now
@@ -185,7 +185,7 @@ class Batch:
         """Bits by node: who has accepted and stored all its Accepts (for exceptions the chain is lost anyhow)."""
         self.acks_count = 0
         self._flights_by_key: dict[bytes, Flight] = {}
-        self._preparing_by_key: dict[bytes, tuple[Chain, int]] = {}
+        self._preparing_by_key: dict[bytes, int] | None = None
 
     @property
     def has_steps(self) -> bool:
@@ -197,7 +197,7 @@ class Batch:
         """Promises are still waited for."""
         if self.solo_prepares is not None and self.solo_prepares.records():
             return True
-        return any([chain.ballot == ballot and chain.phase == PREPARING for _, chain, ballot in self.preparing])
+        return any([chain.ballot == ballot and chain.phase == PREPARING for chain, ballot in self.preparing.values()])
 
     def unchosen(self) -> Proposals:
         """The Accepts that are neither chosen nor given up, to be sent again."""
@@ -222,7 +222,11 @@ class Batch:
 
     def prepared(self, key: bytes) -> tuple[Chain, int] | None:
         """The chain that asked for promises on this key, and the ballot."""
-        known = self._preparing_by_key
-        for _, chain, ballot in self.preparing[len(known) :]:
-            known[chain.key] = chain, ballot
-        return known.get(key)
+        if self._preparing_by_key is None:
+            self._preparing_by_key = {each: index for index, each in enumerate(self.prepare_keys)}
+        return self.preparing.get(self._preparing_by_key.get(key, -1))
+
+    def asked_between(self, start: int, end: int) -> list[tuple[int, tuple[Chain, int]]]:
+        """The chains' Prepares from `start` on and before `end`. An answer can have hundreds of parts."""
+        preparing = self.preparing
+        return [(index, preparing[index]) for index in range(start, end) if index in preparing] if preparing else []

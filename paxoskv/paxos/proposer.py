@@ -220,8 +220,8 @@ class Proposer:
         bit = 1 << sender
         if batch.solo_prepares is not None:
             self.solos.on_promised(batch, bit, message)
-        for index, chain, ballot in batch.preparing:
-            if chain.phase != PREPARING or chain.ballot != ballot or chain.key in refused or not start <= index < end:
+        for index, (chain, ballot) in batch.asked_between(start, end):
+            if chain.phase != PREPARING or chain.ballot != ballot or chain.key in refused:
                 continue
             accepted, register = message.accepted[index - start], message.registers[index - start]
             chain.promises |= bit
@@ -234,7 +234,7 @@ class Proposer:
                 self.hold(chain)
         for refusal in message.exceptions:
             self._refused(batch, refusal, bit)
-        if not batch.has_steps and end >= batch.prepares:
+        if not batch.has_steps and end >= len(batch.prepare_keys):
             # Prepares alone: no Accepted will follow.
             if not batch.acks & bit and batch.acks.bit_count() + 1 == batch.group.quorum:
                 self._context.measured(batch.sent_at)
@@ -436,7 +436,7 @@ class Proposer:
             outbox = self.outboxes.get((group, kind))
         if outbox is not None and outbox.bytes > BATCH_BYTES_MAX:
             self._flush()
-            outbox = None
+            outbox = self.outboxes.get((group, kind))  # The own vote may have led to more.
         if outbox is None:
             outbox = self.outboxes[(group, kind)] = Outbox(group, kind)
         self._outbox_used = outbox

@@ -298,7 +298,7 @@ class SoloOperations:
         chain.promises, chain.floor = solos.promises, solos.floor
         if solos.promises:
             chain.base_version, chain.base_register = solos.known[index], chain.known_register
-        solos.asked.append((index, chain, chain.ballot))
+        solos.asked[index] = chain, chain.ballot
         if solos.promises.bit_count() == chain.group.quorum:
             self._turn.hold(chain)
 

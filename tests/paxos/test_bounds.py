@@ -376,3 +376,29 @@ def test_what_waits_for_large_records_is_not_counted_for_each_of_them(monkeypatc
     monkeypatch.setattr(Batch, "is_preparing", property(counted))
     cluster.tick(0.011)
     assert looks < 10 * len(keys)
+
+
+def test_what_one_turn_has_sent_again_does_not_count_against_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node whose disk hung, and that had nothing else to do, stopped sending again after 32 MB."""
+    cluster = Cluster()
+    cluster.run(1, Operation(operations.PUT, KEY, b"v", deadline=1e9))
+    monkeypatch.setattr(proposer, "TURN_BYTES_MAX", 1000)
+    put = Operation(operations.PUT, KEY, bytes(600), deadline=1e9)
+    cluster.submit(1, put)
+    for _ in range(5):
+        cluster.packets.clear()
+        cluster.tick(1.1)
+        assert cluster.of(1, 2, Proposals)
+
+
+def test_what_comes_of_the_own_vote_on_a_full_batch_goes_with_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Here the own floor refuses the first Prepare. The second one was put where nobody looked."""
+    for module in (proposer, solo):
+        monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1)
+    cluster = Cluster()
+    engine = cluster.engine(1)
+    engine.acceptor.restore_floor(ballots.make_ballot(5, 1) << ballots.STEP_BITS)
+    monkeypatch.setattr(engine.proposer, "back_off", engine.proposer._prepare)
+    cluster.submit(1, *[Operation(operations.PUT, key, b"v", deadline=1e9) for key in (b"a", b"b")])
+    sent = [packet.message for packet in cluster.of(1, 2)]
+    assert sum(b"a" in message.prepare_keys for message in sent if isinstance(message, Proposals)) == 2
