@@ -1,5 +1,6 @@
 """What the processes that share the tests (pytest-xdist) must not share, and what they must not inherit."""
 
+import gc
 import os
 import signal
 
@@ -25,6 +26,17 @@ def pytest_configure(config: pytest.Config) -> None:
     runs_tests = "PYTEST_XDIST_WORKER" in os.environ or not config.getoption("numprocesses", None)
     if runs_tests and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, _ignore)
+
+
+def pytest_xdist_auto_num_workers() -> int:
+    """One more than there are cores: many tests mostly wait for a node."""
+    return (os.cpu_count() or 1) + 1
+
+
+def pytest_collection_finish() -> None:
+    """Thousands of tests and all that they import stay: no collection need look at them again."""
+    gc.collect()
+    gc.freeze()
 
 
 def _give_each_its_ports() -> None:

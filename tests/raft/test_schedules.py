@@ -8,26 +8,26 @@ import pytest
 from harness.raft_schedule import Schedule
 from raft.sabotage import SABOTAGE
 
-# The first seed that notices, with some room.
+# Seeds below these are tried, the highest first: one of the first few notices.
 SEEDS = {
     "a vote is not on disk": 10,
     "a term is not on disk": 10,
-    "two votes in a term": 80,
+    "two votes in a term": 10,
     "a vote before the disk has it": 10,
-    "a leader whose own vote is not on its disk": 80,
-    "votes for any log": 160,
+    "a leader whose own vote is not on its disk": 60,
+    "votes for any log": 40,
     "entries acknowledged before the disk has them": 10,
     "the leader counts itself before its disk": 10,
     "answers before a majority has the entry": 10,
     "forwarded twice, applied twice": 10,
     "a gap in the batches": 20,
-    "a snapshot without the sessions": 60,
+    "a snapshot without the sessions": 10,
     "reads before the term's first entry is committed": 80,
     "an answer to an earlier round confirms a read": 10,
-    "entries applied again to newer records": 80,
-    "the base is later than the records": 80,
-    "a checkpoint forgets the entries after it": 40,
-    "parts of an old snapshot": 330,
+    "entries applied again to newer records": 60,
+    "the base is later than the records": 30,
+    "a checkpoint forgets the entries after it": 10,
+    "parts of an old snapshot": 320,
 }
 
 
@@ -41,7 +41,7 @@ def test_whatever_happens_nothing_is_lost_or_done_twice_and_everything_ends(part
 
 @pytest.mark.parametrize("name", SEEDS)
 def test_an_engine_that_is_broken_is_noticed(name: str) -> None:
-    for seed in range(SEEDS[name]):
+    for seed in reversed(range(SEEDS[name])):
         try:
             Schedule(seed, build=SABOTAGE[name]).run()
         except AssertionError:  # Anything else would be a mistake in how it is broken.
