@@ -100,7 +100,7 @@ def test_what_is_no_commit_and_no_file_is_refused() -> None:
 
 
 def test_the_profile_names_the_functions_of_the_engine() -> None:
-    assert "(propose)" in run("bench.engine_profile", "put, key held", "64")
+    assert "(accept)" in run("bench.engine_profile", "put, key held", "64")
 
 
 @pytest.mark.skipif(
