@@ -153,6 +153,9 @@ class Node:
         self._tasks: set[asyncio.Task[None]] = set()
         self._refusals: dict[str, str] = {}
         self._client_refused_from = 0.0
+        self._wanted: list[bytes] = []
+        """Keys that storage is asked for when it has brought the last ones."""
+        self._loading = False
         self._checkpointing = False
         self._joining = storage.membership.joining
         self.writes_to = 0
@@ -330,7 +333,10 @@ class Node:
             self._joining = False
             self.spawn(self._join())
         if effects.loads:
-            self.spawn(self._load(effects.loads))
+            self._wanted += effects.loads
+            if not self._loading:
+                self._loading = True
+                self.spawn(self._load_wanted())
         for scan in effects.scans:
             self.spawn(self._scan(scan))
         deadline = self._engine.deadline()
@@ -348,13 +354,26 @@ class Node:
 
     # The disk.
 
-    async def _load(self, keys: list[bytes]) -> None:
+    async def _load_wanted(self) -> None:
+        """One question at a time, as with commits: it costs about the same for one key and for a hundred."""
+        while self._wanted:
+            keys, self._wanted = self._wanted, []
+            if rest := await self._load(keys):
+                # Large records, or very many. What is wanted next does not wait for all of them.
+                self.spawn(self._load_all(rest))
+        self._loading = False
+
+    async def _load_all(self, keys: list[bytes]) -> None:
         while keys:
-            records = await self._storage.load(keys)
-            self._engine.loaded(records, self.now())
-            if not self._scheduled:
-                self._schedule()
-            keys = [key for key in keys if key not in records]
+            keys = await self._load(keys)
+
+    async def _load(self, keys: list[bytes]) -> list[bytes]:
+        """Bring the engine as many of them as storage gives at a time; answers the others."""
+        records = await self._storage.load(keys)
+        self._engine.loaded(records, self.now())
+        if not self._scheduled:
+            self._schedule()
+        return [key for key in keys if key not in records]
 
     async def _tell_keys(self) -> None:
         """Tell the engine what storage has, so that it does not ask for all that is new."""

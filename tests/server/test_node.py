@@ -353,3 +353,26 @@ async def test_a_client_that_is_slow_is_put_up_with_for_as_long_as_it_reads_some
     for _ in range(20):
         await turns()
     assert given_up == [True]
+
+
+async def test_keys_that_are_wanted_while_storage_reads_are_asked_for_together(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each turn asked for its few, and all waited behind each other. What did not fit an answer holds nobody up."""
+    asked: list[list[bytes]] = []
+    answers: asyncio.Queue[int] = asyncio.Queue()
+
+    async def load(keys: list[bytes]) -> dict[bytes, None]:
+        asked.append(keys[:])
+        return dict.fromkeys(keys[: await answers.get()])
+
+    monkeypatch.setattr(node._storage, "load", load)
+    assert isinstance(node._engine, PaxosEngine)
+    for keys in ([b"a", b"b"], [b"c"], [b"d"]):
+        node._engine._load(keys)
+        node.receive(2, [])
+        await turns()
+    assert asked == [[b"a", b"b"]]
+    answers.put_nowait(1)
+    await turns()
+    assert sorted(asked[1:]) == [[b"b"], [b"c", b"d"]]
