@@ -33,6 +33,7 @@ PURE = ("core", "paxos", "raft")
 # What may be imported there of others' modules: all of it, or these names.
 HARMLESS = {
     *(
+        "array",
         "bisect",
         "collections",
         "dataclasses",

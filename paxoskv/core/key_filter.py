@@ -1,44 +1,64 @@
 """Which keys storage may have a record of."""
 
+from array import array
 from collections.abc import Iterable
+from random import Random
 from typing import Final
 from zlib import crc32
 
-_BYTES_MIN: Final = 1024
-_BITS_OF_A_KEY: Final = 32
+_WORDS_MIN: Final = 128
+_KEYS_OF_A_WORD: Final = 2
+# A prime, so that the choice does not go along with that of the word.
+_PATTERNS_COUNT: Final = 4093
+
+
+def _patterns() -> list[int]:
+    """Words with up to six bits."""
+    draw = Random(0).getrandbits
+    return [
+        1 << draw(6) | 1 << draw(6) | 1 << draw(6) | 1 << draw(6) | 1 << draw(6) | 1 << draw(6)
+        for _ in range(_PATTERNS_COUNT)
+    ]
+
+
+_PATTERNS: Final = _patterns()
 
 
 class KeyFilter:
-    """Knows all keys that it was given, and takes few others for known: one of 32 at first.
+    """Knows all keys that it was given, and takes few others for known: one of 1,000 for each layer that is full.
 
-    A Bloom filter (Bloom 1970) with one hash: a second one would cost each key what it saves few of them, a look at the
-    disk. It has four bytes for a key, and doubles when they are used up. What is in it then is in both halves, since
-    nobody can tell where it would be, so each time another one of 64 is taken for known.
+    Few they have to be, since a whole batch waits for the disk if one of its keys does. A layer is a Bloom filter with
+    four bytes for a key, all of whose bits are in one word, so that one hash and one look suffice. When it is full, a
+    larger one is added: a layer cannot grow, since nobody can tell where its keys would be.
     """
 
     def __init__(self) -> None:
-        self._bits = bytearray(_BYTES_MIN)
-        self._left = 8 * _BYTES_MIN // _BITS_OF_A_KEY
+        self._layers: list[array[int]] = []
+        self._left = 0
+        """For so many keys the last one has room."""
 
     def expect(self, count: int) -> None:
         """Have room for so many keys more."""
-        while self._left < count:
-            self._left += 8 * len(self._bits) // _BITS_OF_A_KEY
-            self._bits *= 2
+        if self._left < count:
+            words = max(_WORDS_MIN, -(-count // _KEYS_OF_A_WORD), sum(map(len, self._layers)))
+            words += words % _PATTERNS_COUNT == 0
+            self._layers.append(array("Q", [0]) * words)
+            self._left = words * _KEYS_OF_A_WORD
 
     def add(self, keys: Iterable[bytes]) -> None:
         """Know these keys."""
-        bits = self._bits
-        mask = 8 * len(bits) - 1
         for key in keys:
-            at = crc32(key) & mask
-            bit = 1 << (at & 7)
-            if not bits[at >> 3] & bit:
-                bits[at >> 3] |= bit
+            if key not in self:
+                if not self._left:
+                    self.expect(1)
                 self._left -= 1
-        self.expect(0)
+                layer, hashed = self._layers[-1], crc32(key)
+                layer[hashed % len(layer)] |= _PATTERNS[hashed % _PATTERNS_COUNT]
 
     def __contains__(self, key: bytes) -> bool:
-        bits = self._bits
-        at = crc32(key) & 8 * len(bits) - 1
-        return bool(bits[at >> 3] >> (at & 7) & 1)
+        hashed = crc32(key)
+        pattern = _PATTERNS[hashed % _PATTERNS_COUNT]
+        for layer in self._layers:  # noqa: SIM110 (a generator takes twice as long)
+            if layer[hashed % len(layer)] & pattern == pattern:
+                return True
+        return False

@@ -9,10 +9,13 @@ from paxoskv.core.engine import Engine
 from paxoskv.core.limits import Capacity
 from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.engine import PaxosEngine
+from paxoskv.paxos.records import RECORD_BYTES
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import paxos, peer, raft
+
+_NEW_KEYS_MAX: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +40,8 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
         founding=storage.membership.founding,
         joining=storage.membership.joining,
     )
-    engine.records.key_filter.expect(storage.record_count)
+    # A new store needs the filter only when its keys no longer fit into memory.
+    engine.records.key_filter.expect(storage.record_count + min(options.cache_bytes // RECORD_BYTES, _NEW_KEYS_MAX))
     return engine
 
 

@@ -1,5 +1,7 @@
 """The filter of keys that storage has."""
 
+import pickle
+
 from paxoskv.core.key_filter import KeyFilter
 
 
@@ -17,16 +19,24 @@ def test_it_does_not_grow_with_keys_that_it_knows() -> None:
     known = KeyFilter()
     keys = [b"key %d" % number for number in range(10_000)]
     known.add(keys)
-    size = len(known._bits)
+    size = len(pickle.dumps(known))
     for _ in range(100):
         known.add(keys)
-    assert len(known._bits) == size
+    assert len(pickle.dumps(known)) == size
 
 
 def test_it_takes_few_others_for_known() -> None:
     known = KeyFilter()
     known.expect(60_000)
     known.add([b"key %d" % number for number in range(60_000)])
-    assert sum([b"other %d" % number in known for number in range(10_000)]) < 500
+    assert sum([b"other %d" % number in known for number in range(10_000)]) < 30
     known.add([b"key %d" % number for number in range(60_000, 300_000)])
-    assert sum([b"other %d" % number in known for number in range(10_000)]) < 1500
+    assert sum([b"other %d" % number in known for number in range(10_000)]) < 100
+
+
+def test_and_still_few_when_it_has_grown_from_nothing() -> None:
+    """Every fifth new key was looked for on the disk, and so nearly every batch of them waited for it."""
+    known = KeyFilter()
+    for begin in range(0, 200_000, 100):
+        known.add([b"key %d" % number for number in range(begin, begin + 100)])
+    assert sum([b"key %d" % number in known for number in range(200_000, 210_000)]) < 200
