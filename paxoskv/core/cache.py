@@ -73,6 +73,9 @@ class RecordCache(Generic[RecordT]):
         self.order: KeyOrder | None = None
         """The keys of dirty records, while somebody scans."""
         self._clock: deque[RecordT] = deque()
+        self._off_clock: set[bytes] = set()
+        """Keys of changed records that the hand has met. They cannot leave until they are written, and where nearly all
+        are such, each turn would look at them in vain."""
         # A checkpoint's keys: not sorted yet; in sorted runs; merged from these.
         self._unordered: list[bytes] = []
         self._runs: list[list[bytes]] = []
@@ -143,14 +146,12 @@ class RecordCache(Generic[RecordT]):
             if self.bytes <= self.cache_bytes:
                 return
             record = clock.popleft()
+            if record.state > CLEAN:
+                record.used = False
+                self._off_clock.add(record.key)
+                continue
             is_blank = record.state == BLANK
-            if (
-                record.used
-                or record.state > CLEAN
-                or record.busy
-                or record.key in self.awaited
-                or (spares and self.blank and not is_blank)
-            ):
+            if record.used or record.busy or record.key in self.awaited or (spares and self.blank and not is_blank):
                 record.used = False
                 clock.append(record)
                 continue
@@ -218,6 +219,9 @@ class RecordCache(Generic[RecordT]):
             record = self.resident.get(key)
             if record is not None and record.state == FOLDING:
                 record.state = CLEAN
+                if key in self._off_clock:
+                    self._off_clock.remove(key)
+                    self._clock.appendleft(record)
                 if record.is_void:
                     record.state = BLANK
                     self.blank += 1

@@ -171,8 +171,6 @@ class PaxosEngine:
         context.advance(now)
         records = self.records
         resident = records.resident
-        solos = self.proposer.solos.arrived
-        chains = self.proposer.chains
         count = 0
         for operation in operations_:
             count += 1
@@ -185,12 +183,7 @@ class PaxosEngine:
                         self.reader.submit(operation, True)
                     continue
             elif record is not None or (record := records.get(operation.key)) is not None:
-                if record.solo is None and (record.held or operation.key not in chains):
-                    record.solo = operation
-                    record.busy = True
-                    solos.append(record)
-                else:
-                    self.proposer.submit(operation, record)
+                self.proposer.write(operation, record)
                 continue
             self._park(operation)
         self.counters["operations"] += count
@@ -247,7 +240,7 @@ class PaxosEngine:
                     if operation.kind == operations.GET:
                         self.reader.submit(operation, True)
                     else:
-                        self.proposer.submit(operation, record)
+                        self.proposer.write(operation, record)
         self.reader.loaded()
         for waited in self.parking.loaded(records):
             if isinstance(waited.message, Reads):

@@ -123,8 +123,17 @@ class Proposer:
 
     # What comes in.
 
+    def write(self, operation: Operation, record: Record) -> None:
+        """Take a mutation; without a chain, if it is alone on its key."""
+        if record.solo is None and (record.held or operation.key not in self.chains):
+            record.solo = operation
+            record.busy = True
+            self.solos.arrived.append(record)
+        else:
+            self.submit(operation, record)
+
     def submit(self, operation: Operation, record: Record | None) -> None:
-        """Take a mutation, or a read that has to be settled by a step. `record` is None when it cannot be read."""
+        """Give its chain a mutation, or a read that a step has to settle. `record` is None when it cannot be read."""
         chain = self.chains.get(operation.key)
         if chain is None:
             chain = self._open(operation.key, record)

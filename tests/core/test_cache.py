@@ -147,3 +147,17 @@ def test_what_storage_brings_does_not_take_the_place_of_a_newer_record() -> None
     [(key, record)] = cache.resident.items()
     assert cache.admit(key, b"older") is record
     assert cache.resident == {key: record}
+
+
+def test_changed_records_are_not_in_the_way_of_others_twice_and_leave_once_they_are_written() -> None:
+    """A node whose checkpoints were behind spent a quarter of its time going through them."""
+    cache = changed(100)
+    cache.cache_bytes = 0
+    cache.evict(100)
+    cache.add(OneRecord(b"clean"))
+    cache.evict(1)
+    assert b"clean" not in cache.resident
+    cache.begin_checkpoint()
+    cache.folded([key for key, _ in cache.checkpoint_slice(SLICE)])
+    cache.evict(100)
+    assert not cache.resident
