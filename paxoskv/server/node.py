@@ -73,13 +73,14 @@ def _clients_max() -> int:
     return wanted - _OWN_FILES
 
 
-def slice_limits(journal_bytes: int, wanted_bytes: int) -> tuple[int, int]:
+def slice_limits(journal_bytes: int, wanted_bytes: int, is_pressing: bool) -> tuple[int, int]:
     """How many records a checkpoint writes at a time, and how many bytes.
 
     Where the journal has come to twice what it should be, checkpoints do not keep up: then its length, memory and the
-    time that the next start takes have no bound, and that weighs more than what a commit takes.
+    time that the next start takes have no bound, and that weighs more than what a commit takes. The same where it
+    `is_pressing` to the engine, as when changed records keep memory over its bound.
     """
-    return _SLICE if journal_bytes <= 2 * wanted_bytes else _SLICE_BEHIND
+    return _SLICE_BEHIND if is_pressing or journal_bytes > 2 * wanted_bytes else _SLICE
 
 
 class Node:
@@ -396,7 +397,7 @@ class Node:
             await asyncio.sleep(0)
         storage = self._storage
         while records := self._engine.checkpoint_slice(
-            *slice_limits(storage.journal_bytes, self.options.journal_bytes)
+            *slice_limits(storage.journal_bytes, self.options.journal_bytes, self._engine.wants_checkpoint)
         ):
             await self._storage.fold(records)
             self._engine.folded([key for key, _ in records])

@@ -138,7 +138,7 @@ def test_a_message_whose_keys_are_on_disk_is_looked_at_when_the_last_of_them_has
     cluster.settle()
     for number in cluster.nodes:
         cluster.checkpoint(number)
-    cluster.tick(0.01)
+        cluster.turn(number)  # What was written last has had its second chance then.
     for name in names:
         cluster.submit(1, put(name, b"2"))
     cluster.load(1)

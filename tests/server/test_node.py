@@ -108,9 +108,10 @@ def test_a_checkpoint_that_does_not_keep_up_writes_more_at_a_time() -> None:
     """In slices of 128, under a load of new keys on a slow machine, it took longer than the nodes stayed alive, and a
     journal of 8 MB at the most came to 128. Of records of a megabyte it wrote two at a time, and the journal came to
     650."""
-    normal = slice_limits(0, 8 << 20)
-    assert slice_limits(16 << 20, 8 << 20) == normal
-    behind = slice_limits((16 << 20) + 1, 8 << 20)
+    normal = slice_limits(0, 8 << 20, False)
+    assert slice_limits(16 << 20, 8 << 20, False) == normal
+    behind = slice_limits((16 << 20) + 1, 8 << 20, False)
+    assert slice_limits(0, 8 << 20, True) == behind, "or memory comes to four times its bound"
     assert all(more > 4 * usual for usual, more in zip(normal, behind, strict=True))
 
 

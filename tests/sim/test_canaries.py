@@ -44,6 +44,7 @@ BEGIN = {
     "a fold takes more steps than its ballot has left": 64,
     "a majority forgets for all": 248,
     "tombstones leave no floor": 696,
+    "a joining node promises": 502,
     "a joining node answers reads": 20,
     "a joining node copies from one replica alone": 488,
     "a copied promise forbids what was accepted below it": 490,
@@ -76,11 +77,11 @@ RAFT_BEGIN = {
     "stale leader answers reads": 14,
     "reads before the index is applied": 12,
     "a scan takes from storage what has changed since it asked": 49,
-    "an old answer of storage takes the place of what a snapshot has brought": 365,
+    "an old answer of storage takes the place of what a snapshot has brought": 274,
     "a scan does not ask who leads": 5,
     "a scan is blind for what storage does not have": 8,
     "a scan is blind for what is new since it began": 8,
-    "a page that was never answered is waited for": 159,
+    "a page that was never answered is waited for": 188,
 }
 
 
