@@ -115,8 +115,8 @@ class Outbox:
     def seal(self, number: int) -> tuple[Proposals, Asked]:
         """The message, and which of its Prepares are chains'.
 
-        Without those of chains that have moved on within the turn: a batch names each key once, since refusals go by
-        the key.
+        Without those of chains that have moved on within the turn: refusals go by the key, so a batch asks for each
+        at one ballot.
         """
         begins = self.kind == OWN_FIRST
         message = Proposals(number, (), (), (), tuple(self.keys), tuple(self.versions), tuple(self.registers), begins)
