@@ -35,6 +35,8 @@ class Acceptor:
         """Something that expires was accepted, since the start or in the journal."""
         self.tombstones = 0
         """How many were accepted since the last checkpoint began, or are in the journal."""
+        self.mortal: list[Record] = []
+        """What has become either in this turn."""
         self._changed: list[Record] = []
         self._changes: deque[tuple[int, list[Record]]] = deque()
         self._floors: deque[tuple[int, int]] = deque()
@@ -136,6 +138,7 @@ class Acceptor:
             record.register = register
             kind = register[0]
             if kind != PRESENT:
+                self.mortal.append(record)
                 if kind == EXPIRING:
                     self.expiry_seen = True
                 else:
@@ -320,6 +323,8 @@ class Acceptor:
         """Begin the next turn; what was changed in this one is in the journal's next entry."""
         self._changes.append((self.sequence, self._changed))
         self._changed = []
+        if self.mortal:
+            self.mortal = []
         self.sequence += 1
 
 

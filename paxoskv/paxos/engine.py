@@ -13,7 +13,6 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.placement import Placement
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner, LocalPages, ScanOperation
-from paxoskv.core.sweep import Sweep
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.audit import Audit
@@ -45,8 +44,8 @@ from paxoskv.paxos.messages import (
 from paxoskv.paxos.parking import Parking, changes_bytes
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.reader import Reader
-from paxoskv.paxos.records import Record, Records
-from paxoskv.paxos.register import expiry, is_tombstone
+from paxoskv.paxos.reclaiming import Reclaiming
+from paxoskv.paxos.records import Records
 from paxoskv.paxos.repair import Repair
 from paxoskv.paxos.scanner import Scanner
 
@@ -54,8 +53,6 @@ _ANSWER_BYTES_MAX: Final = 512 * 1024
 _EVICTION_SWEEP_MAX: Final = 1024
 # Of the records that a replay needs, so many or more are asked for at a time, however small the journal's entries are.
 _RECOVERED_AT_ONCE: Final = 512
-# So long past its time, a value is swept by whoever finds it.
-_OVERDUE_MS: Final = 60_000
 _NEVER: Final = float("inf")
 FLOOR_KEY: Final = b""
 """Where storage keeps the acceptor's floor; no client's key is empty."""
@@ -120,7 +117,11 @@ class PaxosEngine:
         self.scanner = Scanner(self.context, self.acceptor, self.pages, self._get)
         self.forgetting = Forgetting(self.context, self.acceptor, self._forget, self._renew)
         self.joining = Joining(self.context, self.acceptor, self.pages, self._load, self._journal)
-        self.sweep = Sweep(self.pages, self._expiries, self._get, self._offer, sweep_pace) if sweeps else None
+        self.reclaiming = (
+            Reclaiming(self.context, self.acceptor, self.pages, self.forgetting, self._expire, sweep_pace)
+            if sweeps
+            else None
+        )
         self.audit = Audit(self.context, self.scanner.read, self.repair, sweep_pace) if sweeps else None
         self._effects: Effects[Message] = Effects()
         self._held: deque[tuple[int, int, list[Message]]] = deque()
@@ -256,40 +257,14 @@ class PaxosEngine:
     def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
         self.records.stored(keys, is_all)
 
-    def _expiries(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Iterable[tuple[bytes, int, bool]]:
-        """Which of the keys expire, when, and whether this node sees to that: it does where it proposed the value,
-        which it may still hold, so that no two nodes do; a while later everybody does, since that one may be gone."""
-        resident = self.records.resident
-        overdue = self.context.wall_ms - _OVERDUE_MS
-        for key in keys:
-            record = resident.get(key)
-            if record is None and key in blobs:
-                record = Record.from_blob(key, blobs[key])
-            if record is None or not record.register:
-                continue
-            expires_at = expiry(record.register)
-            if expires_at:
-                proposer = ballots.node_of(ballots.ballot_of(record.accepted))
-                yield key, expires_at, proposer == self.node or expires_at <= overdue
-
-    def _offer(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> int:
-        """Have the tombstones among these keys forgotten, as far as that is for this node to see to. Answers how many,
-        if it comes to anything now: else there is no hurry to look for more."""
-        home = self.context.placement.home
-        count = 0
-        for key in keys:
-            record = self.records.resident.get(key)
-            if record is None and key in blobs:
-                record = Record.from_blob(key, blobs[key])
-            if record is None or not is_tombstone(record.register):
-                continue
-            # Whoever wrote it, too: its home may have been down, and know nothing of the key.
-            if self.node in (home(key), ballots.node_of(ballots.ballot_of(record.accepted))):
-                self.forgetting.offer(key, record.accepted)
-                count += 1
-        if count:
-            self.forgetting.tick()
-        return count if self.forgetting.is_busy else 0
+    def _expire(self, operation: Operation) -> None:
+        """A get of this engine's own, of what has expired. Who holds the key need not ask what it is."""
+        record = self.records.resident.get(operation.key)
+        if record is not None and record.held:
+            self.context.begin_inner()
+            self.proposer.submit(operation, record)
+        else:
+            self._get(operation)
 
     def _renew(self, key: bytes, version: int) -> None:
         """Propose what a key is again, so that it reaches replicas that lack it, and can no longer take it as it is."""
@@ -635,8 +610,8 @@ class PaxosEngine:
         self.joining.tick()
         self.scanner.tick()
         self.pages.tick(now)
-        if self.sweep is not None:
-            self.sweep.tick(now, self.context.wall_ms, self.acceptor.expiry_seen)
+        if self.reclaiming is not None:
+            self.reclaiming.tick()
         if self.audit is not None:
             self.audit.tick()
 
@@ -664,7 +639,7 @@ class PaxosEngine:
 
     def _next_tick(self) -> float:
         """When time-outs are to be looked at: soon, while anything is on its way."""
-        soonest = self.sweep.deadline() if self.sweep is not None else _NEVER
+        soonest = max(self.reclaiming.deadline(), self.context.now) if self.reclaiming is not None else _NEVER
         if self.audit is not None:
             soonest = min(soonest, self.audit.deadline())
         if (
@@ -707,6 +682,8 @@ class PaxosEngine:
             self._backlog.append((acceptor.sequence, self._turn_bytes, context.now))
             self._backlog_bytes += self._turn_bytes
             self._turn_bytes = 0
+            if acceptor.mortal and self.reclaiming is not None:
+                self.reclaiming.accepted(acceptor.mortal)
             acceptor.end_turn()
         if self.records.bytes > self.records.cache_bytes:
             self.records.evict(_EVICTION_SWEEP_MAX)
@@ -749,7 +726,7 @@ class PaxosEngine:
                 **self.repair.status(),
                 **self.scanner.status(),
                 **self.joining.counters,
-                **(self.sweep.counters if self.sweep is not None else {}),
+                **(self.reclaiming.status() if self.reclaiming is not None else {}),
                 **(self.audit.counters if self.audit is not None else {}),
                 "disk_hangs": self.muted,
             },

@@ -19,9 +19,10 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Forgets, Forgotten
 
 _KEYS_MAX: Final = 2048
-"""In one round, which takes a second and more. Dropping so many takes some milliseconds."""
+"""In one round. Dropping so many takes some milliseconds."""
 _KEY_BYTES_MAX: Final = 256 * 1024
-_OFFERS_MAX: Final = 4096
+_AGREED_MAX: Final = 32
+_OFFERS_MAX: Final = 8192
 _PATIENCE_S: Final = 1.0
 # The floor is every new key's. One whose rounds are nearly used up must not take them along, and stays.
 _ROUND_MAX: Final = ballots.ROUND_MAX // 2
@@ -52,7 +53,7 @@ class _Round:
 
 
 class Forgetting:
-    """What this node has the cluster forget. One round at a time."""
+    """What this node has the cluster forget. One question at a time, while what was agreed on waits for its turn."""
 
     def __init__(
         self,
@@ -71,8 +72,8 @@ class Forgetting:
         self._renew = renew
         self._offers: dict[bytes, int] = {}
         self._round: _Round | None = None
-        self._agreed: _Round | None = None
-        """All have said yes to it, and are to be told later."""
+        self._agreed: list[_Round] = []
+        """All have said yes to these, and are to be told later."""
         self._checkpoint_at = 0.0
         self._checkpoint_due = False
 
@@ -94,14 +95,15 @@ class Forgetting:
         self._look_for_checkpoint()
         if self._round is not None and self._round.wake <= context.now:
             self._round = None
-        if self._agreed is not None:
-            if self._agreed.wake <= context.now:
-                agreed, self._agreed = self._agreed, None
-                self._ask(agreed.group, True, True, *agreed.rest())
-            else:
-                context.wake_by(self._agreed.wake)
+        if self._round is not None:
             return
-        if self._round is not None or context.joining or len(self._offers) < self._offers_min:
+        if self._agreed:
+            if self._agreed[0].wake <= context.now:
+                agreed = self._agreed.pop(0)
+                self._ask(agreed.group, True, True, *agreed.rest())
+                return
+            context.wake_by(self._agreed[0].wake)
+        if len(self._agreed) >= _AGREED_MAX or context.joining or len(self._offers) < self._offers_min:
             return
         placement = context.placement
         first = next(iter(self._offers))
@@ -159,7 +161,7 @@ class Forgetting:
                 if index < len(asked.keys):
                     self._renew(asked.keys[index], asked.versions[index])
             if keys and current.is_home:
-                self._agreed = current
+                self._agreed.append(current)
                 current.wake = self._context.now + self._context.timing.forget_s
             self.tick()
 
@@ -185,12 +187,17 @@ class Forgetting:
 
     def peer_lost(self) -> None:
         """An answer may never come. The next sweep finds what is left."""
-        self._round = self._agreed = None
+        self._round, self._agreed = None, []
 
     @property
     def is_busy(self) -> bool:
         """Something is under way."""
-        return self._round is not None or self._agreed is not None
+        return self._round is not None or bool(self._agreed)
+
+    @property
+    def is_behind(self) -> bool:
+        """More has been offered than the next round takes."""
+        return len(self._offers) > _KEYS_MAX and self.is_busy
 
     @property
     def waiting(self) -> bool:

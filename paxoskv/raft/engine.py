@@ -15,8 +15,9 @@ import msgpack
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
+from paxoskv.core.reaper import Reaper
 from paxoskv.core.scan import LocalPages, ScanOperation
-from paxoskv.core.sweep import Sweep
+from paxoskv.core.sweep import Findings, Sweep
 from paxoskv.raft import entry as entries
 from paxoskv.raft import messages, records
 from paxoskv.raft.context import Context, Flow, Timing
@@ -93,7 +94,8 @@ class RaftEngine:
         self.leader: Leader | None = None
         self.pages = LocalPages(self.records, self._ask)
         self.scanner = Scanner(self.context, self.records, self.pages, self._get)
-        self.sweep = Sweep(self.pages, self._expiries, self._get) if sweeps else None
+        self.reaper = Reaper(self.context, self._expiry_of, self._get, self.context.capacity.agenda_bytes)
+        self.sweep = Sweep(self.pages, self._look) if sweeps else None
         self.purge = Purge(self.context, self.machine, self.pages, self.loads.load)
         self.origin.on_scan = self.scanner.take
         self._incarnations: dict[int, int] = {}
@@ -162,18 +164,31 @@ class RaftEngine:
         self.origin.submit(operation)
         self.origin.settling = True
 
-    def _expiries(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Iterable[tuple[bytes, int, bool]]:
-        """Which of the keys expire, and when; seeing to that is the leader's."""
-        resident = self.records.resident
+    def _expiry_of(self, key: bytes) -> int | None:
+        if self.leader is None:
+            return 0
+        record = self.records.resident.get(key)
+        return None if record is None else record.expires_at
+
+    def _look(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Findings:
+        """See to a page of the sweep."""
+        expired = 0
+        expiring = False
         for key in keys:
-            record = resident.get(key)
-            expires_at = 0
-            if record is not None:
-                expires_at = record.expires_at
-            elif key in blobs:
+            expires_at = self._expiry_of(key)
+            if expires_at is None and key in blobs:
                 expires_at = records.parse(blobs[key])[2]
             if expires_at:
-                yield key, expires_at, self.leader is not None
+                expiring = True
+                expired += self.reaper.found(key, expires_at)
+        return Findings(expired, expiring)
+
+    def _note_expiring(self) -> None:
+        """What expires is the leader's to see to."""
+        if self.sweep is not None and self.leader is not None:
+            for record in self.machine.expiring:
+                self.reaper.written(record.key, record.expires_at)
+        self.machine.expiring = []
 
     def _ask(self, scan: Scan) -> None:
         self._effects.scans.append(scan)
@@ -325,6 +340,7 @@ class RaftEngine:
         self._replayed = 0
         self.journal.durable_index = self.log.last_index
         self.log.compact(self._log_bytes, self.machine.applied)
+        self._note_expiring()
         self.records.evict(_EVICTION_SWEEP_MAX)
         return []
 
@@ -481,8 +497,9 @@ class RaftEngine:
         self.scanner.tick()
         self.pages.tick(now)
         if self.sweep is not None:
+            self.reaper.tick()
             if leader is not None:
-                self.sweep.tick(now, context.wall_ms, self.machine.expiry_seen)
+                self.sweep.tick(now, self.machine.expiry_seen, self.reaper.is_behind)
             self.purge.tick(self.election.term)
 
     @property
@@ -568,6 +585,9 @@ class RaftEngine:
             self.pages.advance()
         if context.inner:
             context.take_inner()
+            self.reaper.tick()
+        if self.machine.expiring:
+            self._note_expiring()
         self._effects = Effects()
         context.end_turn(effects)
         self.loads.end_turn(effects)
@@ -618,7 +638,7 @@ class RaftEngine:
                 **election.counters,
                 **self.origin.counters,
                 **self.scanner.counters,
-                **(self.sweep.counters if self.sweep is not None else {}),
+                **(self.reaper.counters | self.sweep.counters if self.sweep is not None else {}),
                 **self.purge.counters,
                 **{name: self._past.get(name, 0) + led.get(name, 0) for name in {**self._past, **led}},
                 "truncations": self.log.truncations,

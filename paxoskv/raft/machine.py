@@ -60,6 +60,8 @@ class StateMachine:
         self.applied_operations = 0
         self.expiry_seen = False
         """Something that expires was applied here."""
+        self.expiring: list[Record] = []
+        """What was, until the engine has taken note."""
         self.absent_at = 0
         """No entry after that one has left a tombstone."""
         self.sessions: dict[int, Session] = {}
@@ -216,6 +218,7 @@ class StateMachine:
             record.expires_at = expires_at
             if expires_at:
                 self.expiry_seen = True
+                self.expiring.append(record)
             size += len(value or b"") - len(old or b"")
             if record.state != DIRTY:
                 records.soil(record)

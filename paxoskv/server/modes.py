@@ -26,6 +26,10 @@ class Mode:
     build: Callable[[ClusterConfig, int, Options, Storage], Engine[Any]]
 
 
+def _capacity(options: Options) -> Capacity:
+    return Capacity(operations=options.operations_max, agenda_bytes=options.cache_bytes // 8)
+
+
 def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storage) -> Engine[Any]:
     engine = PaxosEngine(
         number,
@@ -34,7 +38,7 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
         random.Random(),
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,
-        capacity=Capacity(operations=options.operations_max),
+        capacity=_capacity(options),
         empty=storage.record_count == 0,
         sweeps=True,
         founding=storage.membership.founding,
@@ -53,7 +57,7 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
         random.Random(),
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,
-        capacity=Capacity(operations=options.operations_max),
+        capacity=_capacity(options),
         lease_reads=options.lease_reads,
         empty=storage.record_count == 0,
         sweeps=True,

@@ -82,6 +82,7 @@ _IGNORED: Final = frozenset(
         "order",
         "pages",
         "purge",
+        "reaper",
         "scanner",
         "sent_at",
         "sweep",

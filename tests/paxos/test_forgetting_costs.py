@@ -92,8 +92,9 @@ def test_repair_reaches_a_replica_whose_floor_has_risen(cluster: Cluster) -> Non
     assert record.register.endswith(b"precious")
 
 
-def test_a_tombstone_that_its_home_never_had_is_forgotten(cluster: Cluster) -> None:
+def test_a_tombstone_that_its_home_never_had_is_forgotten() -> None:
     """The home was down from the key's first write to its last; who knew of that has been restarted since."""
+    cluster = Cluster(capacity=Capacity(tombstones=1), sweeps=True)
     cluster.crash(1)
     ask(cluster, 2, operations.PUT, b"old")
     ask(cluster, 2, operations.DELETE)
@@ -103,8 +104,7 @@ def test_a_tombstone_that_its_home_never_had_is_forgotten(cluster: Cluster) -> N
     cluster.settle()
     for _ in range(5):
         for node in cluster.nodes:
-            cluster.engine(node)._offer([KEY], {})
-            cluster.turn(node)
+            cluster.checkpoint(node)
         cluster.settle()
     found = [cluster.engine(node).records.resident.get(KEY) for node in cluster.nodes]
     assert all(record is None or record.is_void for record in found)

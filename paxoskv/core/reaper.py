@@ -1,0 +1,102 @@
+"""What has expired, and nobody reads, is made absent by consensus, as fast as it was written; protocol.md section 8.
+
+A node remembers which of its keys expire soon, as far as it has room. It hears of all others from the sweep.
+"""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from paxoskv.core.agenda import Agenda
+from paxoskv.core.context import EngineContext
+from paxoskv.core.operations import GET, Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import Inner
+
+# What lives longer would keep the room from many that do not.
+_SOON_S: Final = 600.0
+_SLOT_S: Final = 0.05
+# Gets leave in waves: so many, which clients hardly notice, and one more for each key that was written with an expiry
+# since the last wave. So writers cannot outrun them.
+_WAVE: Final = 128
+_WAVE_MAX: Final = 4096
+# Of a wave, about, whose records have to be read first, however large they are.
+_LOADS_MAX: Final = 256
+# For so many the next wave does not wait.
+_STRAGGLERS: Final = 32
+_PATIENCE_S: Final = 10.0
+
+
+class Reaper:
+    """One node's. Bounded: `bytes_max` of keys and what the sweep finds in a moment; a wave of gets at a time."""
+
+    def __init__(
+        self,
+        context: EngineContext[Any],
+        expiry_of: Callable[[bytes], int | None],
+        get: Callable[[Operation], None],
+        bytes_max: int,
+        pace: float = 1.0,
+    ) -> None:
+        """`expiry_of` says when a key expires, in milliseconds; 0 if it does not, or another node sees to it; None if
+        it is not in memory. `get` takes a get whose reply is an `Inner`: that makes what has expired absent."""
+        self.counters = {"swept_keys": 0}
+        self._context = context
+        self._expiry_of = expiry_of
+        self._get = get
+        self._agenda = Agenda(_SLOT_S * pace, bytes_max)
+        self._inner = Inner(self._answered)
+        self._gets = 0
+        """That are under way."""
+        self._written = 0
+        """Since the last wave."""
+
+    def written(self, key: bytes, expires_at: int) -> None:
+        """The key was given that expiry, and this node is to see to it."""
+        self._written += 1
+        self._plan(key, expires_at)
+
+    def found(self, key: bytes, expires_at: int) -> bool:
+        """The same, as the sweep has found it. True if it has expired, and that was not known."""
+        if expires_at > self._context.wall_ms:
+            self._plan(key, expires_at)
+            return False
+        is_new = key not in self._agenda
+        self._agenda.add(key, self._context.now, in_any_case=True)
+        return is_new
+
+    def _plan(self, key: bytes, expires_at: int) -> None:
+        left_s = (expires_at - self._context.wall_ms) / 1000
+        if left_s < _SOON_S:
+            self._agenda.add(key, self._context.now + (left_s if left_s > 0 else 0.0))
+
+    def tick(self) -> None:
+        """Send the next wave, unless the last one is under way."""
+        if self._gets > _STRAGGLERS:
+            return
+        context = self._context
+        left, self._written = min(_WAVE + self._written, _WAVE_MAX), 0
+        loads = 0
+        while loads < _LOADS_MAX and (keys := self._agenda.take(context.now, min(left, _WAVE))):
+            left -= len(keys)
+            for key in keys:
+                expires_at = self._expiry_of(key)
+                if expires_at is None or 0 < expires_at <= context.wall_ms:
+                    loads += expires_at is None
+                    self._gets += 1
+                    self.counters["swept_keys"] += 1
+                    self._get(Operation(GET, key, deadline=context.now + _PATIENCE_S, reply=self._inner))
+                elif expires_at:
+                    self._plan(key, expires_at)
+
+    def _answered(self, operation: Operation, result: Result) -> None:
+        """Whatever it says: what is left, the sweep finds."""
+        self._gets -= 1
+
+    @property
+    def is_behind(self) -> bool:
+        """Some keys wait for their wave."""
+        return self._agenda.deadline() <= self._context.now
+
+    def deadline(self) -> float:
+        """When the next tick is of use."""
+        return self._agenda.deadline() if self._gets <= _STRAGGLERS else float("inf")
