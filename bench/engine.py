@@ -45,7 +45,7 @@ class Node:
     def __init__(self, number: int, packed: bool) -> None:
         placement = EveryNode(tuple(range(1, NODES + 1)))
         self.number = number
-        self.engine = PaxosEngine(number, 1, placement, random.Random(number), empty=True)
+        self.engine = PaxosEngine(number, 1, placement, random.Random(number), stored=0)
         self.packed = packed
         self.operations: list[Operation] = []
         self.received: list[tuple[int, Any]] = []

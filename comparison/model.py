@@ -180,9 +180,9 @@ class Model:
     def _engine(self, number: int, voters: int) -> Engine[Any]:
         rng, every = random.Random(f"{number}"), tuple(range(1, voters + 1))
         if self.setting.mode == "raft":
-            return RaftEngine(number, 1, every, rng, empty=True)
+            return RaftEngine(number, 1, every, rng, stored=0)
         copies = self.setting.copies
-        return PaxosEngine(number, 1, Ring(voters, copies) if copies else EveryNode(every), rng, empty=True)
+        return PaxosEngine(number, 1, Ring(voters, copies) if copies else EveryNode(every), rng, stored=0)
 
     def measure(self, operations_min: int) -> Counts:
         """Write every key once, let the clients fill the queues, and count so many operations."""

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from heapq import merge
 from typing import Final, Generic, Protocol, TypeVar
 
+from paxoskv.core.key_filter import StoredKeys
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.scan import KeyOrder
 
@@ -18,6 +19,11 @@ BLANK: Final = 0
 CLEAN: Final = 1
 DIRTY: Final = 2
 FOLDING: Final = 3
+BLANK_MAX: Final = 16_384
+"""More records that say nothing are not kept, though there is room, if they are a quarter of all."""
+# The filter of stored keys has room for as many new ones as memory has: before that it is hardly needed.
+_SMALL_RECORD_BYTES: Final = 360
+_SPARE_KEYS_MAX: Final = 4_000_000
 ORDER_KEYS: Final = 4096
 """So many keys are sorted at a time, in about a millisecond; all at once, 300,000 held the node up for 0.2 s."""
 
@@ -56,9 +62,13 @@ class RecordCache(Generic[RecordT]):
     from an empty store until a record is evicted that says something. Those of forgotten keys, which do not, go first.
     """
 
-    def __init__(self, cache_bytes: int) -> None:
+    def __init__(self, cache_bytes: int, stored: int | None = None) -> None:
+        """`stored`: how many records storage has, if that is known."""
         self.cache_bytes = cache_bytes
-        self.complete = False
+        self.complete = stored == 0
+        self.stored = StoredKeys(stored or 0, min(cache_bytes // _SMALL_RECORD_BYTES, _SPARE_KEYS_MAX))
+        if self.complete:
+            self.stored.listed((), True)
         self.resident: dict[bytes, RecordT] = {}
         self.bytes = 0
         self.blank = 0
@@ -138,13 +148,16 @@ class RecordCache(Generic[RecordT]):
                 self.order.add(record.key)
 
     def evict(self, sweep_max: int) -> None:
-        """While memory is over its bound: move the clock's hand, past `sweep_max` records at the most."""
+        """While memory is over its bound, or much of it is blank: move the clock's hand, past `sweep_max` records at
+        the most."""
         clock = self._clock
         # Within bounds, records that say something are spared while there are others.
         spares = self.complete and self.bytes * 8 < self.cache_bytes * 9
         for _ in range(min(sweep_max, len(clock))):
             if self.bytes <= self.cache_bytes:
-                return
+                if self.blank <= BLANK_MAX or self.blank * 4 <= len(self.resident):
+                    return
+                spares = True
             record = clock.popleft()
             if record.state > CLEAN:
                 record.used = False
@@ -170,6 +183,8 @@ class RecordCache(Generic[RecordT]):
 
     def begin_checkpoint(self) -> int:
         """Fix the records that this checkpoint writes. Changes from now on belong to the next one, too."""
+        if not self.writing:
+            self.stored.renew_if_stale()
         self._unordered, self._runs, self._folding = list(self.dirty), [], iter(())
         return len(self._unordered)
 
@@ -208,6 +223,8 @@ class RecordCache(Generic[RecordT]):
                 blob = None if record.is_void else record.to_blob()
                 size += len(blob or b"")
                 blobs.append((key, blob))
+        kept = [key for key, blob in blobs if blob is not None]
+        self.stored.saving(kept, len(blobs) - len(kept))
         return blobs
 
     def folded(self, keys: Sequence[bytes]) -> None:
@@ -218,10 +235,23 @@ class RecordCache(Generic[RecordT]):
         for key in keys:
             record = self.resident.get(key)
             if record is not None and record.state == FOLDING:
-                record.state = CLEAN
-                if key in self._off_clock:
-                    self._off_clock.remove(key)
-                    self._clock.appendleft(record)
-                if record.is_void:
-                    record.state = BLANK
-                    self.blank += 1
+                self._clean(record)
+
+    def discard(self, record: RecordT) -> bool:
+        """Spare storage a record that has become void before it was ever written: it is as if a checkpoint had removed
+        it, so the same has to be allowed. False if it is no such record."""
+        if record.state != DIRTY or not record.is_void or not self.stored.lacks(record.key):
+            return False
+        del self.dirty[record.key]
+        record.used = False
+        self._clean(record)
+        return True
+
+    def _clean(self, record: RecordT) -> None:
+        record.state = CLEAN
+        if record.key in self._off_clock:
+            self._off_clock.remove(record.key)
+            self._clock.appendleft(record)
+        if record.is_void:
+            record.state = BLANK
+            self.blank += 1

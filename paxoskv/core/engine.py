@@ -97,11 +97,11 @@ class Engine(Protocol[MessageT]):
 
     @property
     def wants_keys(self) -> bool:
-        """It has a use for `stored`."""
+        """It waits for one list of the keys, by `stored`; from its start on, or from the beginning of a checkpoint."""
 
     def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
-        """Storage has records of these keys. Once it `is_all`, it has none of others but for those that checkpoints of
-        this engine have written."""
+        """Storage has records of these keys. Once it `is_all`, it has none of others but for those that checkpoints
+        have written since the list was wanted."""
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], after: bytes | None, now: float) -> None:
         """Records that `effects.scans` asked for, and the last key that was looked at; None when there are no more."""

@@ -37,6 +37,8 @@ class Acceptor:
         """How many were accepted since the last checkpoint began, or are in the journal."""
         self.mortal: list[Record] = []
         """What has become either in this turn."""
+        self.dropped = 0
+        """Tombstones that the next checkpoint has to remove from storage."""
         self._changed: list[Record] = []
         self._changes: deque[tuple[int, list[Record]]] = deque()
         self._floors: deque[tuple[int, int]] = deque()
@@ -306,7 +308,7 @@ class Acceptor:
         while len(self._floors) > 1 and self._floors[1][0] <= sequence:
             self._floors.popleft()
         if self._dropped:
-            self._dropped = {key: dropped for key, dropped in self._dropped.items() if dropped[0] > sequence}
+            self._end_drops()
         turns = self._changes
         changed_since: dict[Record, None] = {}
         while turns and turns[0][0] <= sequence:
@@ -318,6 +320,13 @@ class Acceptor:
         for record in changed_since:
             # A key that changes during every commit is never durable as it stands, and would keep all that it ever was.
             record.shadow = _cut(record.shadow, sequence)
+
+    def _end_drops(self) -> None:
+        """Those that are on disk."""
+        records = self.records
+        for key in [key for key, (turn, _) in self._dropped.items() if turn <= self.durable]:
+            del self._dropped[key]
+            self.dropped += not records.discard(records.resident[key])
 
     def end_turn(self) -> None:
         """Begin the next turn; what was changed in this one is in the journal's next entry."""

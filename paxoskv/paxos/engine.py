@@ -7,6 +7,7 @@ from itertools import pairwise
 from typing import Any, Final
 
 from paxoskv.core import operations
+from paxoskv.core.cache import BLANK_MAX
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
@@ -88,7 +89,7 @@ class PaxosEngine:
         cache_bytes: int = 256 * 1024 * 1024,
         value_bytes_max: int = 1024 * 1024,
         capacity: Capacity | None = None,
-        empty: bool = False,
+        stored: int | None = None,
         sweeps: bool = False,
         sweep_pace: float = 1.0,
         founding: bool = True,
@@ -96,17 +97,14 @@ class PaxosEngine:
     ) -> None:
         """`sweeps`: what has expired is made absent though nobody reads it, tombstones are forgotten, and what other
         replicas lack is found; the smaller `sweep_pace`, the more often.
-        `empty`: storage has no record of any key, so that none need be asked for.
+        `stored`: how many records storage has; with 0, none need be asked for.
         `founding`: the cluster has the nodes that it began with. `joining`: `joined` was not called yet in any
         incarnation."""
         self.node = node
         capacity = capacity or Capacity()
         self.context = Context(node, incarnation, placement, rng, timing or Timing(), value_bytes_max, capacity)
         self.context.founding, self.context.joining = founding, joining
-        self.records = Records(cache_bytes)
-        self.records.complete = empty
-        if empty:
-            self.records.stored((), True)
+        self.records = Records(cache_bytes, stored)
         self.acceptor = Acceptor(self.records)
         self.parking = Parking(self.acceptor, capacity, self._load)
         self.directed = Directed(self.context, self._vote)
@@ -133,7 +131,7 @@ class PaxosEngine:
         """Of what this turn has journaled so far."""
         self._tick_at = _NEVER
         """The last answer of `deadline`, until there was a tick."""
-        self._floor_wanted = not empty
+        self._floor_wanted = stored != 0
         """Storage has not said yet which floor it has,"""
         self._floor_saved = 0
         """which is this,"""
@@ -252,10 +250,10 @@ class PaxosEngine:
 
     @property
     def wants_keys(self) -> bool:
-        return not self.records.complete
+        return self.records.stored.wants_list
 
     def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
-        self.records.stored(keys, is_all)
+        self.records.stored.listed(keys, is_all)
 
     def _expire(self, operation: Operation) -> None:
         """A get of this engine's own, of what has expired. Who holds the key need not ask what it is."""
@@ -427,7 +425,6 @@ class PaxosEngine:
             return
         keys, versions = [message.keys[i] for i in dropped], [message.versions[i] for i in dropped]
         self._journal(Forgets(message.number, True, tuple(keys), tuple(versions)))
-        self.forgetting.dropped += len(keys)
         self.counters["forgotten_tombstones"] += len(keys)
         self._held.append((acceptor.sequence, sender, [answer]))
 
@@ -572,8 +569,8 @@ class PaxosEngine:
                 saved = self.acceptor.saved(key, blob)
                 if saved is not blob:
                     blobs[index] = (key, saved)
+                    self.records.stored.saving((key,), 0)
                     self.records.soil(self.records.resident[key])
-                    self.forgetting.dropped += 1  # Another checkpoint has to remove it.
         return blobs
 
     def folded(self, keys: Sequence[bytes]) -> None:
@@ -685,7 +682,7 @@ class PaxosEngine:
             if acceptor.mortal and self.reclaiming is not None:
                 self.reclaiming.accepted(acceptor.mortal)
             acceptor.end_turn()
-        if self.records.bytes > self.records.cache_bytes:
+        if self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX:
             self.records.evict(_EVICTION_SWEEP_MAX)
         return effects
 

@@ -26,8 +26,10 @@ _OFFERS_MAX: Final = 8192
 _PATIENCE_S: Final = 1.0
 # The floor is every new key's. One whose rounds are nearly used up must not take them along, and stays.
 _ROUND_MAX: Final = ballots.ROUND_MAX // 2
-# Until a checkpoint has removed them from storage, dropped records take memory.
-_DROPPED_MAX: Final = 32_768
+# A checkpoint for deleted keys' sake writes all other changed records, too, most of which may be gone in a moment. It
+# waits once more for each so many of them, up to so many times.
+_OTHERS: Final = 8192
+_WAITS_MAX: Final = 6
 
 
 class _Round:
@@ -64,8 +66,6 @@ class Forgetting:
     ) -> None:
         """`own` asks the own acceptor. `renew` has a tombstone that some replica lacks, or cannot take, proposed again
         at a higher ballot."""
-        self.dropped = 0
-        """Records that the own acceptor has dropped since the last checkpoint began."""
         self._context = context
         self._acceptor = acceptor
         self._own = own
@@ -168,22 +168,24 @@ class Forgetting:
     def _look_for_checkpoint(self) -> None:
         """Sweeps find tombstones in storage, where checkpoints put them, and which they leave by another one. Where
         little is written, no other reason for one may come for days."""
-        if self.dropped or self._acceptor.tombstones >= self._offers_min:
-            due = self._checkpoint_at + self._context.timing.checkpoint_s
+        acceptor = self._acceptor
+        if acceptor.dropped or acceptor.tombstones >= self._offers_min:
+            waits = min(1 + max(len(acceptor.records.dirty) - acceptor.dropped, 0) // _OTHERS, _WAITS_MAX)
+            due = self._checkpoint_at + waits * self._context.timing.checkpoint_s
             self._checkpoint_due = due <= self._context.now
             if not self._checkpoint_due:
                 self._context.wake_by(due)
 
     def checkpoint_begins(self) -> None:
         """It saves what was deleted by now, and removes what was dropped."""
-        self.dropped = self._acceptor.tombstones = 0
+        self._acceptor.dropped = self._acceptor.tombstones = 0
         self._checkpoint_at = self._context.now
         self._checkpoint_due = False
 
     @property
     def wants_checkpoint(self) -> bool:
         """For deleted keys' sake."""
-        return self._checkpoint_due or self.dropped >= _DROPPED_MAX
+        return self._checkpoint_due
 
     def peer_lost(self) -> None:
         """An answer may never come. The next sweep finds what is left."""

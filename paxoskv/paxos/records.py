@@ -1,12 +1,11 @@
 """The acceptor's records, in memory and as storage keeps them."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
 from paxoskv.core.cache import BLANK, CLEAN, RecordCache
-from paxoskv.core.key_filter import KeyFilter
-from paxoskv.core.limits import HEAD_BYTES, SLICE_BYTES
+from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import register
 
@@ -110,29 +109,15 @@ def parse(key: bytes, blob: bytes) -> tuple[int, int, bytes]:
 class Records(RecordCache[Record]):
     """All records of one acceptor, as far as they are in memory."""
 
-    def __init__(self, cache_bytes: int) -> None:
-        super().__init__(cache_bytes)
-        self.key_filter = KeyFilter()
-        """What storage has,"""
-        self._knows_stored = False
-        """once it has said so."""
+    def __init__(self, cache_bytes: int, stored: int | None = None) -> None:
+        super().__init__(cache_bytes, stored)
         self.loading: set[bytes] = set()
         """What storage was asked for and has not brought. Until it has, nobody makes a record of such a key: that could
         change, be written and leave memory, and the older answer would take its place."""
 
-    def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
-        """Storage has records of these keys; and of no others, once it `is_all`, but for those that it is given."""
-        self.key_filter.add(keys)
-        self._knows_stored = self._knows_stored or is_all
-
-    def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
-        blobs = super().checkpoint_slice(limit, bytes_max)
-        self.key_filter.add([key for key, _ in blobs])
-        return blobs
-
     def _has_none(self, key: bytes) -> bool:
         """A key that is not resident certainly has no record."""
-        return key not in self.loading and (self.complete or (self._knows_stored and key not in self.key_filter))
+        return key not in self.loading and (self.complete or self.stored.lacks(key))
 
     def decode(self, key: bytes, blob: bytes | None) -> Record:
         return Record(key) if blob is None else Record.from_blob(key, blob)

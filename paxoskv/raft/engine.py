@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgpack
 
+from paxoskv.core.cache import BLANK_MAX
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
@@ -69,18 +70,17 @@ class RaftEngine:
         capacity: Capacity | None = None,
         lease_reads: bool = False,
         log_bytes: int = LOG_BYTES_MAX,
-        empty: bool = False,
+        stored: int | None = None,
         sweeps: bool = False,
         joining: bool = False,
     ) -> None:
-        """`empty`: storage has no record of any key, so that none need be asked for. `log_bytes`: what is kept in
+        """`stored`: how many records storage has; with 0, none need be asked for. `log_bytes`: what is kept in
         memory of the log beyond what is needed. `sweeps`: what has expired is made absent though nobody reads it, and
         what is absent is forgotten. `joining`: `joined` was not called yet in any incarnation."""
         self.node = node
         self.context = Context(node, nodes, rng, timing or Timing(), flow or Flow(), capacity or Capacity())
         self.log = Log()
-        self.records = Records(cache_bytes)
-        self.records.complete = empty
+        self.records = Records(cache_bytes, stored)
         self.machine = StateMachine(node, incarnation, self.records)
         self.journal = Journal(self.context)
         self.loads = Loads(self.records)
@@ -104,7 +104,7 @@ class RaftEngine:
         self._lease_reads = lease_reads
         self._log_bytes = log_bytes
         self._effects: Effects[Message] = Effects()
-        self._base_wanted = not empty
+        self._base_wanted = stored != 0
         """Storage has a base that was not read yet."""
         self._base_blob: bytes | None = None
         """What the present checkpoint ends with,"""
@@ -427,11 +427,10 @@ class RaftEngine:
 
     @property
     def wants_keys(self) -> bool:
-        """What a log decides on, it loads ahead of time, all at once."""
-        return False
+        return self.records.stored.wants_list
 
     def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
-        """See `wants_keys`."""
+        self.records.stored.listed(keys, is_all)
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)
@@ -594,7 +593,7 @@ class RaftEngine:
         self.journal.end_turn(self.election.take_state(self.journal.sequence), effects)
         if self.log.bytes > self._log_bytes * 5 // 4:
             self._compact()
-        if self.records.bytes > self.records.cache_bytes and (
+        if (self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX) and (
             self._stalled_at != self.machine.applied + 1 or self.machine.applied_operations > before
         ):
             # Unless an entry waits for its next records, which may be among those that have come.

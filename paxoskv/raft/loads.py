@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from paxoskv.core.engine import Effects
 from paxoskv.raft.entry import Entry
 from paxoskv.raft.messages import Message
-from paxoskv.raft.records import Records
+from paxoskv.raft.records import Record, Records
 
 
 class Loads:
@@ -33,10 +33,16 @@ class Loads:
 
     def prefetch(self, entries: Iterable[Entry]) -> None:
         """Have the records of new entries loaded by the time these are committed."""
-        if not self._records.complete:
+        records = self._records
+        if not records.complete:
             for entry in entries:
                 for batch in entry.batches:
-                    self.load(self._records.missing(batch.keys))
+                    for key in dict.fromkeys(records.missing(batch.keys)):
+                        # Not while storage looks for it: that answer could come when a newer record has left memory.
+                        if key not in self._loading and records.stored.lacks(key):
+                            records.add(Record(key))
+                        else:
+                            self.load_one(key)
 
     def overtake(self, key: bytes) -> None:
         """A snapshot has brought a record of this key."""

@@ -33,7 +33,7 @@ _BUSY_KEYS: Final = 32
 
 
 class Purge:
-    """One node's. Bounded: a page at a time, and so many keys between two checkpoints."""
+    """One node's. Bounded: a page at a time, and where memory is short so many keys between two checkpoints."""
 
     def __init__(
         self, context: Context, machine: StateMachine, pages: LocalPages, load: Callable[[Iterable[bytes]], None]
@@ -100,7 +100,8 @@ class Purge:
             return
         if self._purged >= _PURGED_MAX:
             self.wants_checkpoint = True
-            return
+            if self._records.bytes > self._records.cache_bytes:
+                return
         self._paging = True
         self._pages.saved(self._start, self._take)
 

@@ -9,13 +9,10 @@ from paxoskv.core.engine import Engine
 from paxoskv.core.limits import Capacity
 from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.records import RECORD_BYTES
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import paxos, peer, raft
-
-_NEW_KEYS_MAX: Final = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +28,7 @@ def _capacity(options: Options) -> Capacity:
 
 
 def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storage) -> Engine[Any]:
-    engine = PaxosEngine(
+    return PaxosEngine(
         number,
         storage.incarnation,
         EveryNode(tuple(config.nodes)),
@@ -39,14 +36,11 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,
         capacity=_capacity(options),
-        empty=storage.record_count == 0,
+        stored=storage.record_count,
         sweeps=True,
         founding=storage.membership.founding,
         joining=storage.membership.joining,
     )
-    # A new store needs the filter only when its keys no longer fit into memory.
-    engine.records.key_filter.expect(storage.record_count + min(options.cache_bytes // RECORD_BYTES, _NEW_KEYS_MAX))
-    return engine
 
 
 def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage) -> Engine[Any]:
@@ -59,7 +53,7 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
         value_bytes_max=config.limits.value_bytes_max,
         capacity=_capacity(options),
         lease_reads=options.lease_reads,
-        empty=storage.record_count == 0,
+        stored=storage.record_count,
         sweeps=True,
         joining=storage.membership.joining,
     )

@@ -157,6 +157,7 @@ class Node:
         self._wanted: list[bytes] = []
         """Keys that storage is asked for when it has brought the last ones."""
         self._loading = False
+        self._listing = False
         self._checkpointing = False
         self._joining = storage.membership.joining
         self.writes_to = 0
@@ -199,8 +200,7 @@ class Node:
         for link in self.links.values():
             self.spawn(link.run())
         self.spawn(self._housekeeping())
-        if self._engine.wants_keys:
-            self.spawn(self._tell_keys())
+        self._list_keys_if_wanted()
         self._schedule()
 
     async def _join(self) -> None:
@@ -376,11 +376,17 @@ class Node:
             self._schedule()
         return [key for key in keys if key not in records]
 
+    def _list_keys_if_wanted(self) -> None:
+        if not self._listing and self._engine.wants_keys:
+            self._listing = True
+            self.spawn(self._tell_keys())
+
     async def _tell_keys(self) -> None:
         """Tell the engine what storage has, so that it does not ask for all that is new."""
         async for keys in self._storage.list_keys():
             self._engine.stored(keys, False)
         self._engine.stored((), True)
+        self._listing = False
 
     async def _scan(self, scan: Scan) -> None:
         records, after = await self._storage.scan(scan.start, scan.end, scan.floor, scan.limit, scan.heads)
@@ -393,6 +399,7 @@ class Node:
         started = time.monotonic()
         boundary = self._storage.boundary()
         count = self._engine.begin_checkpoint(self._committed)
+        self._list_keys_if_wanted()
         for _ in iter(self._engine.order_checkpoint, False):
             await asyncio.sleep(0)
         storage = self._storage

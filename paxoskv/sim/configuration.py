@@ -171,6 +171,7 @@ class Configuration:
             backlog_bytes=self.backlog_bytes,
             parked_messages=self.parked_messages,
             tombstones=self.tombstones,
+            agenda_bytes=self.cache_bytes // 8,
             repairs=self.repairs,
             unapplied_bytes=self.unapplied_bytes,
             lag=self.lag,

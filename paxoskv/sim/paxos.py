@@ -40,7 +40,7 @@ def _build(
         timing=Timing(forget_s=configuration.sweep_pace, checkpoint_s=10 * configuration.sweep_pace),
         value_bytes_max=VALUE_BYTES_MAX,
         capacity=configuration.capacity,
-        empty=not disk.records,
+        stored=len(disk.records),
         sweeps=configuration.sweeps,
         sweep_pace=configuration.sweep_pace,
         founding=configuration.homes and disk.founding,

@@ -101,7 +101,6 @@ _IGNORED: Final = frozenset(
         "encoded",
         "evictions",
         "group",
-        "key_filter",
         "loads",
         "order",
         "pages",
@@ -109,6 +108,7 @@ _IGNORED: Final = frozenset(
         "reclaiming",
         "rng",
         "scanner",
+        "stored",
         "timing",
         "tombstones",
         "used",
@@ -204,7 +204,7 @@ def _named(world: "World", names: Naming, shapes: list["_Shape"], ranks: dict[in
 @lru_cache(maxsize=100_000)
 def _recovered(rows: tuple[bytes, ...]) -> tuple[Any, ...]:
     """What an engine finds that starts on these rows."""
-    engine = PaxosEngine(1, 1, EveryNode((1,)), cast(random.Random, None), empty=True)
+    engine = PaxosEngine(1, 1, EveryNode((1,)), cast(random.Random, None), stored=0)
     for row in rows:
         engine.recover([paxos.CODEC.decode(encoded) for encoded in msgpack.unpackb(row, use_list=False)])
     resident = engine.records.resident

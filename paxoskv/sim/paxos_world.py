@@ -31,7 +31,7 @@ class PaxosWorld(World):
             FIRST,
             timing=Timing(forget_s=0.0),
             capacity=Capacity(tombstones=1),
-            empty=True,
+            stored=0,
         )
         engine.counters = Ignored()
         engine.proposer.counters = Ignored()

@@ -64,7 +64,7 @@ def _build(
         capacity=configuration.capacity,
         lease_reads=configuration.lease_reads,
         log_bytes=configuration.log_bytes,
-        empty=not disk.records,
+        stored=len(disk.records),
         sweeps=configuration.sweeps,
         joining=disk.joining,
     )

@@ -85,6 +85,7 @@ _IGNORED: Final = frozenset(
         "reaper",
         "scanner",
         "sent_at",
+        "stored",
         "sweep",
         "truncations",
         "unapplied_bytes",
@@ -284,7 +285,7 @@ def _known(properties: Properties, names: Naming) -> Any:
 @lru_cache(maxsize=100_000)
 def _recovered(rows: tuple[bytes, ...], names: Naming) -> bytes:
     """What an engine finds that starts on these rows."""
-    engine = RaftEngine(1, 1, (1,), FIRST, empty=True)
+    engine = RaftEngine(1, 1, (1,), FIRST, stored=0)
     for row in rows:
         engine.recover([raft.CODEC.decode(encoded) for encoded in msgpack.unpackb(row, use_list=False)])
     return digest(_Walk(engine, 0.0, names).of(engine))

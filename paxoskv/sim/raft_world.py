@@ -59,9 +59,7 @@ class RaftWorld(World):
 
     def build(self, number: int) -> RaftEngine:
         nodes = tuple(self.nodes)
-        engine = RaftEngine(
-            number, self.nodes[number].incarnation, nodes, FIRST, timing=_TIMING, flow=_FLOW, empty=True
-        )
+        engine = RaftEngine(number, self.nodes[number].incarnation, nodes, FIRST, timing=_TIMING, flow=_FLOW, stored=0)
         engine._counters = Ignored()
         engine.follower.counters = Ignored()
         engine.election.counters = Ignored()

@@ -444,7 +444,11 @@ class Replica:
             return
         self._checkpointing = True
         boundary = self.disk.boundary()
+        is_listing = self.engine.wants_keys
         self.engine.begin_checkpoint(self._on_disk)
+        if self.engine.wants_keys and not is_listing:
+            self._marks["key_lists_renewed"] += 1
+            self.disk.list_keys(self.engine.stored)
         self._fold(boundary)
 
     def _fold(self, boundary: int) -> None:

@@ -493,8 +493,8 @@ PAXOS_MEMORY = (
     Canary(
         "a key that a checkpoint has written is taken for absent when it has left memory",
         "(A1)",
-        "paxoskv.paxos.records:Records.checkpoint_slice",
-        "self.key_filter.add([key for key, _ in blobs])",
+        "paxoskv.core.key_filter:StoredKeys.saving",
+        "self._known.add(keys)",
         "pass",
     ),
     Canary(

@@ -127,7 +127,7 @@ class Cluster:
             timing=self.timing,
             cache_bytes=self.cache_bytes,
             value_bytes_max=self.value_bytes_max,
-            empty=not disk.records,
+            stored=len(disk.records),
             sweeps=self.sweeps,
             capacity=self.capacity,
         )

@@ -223,7 +223,7 @@ class Cluster:
             disk.incarnation,
             tuple(self.nodes),
             random.Random(self.rng.getrandbits(64)),
-            empty=not disk.records,
+            stored=len(disk.records),
             **self._options,
         )
         for row in [[], *disk.rows]:

@@ -233,7 +233,7 @@ def test_what_waits_for_one_record_fits_a_row_of_the_journal() -> None:
 @pytest.mark.parametrize("kind", ["accept", "prepare"])
 def test_what_is_on_its_way_to_a_disk_that_hangs_counts_with_all_that_it_costs(kind: str) -> None:
     """Small values of new keys, or promises: their records cost many times what their registers do."""
-    engine = alone(empty=True)
+    engine = alone(stored=0)
     count = 0
     while not engine.muted:
         keys = tuple([b"%08d" % (count + number) for number in range(100)])
@@ -287,7 +287,7 @@ def test_a_disk_that_does_not_read_is_asked_for_no_more_than_so_many_records() -
 
 
 def test_what_was_replayed_is_no_backlog() -> None:
-    engine = PaxosEngine(1, 2, EveryNode((1, 2, 3)), random.Random(0), empty=True)
+    engine = PaxosEngine(1, 2, EveryNode((1, 2, 3)), random.Random(0), stored=0)
     for number in range(1, 41):
         engine.recover([accept(number, b"k", b"v" * MEGABYTE)])
     engine.take_effects()

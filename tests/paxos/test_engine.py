@@ -104,7 +104,7 @@ def test_what_is_in_memory_is_never_asked_of_the_disk() -> None:
 @pytest.mark.parametrize("is_prepare", [True, False])
 def test_a_change_behind_a_checkpoints_slice_is_written_by_the_next_one(is_prepare: bool) -> None:
     """A slice can be taken in the middle of a turn, which has changed the record before and changes it again."""
-    engine = PaxosEngine(1, 1, EveryNode((1, 2, 3)), random.Random(0), empty=True)
+    engine = PaxosEngine(1, 1, EveryNode((1, 2, 3)), random.Random(0), stored=0)
     earlier, later = ballots.make_ballot(1, 2), ballots.make_ballot(2, 3)
 
     def change(sender: int, ballot: int) -> None:

@@ -122,7 +122,7 @@ def test_a_key_with_a_record_does_not_ask_for_the_floor(acceptor: Acceptor) -> N
 @pytest.fixture
 def engine() -> PaxosEngine:
     """Node 1 of three, which can reach the others."""
-    engine = PaxosEngine(1, 1, PLACEMENT, random.Random(0), empty=True)
+    engine = PaxosEngine(1, 1, PLACEMENT, random.Random(0), stored=0)
     engine.peer_up(2, 1, 0.0)
     engine.peer_up(3, 1, 0.0)
     engine.take_effects()

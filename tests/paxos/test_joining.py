@@ -46,7 +46,7 @@ class Newcomer:
 
     def __init__(self) -> None:
         self.rows: list[list[Message]] = []
-        self.engine = PaxosEngine(4, 1, MEMBERS, random.Random(0), empty=True, joining=True)
+        self.engine = PaxosEngine(4, 1, MEMBERS, random.Random(0), stored=0, joining=True)
         self.begin()
 
     def begin(self) -> None:
@@ -58,7 +58,7 @@ class Newcomer:
         self.asked = self.turn()
 
     def restart(self, joining: bool) -> None:
-        self.engine = PaxosEngine(4, 2, MEMBERS, random.Random(0), empty=True, joining=joining)
+        self.engine = PaxosEngine(4, 2, MEMBERS, random.Random(0), stored=0, joining=joining)
         self.begin()
 
     def turn(self, commits: bool = True) -> dict[int, list[Message]]:
@@ -198,7 +198,7 @@ def test_its_clients_are_served_by_the_others(newcomer: Newcomer) -> None:
 
 def test_members_hand_out_what_they_promised_and_what_they_saved() -> None:
     """One key is in memory, one was saved and has left it, and of one only a promise is known."""
-    member = PaxosEngine(1, 1, MEMBERS, random.Random(0), empty=True, cache_bytes=0)
+    member = PaxosEngine(1, 1, MEMBERS, random.Random(0), stored=0, cache_bytes=0)
     member.recover([])
     member.peer_up(2, 1, 0.0)
     member.peer_up(4, 1, 0.0)
@@ -223,7 +223,7 @@ def test_members_hand_out_what_they_promised_and_what_they_saved() -> None:
 
 def test_members_hand_out_no_vote_that_is_not_on_their_disk() -> None:
     """A crash could take it, and a home would put something else under the version that the newcomer has."""
-    member = PaxosEngine(1, 1, MEMBERS, random.Random(0), empty=True)
+    member = PaxosEngine(1, 1, MEMBERS, random.Random(0), stored=0)
     member.recover([])
     member.peer_up(4, 1, 0.0)
     at = version(5, 2)

@@ -93,7 +93,7 @@ class Holder:
     def __init__(self, deadline: float) -> None:
         placement = EveryNode((1, 2, 3))
         key = next(key for key in (b"%d" % number for number in range(20)) if placement.home(key) != 1)
-        self.engine = PaxosEngine(1, 1, placement, random.Random(0), empty=True)
+        self.engine = PaxosEngine(1, 1, placement, random.Random(0), stored=0)
         for peer in (2, 3):
             self.engine.peer_up(peer, 1, 0.0)
         self.own = Operation(operations.INCR, key, 1, deadline=deadline)

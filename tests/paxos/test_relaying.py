@@ -46,7 +46,7 @@ def answered_relay(engine: PaxosEngine, *keys: bytes, now: float = 0.0) -> None:
 
 @pytest.fixture
 def engine() -> PaxosEngine:
-    engine = PaxosEngine(1, 1, PLACEMENT, random.Random(0), empty=True)
+    engine = PaxosEngine(1, 1, PLACEMENT, random.Random(0), stored=0)
     engine.peer_up(2, 1, 0.0)
     engine.peer_up(3, 1, 0.0)
     engine.take_effects()
@@ -116,7 +116,7 @@ def test_who_has_said_nothing_for_long_is_asked_before_it_is_taken_for_dead(engi
         engine.context.advance(now)
         assert not engine.context.is_silent(2)
         [question] = engine.take_effects().sends[2]
-        other = PaxosEngine(2, 1, PLACEMENT, random.Random(0), empty=True, joining=True)
+        other = PaxosEngine(2, 1, PLACEMENT, random.Random(0), stored=0, joining=True)
         other.peer_up(1, 1, now)
         other.receive(1, [question], now)
         engine.receive(2, other.take_effects().sends[1], now)

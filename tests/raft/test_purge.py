@@ -294,8 +294,9 @@ def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch) -> No
         cluster.run(1, delete(key=b"%02d" % number))
     for number in cluster.nodes:
         cluster.checkpoint(number)
-    cluster.settle(2.0)
     engine = cluster.engine(1)
+    engine.records.cache_bytes = 1
+    cluster.settle(2.0)
     purged = engine.purge.counters["forgotten_tombstones"]
     assert 4 <= purged < 4 + cluster.scan_records
     assert engine.wants_checkpoint

@@ -38,7 +38,7 @@ def test_term_vote_and_log_are_there_again() -> None:
 def test_what_a_snapshot_builds_on_is_applied_before_it_is_taken_over() -> None:
     """Found by the simulator. The node had applied entry 2 when the snapshot came, which therefore brings only what has
     changed since. That entry 2 was committed stands in no row: a heartbeat had said it."""
-    engine = RaftEngine(2, 2, (1, 2, 3), random.Random(1), empty=True)
+    engine = RaftEngine(2, 2, (1, 2, 3), random.Random(1), stored=0)
     batch = Batch(1, 1, 1, bytes([operations.INCR]), [b"k"], [5], (), ())
     log = [Entry(1, 1 << 20, 0, ()), Entry(1, 1 << 20, 0, [batch])]
     other = Record(b"other", b"v", 3 << POSITION_BITS | 1)

@@ -1,0 +1,138 @@
+"""Keys that come and go leave nothing behind, however many they are. Time is virtual."""
+
+from itertools import pairwise
+
+import pytest
+from harness.cluster import Cluster
+
+from paxoskv.core import operations
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import Operation
+
+STEP_S = 0.02
+
+
+def step(cluster: Cluster) -> None:
+    """Time passes, on the wall clocks too."""
+    for number in cluster.up:
+        cluster.engine(number).wall(round((cluster.now + STEP_S) * 1000))
+    cluster.tick(STEP_S)
+    cluster.exchange(*cluster.up)
+
+
+def wait(cluster: Cluster, seconds: float) -> None:
+    for _ in range(round(seconds / STEP_S)):
+        step(cluster)
+
+
+def write(cluster: Cluster, keys: range, ttl_s: float | None = None, node: int = 1) -> None:
+    expiry = None if ttl_s is None else round((cluster.now + ttl_s) * 1000)
+    cluster.submit(node, *[Operation(operations.PUT, b"%05d" % key, b"v", expiry=expiry) for key in keys])
+    step(cluster)
+
+
+def delete(cluster: Cluster, keys: range) -> None:
+    cluster.submit(1, *[Operation(operations.DELETE, b"%05d" % key) for key in keys])
+    step(cluster)
+
+
+def counted(cluster: Cluster, name: str) -> list[int]:
+    return [cluster.engine(number).status()["engine"][name] for number in cluster.up]
+
+
+def begun(capacity: Capacity | None = None) -> Cluster:
+    """Whose first sweep has found nothing, so that the next is a minute away."""
+    cluster = Cluster(sweeps=True, capacity=capacity or Capacity(tombstones=1))
+    wait(cluster, 0.1)
+    return cluster
+
+
+def test_writers_do_not_outrun_expiry() -> None:
+    """25,000 keys a second; some 700 were reclaimed."""
+    cluster = begun()
+    for first in range(0, 12_000, 500):
+        write(cluster, range(first, first + 500), ttl_s=0.05)
+    assert counted(cluster, "swept_keys")[0] > 9000
+
+
+def test_what_expires_all_at_once_leaves_in_small_waves() -> None:
+    cluster = begun()
+    write(cluster, range(1000), ttl_s=1.0)
+    swept = [0]
+    for _ in range(100):
+        step(cluster)
+        swept.append(counted(cluster, "swept_keys")[0])
+    assert swept[-1] == 1000
+    assert max(later - sooner for sooner, later in pairwise(swept)) == 128
+
+
+@pytest.mark.parametrize(("ttl_s", "swept"), [(None, [0, 0, 0]), (1e6, [0, 0, 0]), (2.0, [0, 1, 0])])
+def test_only_the_last_write_of_a_key_counts(ttl_s: float | None, swept: list[int]) -> None:
+    cluster = begun()
+    write(cluster, range(1), ttl_s=1.0)
+    write(cluster, range(1), ttl_s, node=2)
+    wait(cluster, 3.0)
+    assert counted(cluster, "swept_keys") == swept
+
+
+def test_what_comes_and_goes_between_two_checkpoints_is_in_neither() -> None:
+    cluster = begun()
+    write(cluster, range(100), ttl_s=0.1)
+    wait(cluster, 7.0)
+    assert counted(cluster, "forgotten_tombstones") == [100] * 3
+    assert [cluster.engine(number).records.begin_checkpoint() for number in cluster.up] == [0] * 3
+
+
+def test_rounds_of_forgetting_do_not_wait_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each takes a second."""
+    monkeypatch.setattr("paxoskv.paxos.forgetting._KEYS_MAX", 10)
+    cluster = begun()
+    write(cluster, range(300))
+    delete(cluster, range(300))
+    wait(cluster, 7.0)
+    assert counted(cluster, "forgotten_tombstones") == [300] * 3
+
+
+def test_a_lock_that_is_taken_again_and_again_stays_held() -> None:
+    cluster = begun()
+    for _ in range(10):
+        write(cluster, range(1))
+        delete(cluster, range(1))
+        wait(cluster, 2.0)
+    assert counted(cluster, "prepares")[0] <= 1
+
+
+def test_what_no_agenda_has_room_for_is_swept_without_pauses() -> None:
+    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1, agenda_bytes=0))
+    write(cluster, range(3000), ttl_s=0.1)
+    while not counted(cluster, "swept_keys")[0]:
+        assert cluster.now < 70
+        step(cluster)
+    wait(cluster, 1.5)
+    assert counted(cluster, "swept_keys") == [3000, 0, 0]
+    wait(cluster, 5.0)
+    assert counted(cluster, "forgotten_tombstones") == [3000] * 3
+
+
+def test_tombstones_wait_for_a_node_that_is_down() -> None:
+    cluster = begun()
+    write(cluster, range(100), ttl_s=1.0)
+    cluster.crash(3)
+    wait(cluster, 20.0)
+    assert counted(cluster, "swept_keys") == [100, 0]
+    assert counted(cluster, "forgotten_tombstones") == [0, 0]
+    cluster.restart(3)
+    wait(cluster, 70.0)
+    assert counted(cluster, "forgotten_tombstones") == [100] * 3
+
+
+def test_forgotten_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("core.cache", "paxos.engine"):
+        monkeypatch.setattr(f"paxoskv.{module}.BLANK_MAX", 10)
+    cluster = begun()
+    write(cluster, range(5))
+    cluster.checkpoint(1)
+    write(cluster, range(5, 200), ttl_s=0.1)
+    wait(cluster, 7.0)
+    records = cluster.engine(1).records
+    assert (len(records.resident), records.complete) == (5 + 10, True)
