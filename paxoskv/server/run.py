@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import gc
 import os
 import socket
 import sys
@@ -11,8 +10,10 @@ from collections.abc import Callable
 from typing import Any, Final, NoReturn
 
 from paxoskv.core.address import Address
+from paxoskv.core.engine import Engine
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.net import loops
+from paxoskv.net.collector import Collector
 from paxoskv.server.clients import ClientPort
 from paxoskv.server.config import ClusterConfig, Options, override
 from paxoskv.server.logs import NodeLog
@@ -25,6 +26,7 @@ from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 
 DRAIN_S_MAX: Final = 10.0
+_COLLECT_S: Final = 0.5
 _CLOSE_S_MAX: Final = 5.0
 # What hangs is no reason to go on: a standard error that nobody reads, as little as a disk.
 _LAST_WORDS_S_MAX: Final = 0.5
@@ -124,7 +126,7 @@ async def _serve_from(
         await _listen(own.listen_peer, lambda: PeerConnection(node), "peer"),
     ]
     node.start()
-    _tune()
+    node.spawn(_collect_garbage(Collector(engine.status()["cached_bytes"]), engine))
     if reason := loops.why_slower():
         log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
     log.info(
@@ -191,8 +193,7 @@ async def _listen(address: Address, factory: Callable[[], asyncio.Protocol], wha
         ) from None
 
 
-def _tune() -> None:
-    """Keep the interpreter out of the latency: what lives now lives on, and hardly anything here is in a cycle."""
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(100_000, 50, 100)
+async def _collect_garbage(collector: Collector, engine: Engine[Any]) -> None:
+    while True:
+        await asyncio.sleep(_COLLECT_S)
+        collector.collect(engine.status()["cached_bytes"])
