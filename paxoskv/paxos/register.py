@@ -82,22 +82,25 @@ def beginning(horizon: int) -> bytes:
     return _HEAD.pack(_ABSENT, 0, 0, 0, horizon)
 
 
-def successor(encoded: bytes, origin: int, number: int, version: int, value: bytes) -> bytes | None:
-    """What `encode` makes of the register in the bytes after a plain put, without a Register in between.
+def successor(
+    encoded: bytes, origin: int, number: int, version: int, value: bytes, expires_at: int, wall_ms: int
+) -> bytes | None:
+    """What `encode` makes of the register in the bytes after an unconditional put, without a Register in between.
 
-    `number` is above all that this origin ever had, and the ballot above the horizon's. None where the value expires:
-    it may have done so, which takes a step.
+    `number` is above all that this origin ever had, and the ballot above the horizon's. None where the old value has
+    expired by `wall_ms`, which takes a step. The new one has not.
     """
     flags, entries, horizon = _KEPT.unpack_from(encoded)
-    if flags == EXPIRING:
+    if flags == EXPIRING and expiry(encoded) <= wall_ms:
         return None
+    flags = EXPIRING if expires_at else PRESENT
     if not entries or (entries == 1 and encoded[HEAD_BYTES] == origin):
-        return _HEAD_AND_ENTRY.pack(PRESENT, 1, version, 0, horizon, origin, number, version) + value
+        return _HEAD_AND_ENTRY.pack(flags, 1, version, expires_at, horizon, origin, number, version) + value
     end = HEAD_BYTES + entries * ENTRY_BYTES
     at = HEAD_BYTES
     while at < end and encoded[at] != origin:
         at += ENTRY_BYTES
-    head = _HEAD.pack(PRESENT, entries if at < end else entries + 1, version, 0, horizon)
+    head = _HEAD.pack(flags, entries if at < end else entries + 1, version, expires_at, horizon)
     entry = _ENTRY.pack(origin, number, version)
     return b"".join((head, encoded[HEAD_BYTES:at], entry, encoded[at + ENTRY_BYTES : end], value))
 
@@ -136,7 +139,7 @@ def user_view(encoded: bytes) -> tuple[bytes | None, int, int]:
 
 def expiry(encoded: bytes) -> int:
     """When the value ceases to exist; 0 for never, and where there is none."""
-    return int.from_bytes(encoded[10:18], "big")
+    return _SEEN.unpack_from(encoded)[3] if encoded else 0
 
 
 def is_tombstone(encoded: bytes) -> bool:

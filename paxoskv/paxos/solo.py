@@ -198,6 +198,7 @@ class SoloOperations:
         turn = self._turn
         node = context.node
         placement = context.placement
+        wall_ms = context.wall_ms
         count = 0
         outbox: Outbox | None = None
         for record in records:
@@ -226,12 +227,13 @@ class SoloOperations:
                     solos.prepared = number
             version = before + 1
             register: bytes | None = None
-            if operation.kind == PUT and operation.condition is None and operation.expiry is None:
+            expires_at = operation.expiry or 0
+            if operation.kind == PUT and operation.condition is None and (not expires_at or expires_at > wall_ms):
                 # Most of what a cluster does is this.
                 argument = operation.argument
                 assert type(argument) is bytes
-                register = registers.successor(base, node, number, version, argument)
-                result = Result(OK, None, version)
+                register = registers.successor(base, node, number, version, argument, expires_at, wall_ms)
+                result = Result(OK, None, version, expires_at)
             if register is None:
                 version, register, result = _evaluate(Chain(key, group, record), before, base, operation, context)
             record.solos = solos

@@ -212,8 +212,9 @@ class RedisConnection(asyncio.Protocol):
             command_before, session.last_command = session.last_command, found.name
             outcome = found.handler(session, arguments)
             if type(outcome) is One:
-                self._check(outcome.operation)
-            elif type(outcome) is Plan:
+                self._take_one(session, outcome, now)
+                return True
+            if type(outcome) is Plan:
                 for operation in outcome.operations:
                     self._check(operation)
             else:
@@ -229,15 +230,6 @@ class RedisConnection(asyncio.Protocol):
                 reason = "ERR this is no web server"
             self._append(session, Call(replies.error(reason)))
             return True
-        if type(outcome) is One:
-            self._append(session, outcome)
-            operation = outcome.operation
-            is_change = operation.condition is None and operation.kind != GET
-            if busy and not self._may_begin(outcome.key, is_change):
-                self._behind.setdefault(outcome.key, deque()).append((outcome, is_change))
-            else:
-                self._begin(outcome, is_change, now)
-            return True
         # Each once: with it goes the mark on the key, and the next one's is not to go along.
         marks = dict.fromkeys(keys, _ONE_ELSE)
         if busy and any(map(busy.__contains__, marks)):
@@ -251,6 +243,17 @@ class RedisConnection(asyncio.Protocol):
         self._plans += 1
         self._carry_out(outcome, outcome)
         return True
+
+    def _take_one(self, session: Session, call: One, now: float) -> None:
+        """Begin it, or have it wait for its key. Raises Refusal."""
+        operation, key = call.operation, call.key
+        self._check(operation)
+        self._append(session, call)
+        is_change = operation.condition is None and operation.kind != GET
+        if key in self._busy and not self._may_begin(key, is_change):
+            self._behind.setdefault(key, deque()).append((call, is_change))
+        else:
+            self._begin(call, is_change, now)
 
     def _take_long(self, session: Session, command: list[bytes], found: Command) -> bool:
         """Begin a command of very many keys, which is alone on its connection: marking each would take too long. False
@@ -402,7 +405,10 @@ class RedisConnection(asyncio.Protocol):
     def flush(self) -> None:
         """Write the answers of this turn, and go on with what waited for them."""
         self._flush_due = False
-        self._proceed()
+        if self._commands or self._submitting or not self._reading:
+            self._proceed()
+        else:
+            self._answer()
 
     def _answer(self) -> None:
         """Write the answers that are complete, up to the first that is not."""

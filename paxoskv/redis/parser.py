@@ -14,8 +14,9 @@ INLINE_BYTES_MAX: Final = 64 * 1024
 _ELEMENTS_AT_ONCE: Final = 1024
 """Past so many, of one command, others have their turn."""
 # One lookup instead of a check, a conversion and a comparison.
-_COUNTS: Final = {b"*%d" % count: count for count in range(1, 64)}
-_LENGTHS: Final = {b"$%d" % length: length for length in range(1024)}
+_LINES: Final = {b"*%d" % count: 1 + 2 * count for count in range(1, 64)}
+_HEADERS: Final = [b"$%d" % length for length in range(1024)]
+_LENGTHS: Final = {header: length for length, header in enumerate(_HEADERS)}
 
 
 class RespError(Exception):
@@ -56,6 +57,15 @@ class Parser:
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """The commands that these bytes complete. Empty ones are passed over. Raises RespError."""
+        commands: list[list[bytes]] = []
+        at = 0
+        is_quick = self._is_quick
+        if is_quick and not self._rest and not self._left:
+            # Nearly always whole commands come, and nothing else.
+            at = _short(data, commands)
+            if at == len(data):
+                return commands
+            is_quick = False
         self.has_more = False
         if self._missing > len(data):
             self._parts.append(data)
@@ -70,9 +80,6 @@ class Parser:
             data = self._rest + data
         self._missing = 0
         self._cut = False
-        commands: list[list[bytes]] = []
-        at = 0
-        is_quick = self._is_quick
         try:
             while at < len(data):
                 if self._left:
@@ -174,22 +181,24 @@ def _short(data: bytes, commands: list[list[bytes]]) -> int:
     this, and cutting all lines at once takes less than half the time of looking for each.
     """
     lines = data.split(b"\r\n")
-    count_of, length_of = _COUNTS.get, _LENGTHS.get
     at, last = 0, len(lines) - 1
-    while at < last:
-        count = count_of(lines[at])
-        if count is None:
-            break
-        end = at + 1 + 2 * count
-        if end > last:
-            break
-        line = at + 1
-        while line < end and length_of(lines[line]) == len(lines[line + 1]):
-            line += 2
-        if line < end:
-            break
-        commands.append(lines[at + 2 : end : 2])
-        at = end
+    try:
+        while at < last:
+            end = at + _LINES[lines[at]]
+            if end > last:
+                break
+            command = lines[at + 2 : end : 2]
+            line = at + 1
+            for element in command:
+                if lines[line] != _HEADERS[len(element)]:
+                    break
+                line += 2
+            if line < end:
+                break
+            commands.append(command)
+            at = end
+    except LookupError:
+        pass  # Many elements, a long one, or no array.
     return len(data) if at == last and not lines[last] else sum(map(len, lines[:at])) + 2 * at
 
 

@@ -52,21 +52,30 @@ def plain(draw: st.DrawFn) -> Register:
     return found
 
 
-@given(plain(), st.integers(10, 19), st.integers(1, 2**40), st.integers(0, 9), st.binary(max_size=40))
+@given(
+    plain(),
+    st.integers(10, 19),
+    st.integers(1, 2**40),
+    st.integers(0, 9),
+    st.binary(max_size=40),
+    st.integers(-1, 1),
+    st.booleans(),
+)
 def test_a_plain_put_on_the_bytes_is_the_one_on_the_register(
-    before: Register, number: int, ballot: int, step: int, value: bytes
+    before: Register, number: int, ballot: int, step: int, value: bytes, late_ms: int, expires: bool
 ) -> None:
     chain = Chain(b"k", ReplicaSet((1, 2, 3), 2), None)
     chain.ballot, chain.step, chain.tail = ballot, step, before
-    operation = Operation(operations.PUT, b"k", value)
+    wall_ms = min(max(before.expires_at + late_ms, 0), 2**62)
+    operation = Operation(operations.PUT, b"k", value, expiry=wall_ms + 1 if expires else None)
     operation.number, operation.exposed = number, ballot
     if ballots.ballot_of(before.horizon) >= ballot:
         before.horizon = 0  # Nobody holds a key at a ballot that is not above its horizon's.
     encoded = register.encode(before)
-    is_plain = not before.expires_at
-    enter(chain, ORIGIN, operation, 1000, wall_ms=0)
+    is_plain = not 0 < before.expires_at <= wall_ms
+    enter(chain, ORIGIN, operation, 1000, wall_ms)
     version = ballot << ballots.STEP_BITS | step + 1
-    found = register.successor(encoded, ORIGIN, number, version, value)
+    found = register.successor(encoded, ORIGIN, number, version, value, operation.expiry or 0, wall_ms)
     assert found == (register.encode(before) if is_plain else None)
 
 

@@ -68,6 +68,10 @@ def answer_length(result: Result, protocol: int) -> bytes:
     return replies.integer(result.value)
 
 
+def _ok_or_null(result: Result, protocol: int) -> bytes:
+    return replies.null(protocol) if result.status == CONDITION_FAILED else replies.OK
+
+
 def _set_flag(result: Result, protocol: int) -> bytes:
     return replies.ONE if result.status == OK else replies.ZERO
 
@@ -116,14 +120,9 @@ def set_(session: Session, arguments: Arguments) -> One:
         at += 1
     if lifetime is not None:
         expiry = deadline_of(session, *lifetime, "set")
-    operation = Operation(SWAP if returns else PUT, key, value, condition, expiry=expiry)
-
-    def finish(result: Result, protocol: int) -> bytes:
-        if returns:
-            return answer_value(result, protocol)
-        return replies.null(protocol) if result.status == CONDITION_FAILED else replies.OK
-
-    return One(operation, finish)
+    if returns:
+        return One(Operation(SWAP, key, value, condition, expiry=expiry), answer_value)
+    return One(Operation(PUT, key, value, condition, expiry=expiry), _ok_or_null)
 
 
 @command("setnx", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Sets a key if it does not exist.", "key value")

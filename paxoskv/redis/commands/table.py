@@ -230,7 +230,7 @@ def find(arguments: Sequence[bytes]) -> Command:
     """The command that the first of `arguments` names, with as many others as it takes. Raises Refusal."""
     found = _AT_ONCE.get(arguments[0])
     count = len(arguments)
-    if found is not None and (count == found.arity or found.fits(count)):
+    if found is not None and (count == found.arity or -count <= found.arity < 0):
         return found
     name = arguments[0].decode("latin-1").lower()
     found = TABLE.get(name)
