@@ -15,8 +15,8 @@ from paxoskv.core.scan import Inner
 # What lives longer would keep the room from many that do not.
 _SOON_S: Final = 600.0
 _SLOT_S: Final = 0.05
-# Gets leave in waves: so many, which clients hardly notice, and one more for each key that was written with an expiry
-# since the last wave. So writers cannot outrun them.
+# Gets leave in waves: so many, which clients hardly notice; and where that was too few, one more for each key that was
+# written with an expiry since. So writers cannot outrun them.
 _WAVE: Final = 128
 _WAVE_MAX: Final = 4096
 # Of a wave, about, whose records have to be read first, however large they are.
@@ -48,7 +48,9 @@ class Reaper:
         self._gets = 0
         """That are under way."""
         self._written = 0
-        """Since the last wave."""
+        """Since the last wave,"""
+        self._was_short = False
+        """which left some behind."""
 
     def written(self, key: bytes, expires_at: int) -> None:
         """The key was given that expiry, and this node is to see to it."""
@@ -74,7 +76,7 @@ class Reaper:
         if self._gets > _STRAGGLERS:
             return
         context = self._context
-        left, self._written = min(_WAVE + self._written, _WAVE_MAX), 0
+        left = min(_WAVE + self._written, _WAVE_MAX) if self._was_short else _WAVE
         loads = 0
         while loads < _LOADS_MAX and (keys := self._agenda.take(context.now, min(left, _WAVE))):
             left -= len(keys)
@@ -87,6 +89,7 @@ class Reaper:
                     self._get(Operation(GET, key, deadline=context.now + _PATIENCE_S, reply=self._inner))
                 elif expires_at:
                     self._plan(key, expires_at)
+        self._written, self._was_short = 0, self.is_behind
 
     def _answered(self, operation: Operation, result: Result) -> None:
         """Whatever it says: what is left, the sweep finds."""

@@ -110,7 +110,7 @@ def test_what_no_agenda_has_room_for_is_swept_without_pauses() -> None:
         step(cluster)
     wait(cluster, 1.5)
     assert counted(cluster, "swept_keys") == [3000, 0, 0]
-    wait(cluster, 5.0)
+    wait(cluster, 65.0)
     assert counted(cluster, "forgotten_tombstones") == [3000] * 3
 
 
