@@ -177,13 +177,13 @@ class LocalPages:
         """What storage has brought, for `advance` to go through."""
         self._used_at = 0.0
 
-    def saved(self, start: bytes, found: Found) -> None:
+    def saved(self, start: bytes, found: Found, limit: int | None = None) -> None:
         """The same of what storage has, alone: cheaper, and blind for keys that were never saved."""
         if len(self._saved) >= _PAGES_MAX:
             return  # The disk hangs.
         self._number += 1
         self._saved[self._number] = found
-        self._ask(Scan(start, None, b"", self._number))
+        self._ask(Scan(start, None, b"", self._number, limit))
 
     def page(
         self,
@@ -298,7 +298,6 @@ class Assembly:
         self._waits = 0
         self._known: dict[bytes, tuple[bytes | None, int, int]] = {}
         self._size = 0
-        self._inner = Inner(self._answered)
 
     def advance(self) -> None:
         """Go on, until gets are to be waited for or the page is done."""
@@ -315,7 +314,7 @@ class Assembly:
                     self._take(key, *known)
             self._waits = len(window)
             for key in window:
-                self._get(Operation(operations.GET, key, deadline=operation.deadline, reply=self._inner))
+                self._get(Operation(operations.GET, key, deadline=operation.deadline, reply=Inner(self._answered)))
             if self._size > self._page_bytes and self._left:
                 self._following = self._left[0][0]
                 self._left.clear()

@@ -372,6 +372,7 @@ class PageReply:
 
     def completed(self, identifier: int, result: Result) -> bool:
         """Write the page; nothing is left to flush."""
+        self._operation.reply = None  # In a circle, the page's values would live until the collector comes.
         self.connection.paged(identifier, self._operation, self._start, result.status, result.value)
         return False
 

@@ -1,12 +1,24 @@
 """What a node's collections look at, and what they spare."""
 
+import asyncio
 import gc
 import weakref
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+import paxoskv
+from paxoskv.core.scan import ScanOperation
 from paxoskv.net.collector import Collector
+from paxoskv.server import config
+from paxoskv.server.clients import ClientPort
+from paxoskv.server.launcher import free_base_port
+from paxoskv.server.logs import NodeLog
+from paxoskv.server.modes import MODES
+from paxoskv.server.node import Node
+from paxoskv.storage.contract import Identity
+from paxoskv.storage.sqlite import SqliteStorage
 
 
 class Cycle:
@@ -40,3 +52,32 @@ def test_old_objects_are_looked_at_only_when_the_cache_does_not_explain_them(
     assert garbage() is not None
     collector.collect(1 << 20)
     assert garbage() is None
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.usefixtures("collector")
+async def test_pages_of_scans_do_not_wait_for_a_collection(mode: str, tmp_path: Path) -> None:
+    """Each was in a cycle, with its values: a node that was scanned took a gigabyte within seconds."""
+    base = free_base_port(1)
+    path = tmp_path / "cluster.toml"
+    path.write_text(config.render("c", mode, [(1, f"127.0.0.1:{base + 1}", f"127.0.0.1:{base + 101}", "node-1")]))
+    loaded, options = config.load(path), config.Options()
+    storage = await SqliteStorage.open(tmp_path / "node-1", Identity("c", 1, mode, (1,)))
+    engine = MODES[mode].build(loaded, 1, options, storage)
+    node = Node(loaded, 1, options, storage, engine, MODES[mode].codec, NodeLog(92, "error"))
+    await node.recover()
+    node.start()
+    server = await asyncio.get_running_loop().create_server(lambda: ClientPort(node), "127.0.0.1", base + 1)
+    try:
+        async with paxoskv.connect(f"127.0.0.1:{base + 1}", timeout=30.0) as kv:
+            await kv.put("k", "v")
+            assert len([found async for found in kv.scan()]) == 1
+        reader, writer = await asyncio.open_connection("127.0.0.1", base + 1)
+        writer.write(b"SCAN 0\r\nKEYS *\r\nDBSIZE\r\nRANDOMKEY\r\nFLUSHALL\r\nQUIT\r\n")
+        assert (await reader.read()).endswith(b":1\r\n$1\r\nk\r\n+OK\r\n+OK\r\n")
+        writer.close()
+        assert [each for each in gc.get_objects() if type(each) is ScanOperation] == []
+    finally:
+        server.close()
+        await node.stop()
+        await storage.close()

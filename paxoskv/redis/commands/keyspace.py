@@ -205,35 +205,41 @@ def scan(session: Session, arguments: Arguments) -> bytes | Plan:
         start = max(start, known[0])
         count = max(count, known[1])
     matches = matcher(pattern, session.host.key_bytes_max)
+    return _Scan(end, count, matches if wanted == b"string" else None).page(start, min(count, PAGE_KEYS_MAX))
 
-    shown: list[bytes] = []
 
-    def page(start: bytes, seen: int, wanted_keys: int, pages_left: int) -> Plan:
-        operation = ScanOperation(start, end, keys_only=True, limit=wanted_keys)
+class _Scan:
+    """One SCAN, which looks at `count` keys and shows those that match; without `matches` none does."""
 
-        def finish(results: list[Result], protocol: int) -> bytes | Plan:
-            failed = failure(results[0])
-            if failed is not None:
-                return failed
-            keys = [item.key for item in operation.items]
-            following = operation.following
-            left = count - seen - len(keys)
-            if left < 0:
-                following = keys[left]
-                keys = keys[:left]
+    def __init__(self, end: bytes | None, count: int, matches: Callable[[bytes], object] | None) -> None:
+        self._end = end
+        self._count = self._left = count
+        self._matches = matches
+        self._pages_left = _PAGES_MAX
+        self._shown: list[bytes] = []
+
+    def page(self, start: bytes, limit: int) -> Plan:
+        operation = ScanOperation(start, self._end, keys_only=True, limit=limit)
+        return Plan([operation], lambda results, _: failure(results[0]) or self._take(operation, limit))
+
+    def _take(self, operation: ScanOperation, limit: int) -> bytes | Plan:
+        keys = [item.key for item in operation.items]
+        following = operation.following
+        left = self._left = self._left - len(keys)
+        if left < 0:
+            following = keys[left]
+            keys = keys[:left]
+        if self._matches is not None:
             # Page by page, since a pattern can take its time, and others wait meanwhile.
-            shown.extend(filter(matches, keys) if wanted == b"string" else ())
-            if left > 0 and following is not None and pages_left:
-                # Much of what was here is deleted; that is no news to anybody.
-                return page(following, seen + len(keys), next_limit(wanted_keys, len(keys), left), pages_left - 1)
-            # A page of a few keys costs a round trip to a quorum, as one of many does, and COUNT is a hint: who goes on
-            # gets twice as many.
-            cursor = _CURSORS.begin(following, min(2 * count, PAGE_KEYS_MAX)) if following is not None else 0
-            return replies.array([replies.bulk(b"%d" % cursor), replies.bulks(shown)])
-
-        return Plan([operation], finish)
-
-    return page(start, 0, min(count, PAGE_KEYS_MAX), _PAGES_MAX)
+            self._shown += filter(self._matches, keys)
+        if left > 0 and following is not None and self._pages_left:
+            # Much of what was here is deleted; that is no news to anybody.
+            self._pages_left -= 1
+            return self.page(following, next_limit(limit, len(keys), left))
+        # A page of a few keys costs a round trip to a quorum, as one of many does, and COUNT is a hint: who goes on
+        # gets twice as many.
+        cursor = _CURSORS.begin(following, min(2 * self._count, PAGE_KEYS_MAX)) if following is not None else 0
+        return replies.array([replies.bulk(b"%d" % cursor), replies.bulks(self._shown)])
 
 
 class _Flush(Taker):
