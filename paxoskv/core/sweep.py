@@ -10,8 +10,10 @@ from typing import Final, NamedTuple
 
 from paxoskv.core.scan import LocalPages
 
-# Between two pages, of up to a few thousand keys; hardly any after one in which so many were found.
-_PAGE_S: Final = 0.25
+# They hold a node up for some milliseconds.
+_PAGE_KEYS: Final = 512
+# Between two pages; hardly any after one in which so many were found.
+_PAGE_S: Final = 0.125
 _BUSY_S: Final = 0.01
 _BUSY_KEYS: Final = 32
 # Between two passes, when there will be more to find, and when not.
@@ -66,9 +68,9 @@ class Sweep:
                 self._go_on(self._look(keys, blobs), following)
 
         if with_memory:
-            self._pages.page(self._start, None, found, now)
+            self._pages.page(self._start, None, found, now, _PAGE_KEYS)
         else:
-            self._pages.saved(self._start, found)
+            self._pages.saved(self._start, found, _PAGE_KEYS)
 
     def _go_on(self, findings: Findings, following: bytes | None) -> None:
         self._is_of_use = self._is_of_use or findings.expiring or findings.keys > 0

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 from typing import Any, Final
 
 from paxoskv.paxos.acceptor import Acceptor
@@ -102,11 +103,9 @@ class Repair:
                     continue
                 self.add(peer, sent)  # Lost, on a link that lags.
                 sent.clear()
-            keys = []
-            for key in behind:
-                keys.append(key)
-                if len(keys) >= _SLICE_KEYS:
-                    break
+            if not behind:
+                behind.clear()  # Or each tick would step over the places of all that it once had.
+            keys = list(islice(behind, _SLICE_KEYS))
             self._wake[peer] = context.now + context.patience(context.timing.repair_delay_s)
             size = 0
             missing = []

@@ -53,7 +53,7 @@ SCAN_BYTES = 256 << 10
 SCAN_ROWS = 256
 """So many records are looked at for a page of a scan, and up to"""
 SCAN_ROWS_MAX = LOAD_ROWS_MAX
-"""so many if these have come to next to nothing: each page is a round trip for who scans, and a fight for the GIL."""
+"""so many, if they are like these and fit: each page is a round trip for who scans, and a fight for the GIL."""
 SHORT_BYTES_MAX = 1 << 10
 """Records up to this length are read with all others of a page. Longer ones have a head."""
 _GUARDED = "hex(key) || ':' || ifnull(guard, '')"
@@ -391,7 +391,8 @@ class SqliteStorage:
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         limit = SCAN_ROWS_MAX if limit is None else min(limit, SCAN_ROWS_MAX)
         found, size, goes_on = await self._page(start or b"\0", end, min(limit, SCAN_ROWS), heads)
-        if goes_on and len(found) < limit and size < SCAN_BYTES // 8:
+        if goes_on and len(found) < limit and size < SCAN_BYTES // 2:
+            limit = min(limit, len(found) * SCAN_BYTES // max(size, 1))
             more, _, goes_on = await self._page(next(reversed(found)) + b"\0", end, limit - len(found), heads)
             found.update(more)
         if long := [key for key, record in found.items() if record is None]:
