@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from paxoskv.core.agenda import Agenda
+from paxoskv.core.cache import RecordCache
 from paxoskv.core.context import EngineContext
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
@@ -19,34 +20,34 @@ _SLOT_S: Final = 0.05
 # written with an expiry since. So writers cannot outrun them.
 _WAVE: Final = 128
 _WAVE_MAX: Final = 4096
-# Of a wave, about, whose records have to be read first, however large they are.
-_LOADS_MAX: Final = 256
+# Of a wave, about, whose records have to be read first: so many, or so many bytes if they are like those in memory.
+_LOADS: Final = 128
+_LOAD_BYTES: Final = 2 * 1024 * 1024
 # For so many the next wave does not wait.
 _STRAGGLERS: Final = 32
 _PATIENCE_S: Final = 10.0
 
 
 class Reaper:
-    """One node's. Bounded: `bytes_max` of keys and what the sweep finds in a moment; a wave of gets at a time."""
+    """One node's. Bounded: an agenda, with what the sweep finds in a moment; a wave of gets at a time."""
 
     def __init__(
         self,
         context: EngineContext[Any],
+        records: RecordCache[Any],
         expiry_of: Callable[[bytes], int | None],
         get: Callable[[Operation], None],
-        bytes_max: int,
         pace: float = 1.0,
     ) -> None:
         """`expiry_of` says when a key expires, in milliseconds; 0 if it does not, or another node sees to it; None if
         it is not in memory. `get` takes a get whose reply is an `Inner`: that makes what has expired absent."""
         self.counters = {"swept_keys": 0}
         self._context = context
+        self._records = records
         self._expiry_of = expiry_of
         self._get = get
-        self._agenda = Agenda(_SLOT_S * pace, bytes_max)
+        self._agenda = Agenda(_SLOT_S * pace, context.capacity.agenda_bytes)
         self._inner = Inner(self._answered)
-        self._gets = 0
-        """That are under way."""
         self._written = 0
         """Since the last wave,"""
         self._was_short = False
@@ -73,18 +74,20 @@ class Reaper:
 
     def tick(self) -> None:
         """Send the next wave, unless the last one is under way."""
-        if self._gets > _STRAGGLERS:
+        if self._context.reaping > _STRAGGLERS:
             return
         context = self._context
         left = min(_WAVE + self._written, _WAVE_MAX) if self._was_short else _WAVE
-        loads = 0
-        while loads < _LOADS_MAX and (keys := self._agenda.take(context.now, min(left, _WAVE))):
+        loads = max(_LOADS, _LOAD_BYTES // (self._records.mean_bytes or _LOAD_BYTES))
+        while loads > 0 and (keys := self._agenda.take(context.now, min(left, _WAVE))):
             left -= len(keys)
             for key in keys:
                 expires_at = self._expiry_of(key)
+                if expires_at is None and (self._records.complete or self._records.stored.lacks(key)):
+                    continue  # It was deleted, and is forgotten.
                 if expires_at is None or 0 < expires_at <= context.wall_ms:
-                    loads += expires_at is None
-                    self._gets += 1
+                    loads -= expires_at is None
+                    context.reaping += 1
                     self.counters["swept_keys"] += 1
                     self._get(Operation(GET, key, deadline=context.now + _PATIENCE_S, reply=self._inner))
                 elif expires_at:
@@ -93,7 +96,7 @@ class Reaper:
 
     def _answered(self, operation: Operation, result: Result) -> None:
         """Whatever it says: what is left, the sweep finds."""
-        self._gets -= 1
+        self._context.reaping -= 1
 
     @property
     def is_behind(self) -> bool:
@@ -102,4 +105,4 @@ class Reaper:
 
     def deadline(self) -> float:
         """When the next tick is of use."""
-        return self._agenda.deadline() if self._gets <= _STRAGGLERS else float("inf")
+        return self._agenda.deadline() if self._context.reaping <= _STRAGGLERS else float("inf")

@@ -414,6 +414,8 @@ class PaxosEngine:
         self.context.note_floor(ballots.ballot_of(max(message.versions)))
         acceptor = self.acceptor
         if not message.sure:
+            if self._backlog and self._backlog[0][2] + self.context.timing.patience_s_max < self.context.now:
+                return  # What a disk that hangs is said to lack would be proposed again and again.
             self._deliver(sender, [Forgotten(message.number, tuple(acceptor.lacking(message.keys, message.versions)))])
             return
         dropped = acceptor.forget(message.keys, message.versions)

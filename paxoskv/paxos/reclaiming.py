@@ -49,7 +49,7 @@ class Reclaiming:
         self._resident = acceptor.records.resident
         self._forgetting = forgetting
         self._pace = pace
-        self._reaper = Reaper(context, self._expiry_of, get, context.capacity.agenda_bytes, pace)
+        self._reaper = Reaper(context, acceptor.records, self._expiry_of, get, pace)
         self._tombstones = Agenda(_SLOT_S * pace, context.capacity.agenda_bytes)
         self._sweep = Sweep(pages, self.look, pace)
 

@@ -94,7 +94,7 @@ class RaftEngine:
         self.leader: Leader | None = None
         self.pages = LocalPages(self.records, self._ask)
         self.scanner = Scanner(self.context, self.records, self.pages, self._get)
-        self.reaper = Reaper(self.context, self._expiry_of, self._get, self.context.capacity.agenda_bytes)
+        self.reaper = Reaper(self.context, self.records, self._expiry_of, self._get)
         self.sweep = Sweep(self.pages, self._look) if sweeps else None
         self.purge = Purge(self.context, self.machine, self.pages, self.loads.load)
         self.origin.on_scan = self.scanner.take

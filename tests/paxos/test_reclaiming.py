@@ -136,3 +136,52 @@ def test_forgotten_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -
     wait(cluster, 7.0)
     records = cluster.engine(1).records
     assert (len(records.resident), records.complete) == (5 + 10, True)
+
+
+def test_nor_do_writers_outrun_what_has_left_memory() -> None:
+    cluster = begun()
+    write(cluster, range(2000), ttl_s=1.0)
+    records = cluster.engine(1).records
+    records.cache_bytes = 4096
+    cluster.checkpoint(1)
+    records.evict(4000)
+    records.cache_bytes = 1 << 28
+    while not counted(cluster, "swept_keys")[0]:
+        assert cluster.now < 2
+        step(cluster)
+    write(cluster, range(2000, 3000), ttl_s=100.0)
+    step(cluster)
+    assert counted(cluster, "swept_keys")[0] > 1000
+
+
+def test_a_wave_takes_no_room_from_clients() -> None:
+    cluster = begun(Capacity(operations=50))
+    write(cluster, range(50), ttl_s=1.0)
+    cluster.engine(1).wall(5000)
+    cluster.tick(2.0)
+    write(cluster, range(50, 100))
+    assert (counted(cluster, "swept_keys")[0], counted(cluster, "overloaded")[0]) == (50, 0)
+
+
+def test_what_was_deleted_before_its_time_is_not_looked_for() -> None:
+    cluster = begun()
+    write(cluster, range(10), ttl_s=10.0)
+    delete(cluster, range(10))
+    cluster.engine(1).records.cache_bytes = 1
+    wait(cluster, 12.0)
+    assert not cluster.engine(1).records.resident
+    assert counted(cluster, "swept_keys") == [0, 0, 0]
+
+
+def test_tombstones_are_not_proposed_again_and_again_to_a_disk_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = begun()
+    write(cluster, range(30))
+    commit = cluster.commit
+    monkeypatch.setattr(cluster, "commit", lambda number: number != 3 and commit(number))
+    delete(cluster, range(30))
+    before = counted(cluster, "prepares")
+    wait(cluster, 20.0)
+    assert counted(cluster, "prepares") == before
+    monkeypatch.undo()
+    wait(cluster, 20.0)
+    assert counted(cluster, "forgotten_tombstones") == [30] * 3
