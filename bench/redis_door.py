@@ -1,12 +1,12 @@
 """The Redis door under redis-benchmark: one node of three, all three at once, and a Redis of one node beside them.
 
-python -m bench.redis_door [--quick] [--mode paxos|raft] [--etcd PUTS GETS] [--json out.json]
+python -m bench.redis_door [--quick] [--mode paxos|raft] [--etcd] [--json out.json]
 
 Requests a second, and microseconds of CPU of all servers for one command, which a busy machine bends less. Redis
 answers a SET when it is on one disk (appendfsync always), a node of ours when it is on two of three. redis-benchmark
-gives up at the first error that it is answered; such a run is made again, and the errors are shown. `--etcd` takes what
-etcd did on this machine with as many clients, puts and linearizable gets a second, and adds how many times that
-each row is; python -m comparison --only etcd measures it.
+gives up at the first error that it is answered; such a run is made again, and the errors are shown. With `--etcd` three
+nodes of etcd are loaded by as many clients just before each run, and each figure says how many times theirs it is: puts
+for SET, linearizable gets for GET. That takes what `make compare` installs.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -29,6 +29,10 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
+from comparison.load import Load, LoadFailed
+from comparison.processes import Missing
+from comparison.systems.contract import BUILD, Layout
+from comparison.systems.etcd import Etcd
 from paxoskv.server.launcher import LocalCluster, free_base_port, prepare
 
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
@@ -79,6 +83,24 @@ def _real_redis(folder: Path) -> Iterator[Target]:
     finally:
         process.terminate()
         process.wait()
+
+
+@contextlib.contextmanager
+def _etcd(folder: Path, clients: int) -> Iterator[Callable[[str], float]]:
+    """What measures its operations a second, like those of "set" or "get"."""
+    system = Etcd()
+    folders = [folder / f"node-{number}" for number in (1, 2, 3)]
+    for each in (BUILD, *folders):
+        each.mkdir(parents=True, exist_ok=True)
+    try:
+        system.install()
+        system.start(Layout(folders))
+        system.drive(Load(seconds=1.0, fill=True))
+        yield lambda test: float(system.drive(Load(clients, read_ratio=float(test == "get")))["ops_per_s"])
+    except (Missing, LoadFailed) as error:
+        raise click.ClickException(str(error)) from None
+    finally:
+        system.stop()
 
 
 def _needed(program: str) -> str:
@@ -152,7 +174,9 @@ def _attempt(
     return rows, outputs
 
 
-def run(targets: Sequence[Target], clients: int, requests: int, rounds: int) -> dict[str, dict[str, dict[str, float]]]:
+def run(
+    targets: Sequence[Target], clients: int, requests: int, rounds: int, etcd: Callable[[str], float] | None = None
+) -> dict[str, dict[str, dict[str, float]]]:
     """Medians, and all errors, by target, then by test and depth of the pipeline. In turns, so that a slow spell meets
     all."""
     tests = [(test, pipeline) for pipeline in (1, 16) for test in ("set", "get")]
@@ -164,7 +188,10 @@ def run(targets: Sequence[Target], clients: int, requests: int, rounds: int) -> 
             measure(target, "set", clients, 16, requests)
             for test, pipeline in tests:
                 click.echo(f"round {each + 1} of {rounds}: {test} -P {pipeline}, {target.name}", err=True)
+                theirs = None if etcd is None else etcd(test)
                 figures = measure(target, test, clients, pipeline, requests * (4 if pipeline > 1 else 1))
+                if theirs and "requests_per_s" in figures:
+                    figures |= {"etcd_per_s": theirs, "times_etcd": figures["requests_per_s"] / theirs}
                 found.setdefault((target.name, f"{test} -P {pipeline}"), []).append(figures)
     medians: dict[str, dict[str, dict[str, float]]] = {}
     for (name, what), runs in found.items():
@@ -176,7 +203,7 @@ def run(targets: Sequence[Target], clients: int, requests: int, rounds: int) -> 
     return medians
 
 
-def show(figures: Mapping[str, Mapping[str, Mapping[str, float]]], etcd: tuple[float, float] | None) -> None:
+def show(figures: Mapping[str, Mapping[str, Mapping[str, float]]]) -> None:
     """Print all that was measured."""
     columns = list(next(iter(figures.values())))
     console = Console(width=120, highlight=False)
@@ -193,12 +220,9 @@ def show(figures: Mapping[str, Mapping[str, Mapping[str, float]]], etcd: tuple[f
             table.add_column(column, justify="right")
         for target, row in figures.items():
             cells = [f"{row[column][name]:,.{digits}f}" if name in row[column] else "-" for column in columns]
-            if etcd is not None and name == "requests_per_s":
-                rivals = [etcd[column.startswith("get")] for column in columns]
-                cells = [
-                    f"{cell} ({row[column][name] / rival:.1f}x)" if name in row[column] else cell
-                    for cell, column, rival in zip(cells, columns, rivals, strict=True)
-                ]
+            for index, column in enumerate(columns):
+                if name == "requests_per_s" and "times_etcd" in row[column]:
+                    cells[index] += f" ({row[column]['times_etcd']:.1f}x)"
             table.add_row(target, *cells)
         console.print(table)
 
@@ -208,11 +232,9 @@ def show(figures: Mapping[str, Mapping[str, Mapping[str, float]]], etcd: tuple[f
 @click.option("--mode", type=click.Choice(["paxos", "raft"]), default="paxos", show_default=True)
 @click.option("--clients", default=256, show_default=True, help="Connections, of all redis-benchmarks together.")
 @click.option("--rounds", default=3, show_default=True, help="How often everything is measured.")
-@click.option("--etcd", type=(float, float), metavar="PUTS GETS", help="etcd's a second, to compare with.")
+@click.option("--etcd", is_flag=True, help="Measure etcd in turns, and say how many times as many.")
 @click.option("--json", "path", type=click.Path(path_type=Path), help="Write the figures to this file, too.")
-def main(
-    quick: bool, mode: str, clients: int, rounds: int, etcd: tuple[float, float] | None, path: Path | None
-) -> None:
+def main(quick: bool, mode: str, clients: int, rounds: int, etcd: bool, path: Path | None) -> None:
     requests, rounds = (3_000, 1) if quick else (100_000, rounds)
     with tempfile.TemporaryDirectory() as scratch, contextlib.ExitStack() as stack:
         cluster = stack.enter_context(_our_cluster(Path(scratch, "ours"), mode))
@@ -223,8 +245,9 @@ def main(
             Target("paxoskv, three at once", ports, pids),
             stack.enter_context(_real_redis(Path(scratch, "redis"))),
         ]
-        figures: dict[str, Any] = run(targets, clients, requests, rounds)
-    show(figures, etcd)
+        rival = stack.enter_context(_etcd(Path(scratch, "etcd"), clients)) if etcd else None
+        figures: dict[str, Any] = run(targets, clients, requests, rounds, rival)
+    show(figures)
     if path is not None:
         path.write_text(json.dumps(figures, indent=1))
 

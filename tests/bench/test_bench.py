@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from bench import redis_door
+
 REPOSITORY = Path(__file__).parents[2]
 BATCHES = ["1", "16", "64", "256", "1000"]
 # For each benchmark, rows that it must have for every size of batch, and what is measured in each.
@@ -109,7 +111,7 @@ def test_the_profile_names_the_functions_of_the_engine() -> None:
 )
 def test_the_redis_door_is_measured_beside_a_real_redis(tmp_path: Path) -> None:
     path = tmp_path / "figures.json"
-    printed = run("bench.redis_door", "--quick", "--clients", "32", "--etcd", "4000", "9000", "--json", str(path))
+    printed = run("bench.redis_door", "--quick", "--clients", "32", "--json", str(path))
     written = json.loads(path.read_text())
     assert list(written) == ["paxoskv, one node of three", "paxoskv, three at once", "redis, one node, one disk"]
     for row in written.values():
@@ -118,7 +120,15 @@ def test_the_redis_door_is_measured_beside_a_real_redis(tmp_path: Path) -> None:
             assert list(figures) == ["requests_per_s", "p50_ms", "p99_ms", "cpu_us", "errors"]
             assert figures["requests_per_s"] > 0
     assert "Requests a second" in printed
-    assert "x)" in printed
+
+
+def test_each_run_of_the_door_is_held_against_what_etcd_did_just_before(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(redis_door, "measure", lambda *_: {"requests_per_s": 600.0, "errors": 0})
+    etcd = {"set": 300.0, "get": 100.0}
+    redis_door.show(redis_door.run([redis_door.Target("ours", [], [])], 1, 1, 1, etcd.__getitem__))
+    assert "ours 600 (2.0x) 600 (6.0x) 600 (2.0x) 600 (6.0x)" in " ".join(capsys.readouterr().out.split())
 
 
 class _Door(socketserver.StreamRequestHandler):
