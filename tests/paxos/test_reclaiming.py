@@ -8,6 +8,7 @@ from harness.cluster import Cluster
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
+from paxoskv.paxos.engine import FLOOR_KEY
 
 STEP_S = 0.02
 
@@ -185,3 +186,14 @@ def test_tombstones_are_not_proposed_again_and_again_to_a_disk_that_hangs(monkey
     monkeypatch.undo()
     wait(cluster, 20.0)
     assert counted(cluster, "forgotten_tombstones") == [30] * 3
+
+
+def test_what_a_checkpoint_has_written_does_not_come_back() -> None:
+    cluster = begun()
+    write(cluster, range(10))
+    cluster.checkpoint(2)
+    delete(cluster, range(10))
+    wait(cluster, 7.0)
+    assert counted(cluster, "forgotten_tombstones") == [10] * 3
+    cluster.checkpoint(2)
+    assert list(cluster.nodes[2].disk.records) == [FLOOR_KEY]

@@ -1,0 +1,22 @@
+"""What storage is asked for ahead of an entry."""
+
+from harness.raft import Cluster
+
+from paxoskv.core import operations
+from paxoskv.core.operations import Operation
+
+
+def test_storage_is_not_asked_for_keys_that_it_has_not_listed() -> None:
+    cluster = Cluster()
+    cluster.elect(1)
+    cluster.run(1, Operation(operations.INCR, b"old", 1, deadline=1e9))
+    cluster.settle(1.0)
+    cluster.checkpoint(2)
+    cluster.crash(2)
+    cluster.restart(2)
+    engine = cluster.engine(2)
+    engine.stored([b"old"], True)
+    cluster.settle(1.0)
+    for key, value, loads in ((b"new", 1, 0), (b"old", 2, 1)):
+        assert cluster.run(2, Operation(operations.INCR, key, 1, deadline=1e9)).value == value
+        assert engine.records.loads == loads
