@@ -41,6 +41,7 @@ HARMLESS = {
         "heapq",
         "ipaddress",
         "itertools",
+        "math",
         "msgpack",
         "msgspec",
         "re",
