@@ -47,6 +47,7 @@ _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("operations in flight", _at("operations_in_flight")),
     ("operations per turn", _at("batches", "operations_per_turn")),
     ("disk", _at("disk")),
+    ("write stalls (s)", _at("write_stall_s")),
     ("journal rows", _at("storage", "journal_rows")),
     ("commit p50 (ms)", _at("storage", "commit_p50_ms")),
     ("commit p99 (ms)", _at("storage", "commit_p99_ms")),

@@ -11,7 +11,7 @@ from heapq import merge
 from typing import Final, Generic, Protocol, TypeVar
 
 from paxoskv.core.key_filter import StoredKeys
-from paxoskv.core.limits import SLICE_BYTES
+from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.scan import KeyOrder
 
 # States of a record, in the order of how much would be lost with it.
@@ -24,6 +24,10 @@ BLANK_MAX: Final = 16_384
 # The filter of stored keys has room for as many new ones as memory has: before that it is hardly needed.
 _SMALL_RECORD_BYTES: Final = 360
 _SPARE_KEYS_MAX: Final = 4_000_000
+# How far the clock's hand moves in a turn.
+_HAND_RECORDS: Final = 1024
+_HAND_RECORDS_MAX: Final = 65_536
+_CROWDED_BYTES: Final = 2 * 1024 * 1024
 ORDER_KEYS: Final = 4096
 """So many keys are sorted at a time, in about a millisecond; all at once, 300,000 held the node up for 0.2 s."""
 
@@ -147,13 +151,14 @@ class RecordCache(Generic[RecordT]):
             if self.order is not None:
                 self.order.add(record.key)
 
-    def evict(self, sweep_max: int) -> None:
-        """While memory is over its bound, or much of it is blank: move the clock's hand, past `sweep_max` records at
-        the most."""
+    def evict(self) -> None:
+        """While memory is over its bound, or much of it is blank: move the clock's hand, a turn's worth."""
         clock = self._clock
+        # One turn can bring thousands of records, and a hand with a pace of its own would never catch up.
+        too_many = max(0, self.bytes - self.cache_bytes) // (self.mean_bytes or 1)
         # Within bounds, records that say something are spared while there are others.
         spares = self.complete and self.bytes * 8 < self.cache_bytes * 9
-        for _ in range(min(sweep_max, len(clock))):
+        for _ in range(min(_HAND_RECORDS + too_many // 2, _HAND_RECORDS_MAX, len(clock))):
             if self.bytes <= self.cache_bytes:
                 if self.blank <= BLANK_MAX or self.blank * 4 <= len(self.resident):
                     return
@@ -180,6 +185,18 @@ class RecordCache(Generic[RecordT]):
     def wants_checkpoint(self) -> bool:
         """Memory is over its bound, and changed records take a good part of it."""
         return self.bytes > self.cache_bytes and len(self.dirty) * 4 > len(self.resident)
+
+    @property
+    def is_crowded(self) -> bool:
+        """They keep it well over its bound: checkpoints fall behind."""
+        return self._exceeds(_CROWDED_BYTES)
+
+    def is_full(self, capacity: Capacity) -> bool:
+        """They keep it so far over its bound that nothing more is to be taken."""
+        return self._exceeds(2 * capacity.backlog_bytes)
+
+    def _exceeds(self, margin_bytes: int) -> bool:
+        return self.bytes > self.cache_bytes * 9 // 8 + margin_bytes and self.unsaved_count * 4 > len(self.resident)
 
     def begin_checkpoint(self) -> int:
         """Fix the records that this checkpoint writes. Changes from now on belong to the next one, too."""

@@ -179,5 +179,9 @@ class Engine(Protocol[MessageT]):
     def wants_checkpoint(self) -> bool:
         """Memory would be relieved by one."""
 
+    @property
+    def is_crowded(self) -> bool:
+        """Checkpoints fall behind, and memory is well over its bound: clients' writes had better wait."""
+
     def status(self) -> dict[str, Any]:
         """Counters and gauges for people, JSON-compatible. `own_records` of those in storage are no key's."""

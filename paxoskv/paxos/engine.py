@@ -51,7 +51,6 @@ from paxoskv.paxos.repair import Repair
 from paxoskv.paxos.scanner import Scanner
 
 _ANSWER_BYTES_MAX: Final = 512 * 1024
-_EVICTION_SWEEP_MAX: Final = 1024
 # Of the records that a replay needs, so many or more are asked for at a time, however small the journal's entries are.
 _RECOVERED_AT_ONCE: Final = 512
 _NEVER: Final = float("inf")
@@ -127,6 +126,8 @@ class PaxosEngine:
         self._backlog: deque[tuple[int, int, float]] = deque()
         """(turn, bytes, since when) of what is journaled and not on disk."""
         self._backlog_bytes = 0
+        self._is_full = False
+        """Memory, of what no checkpoint has written; as of the end of the last turn."""
         self._turn_bytes = 0
         """Of what this turn has journaled so far."""
         self._tick_at = _NEVER
@@ -298,7 +299,7 @@ class PaxosEngine:
     @property
     def muted(self) -> bool:
         """The disk is so far behind that this acceptor takes nothing more."""
-        return self._backlog_bytes > self.context.capacity.backlog_bytes
+        return self._is_full or self._backlog_bytes > self.context.capacity.backlog_bytes
 
     def _on_proposals(self, sender: int, message: Any) -> None:
         if self.muted:
@@ -519,7 +520,7 @@ class PaxosEngine:
             # It is on disk: the past of the next turn.
             self.acceptor.end_turn()
             self.acceptor.committed(self.acceptor.sequence - 1)
-            self.records.evict(_EVICTION_SWEEP_MAX)
+            self.records.evict()
         self._replayed = 0
         self.context.note_floor(ballots.ballot_of(self.acceptor.floor))
         return []
@@ -581,6 +582,10 @@ class PaxosEngine:
     @property
     def wants_checkpoint(self) -> bool:
         return self.records.wants_checkpoint or self.forgetting.wants_checkpoint
+
+    @property
+    def is_crowded(self) -> bool:
+        return self.records.is_crowded
 
     # Time, and the end of a turn.
 
@@ -684,8 +689,9 @@ class PaxosEngine:
             if acceptor.mortal and self.reclaiming is not None:
                 self.reclaiming.accepted(acceptor.mortal)
             acceptor.end_turn()
-        if self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX:
-            self.records.evict(_EVICTION_SWEEP_MAX)
+        if self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX or self._is_full:
+            self.records.evict()
+            self._is_full = self.records.is_full(context.capacity)
         return effects
 
     def _tell_proposer(self) -> None:
@@ -727,7 +733,8 @@ class PaxosEngine:
                 **self.joining.counters,
                 **(self.reclaiming.status() if self.reclaiming is not None else {}),
                 **(self.audit.counters if self.audit is not None else {}),
-                "disk_hangs": self.muted,
+                "disk_hangs": self.muted and not self._is_full,
+                "disk_behind": self._is_full,
             },
             "operations_in_flight": self.context.in_flight,
             "own_records": int(self._floor_saved > 0),

@@ -42,7 +42,6 @@ LOG_BYTES_MAX: Final = 32 * 1024 * 1024
 LOG_HELD: Final = 4
 # Operations applied in one turn; a longer backlog takes several, so that heartbeats get through.
 _APPLY_MAX: Final = 20_000
-_EVICTION_SWEEP_MAX: Final = 1024
 # Terms grow by one at a time. A single peer that claims to be so far ahead is wrong, and following it there could leave
 # nobody a term to be elected in.
 TERMS_AHEAD_MAX: Final = 2**32
@@ -341,7 +340,7 @@ class RaftEngine:
         self.journal.durable_index = self.log.last_index
         self.log.compact(self._log_bytes, self.machine.applied)
         self._note_expiring()
-        self.records.evict(_EVICTION_SWEEP_MAX)
+        self.records.evict()
         return []
 
     def _apply_recovered(self) -> list[bytes]:
@@ -354,7 +353,7 @@ class RaftEngine:
             if machine.apply(index, entry) is None:
                 if machine.applied_operations > before:
                     # Else what has come would go again, before the first that is needed is here.
-                    self.records.evict(_EVICTION_SWEEP_MAX)
+                    self.records.evict()
                 return machine.lacks(entry)
             self.log.applied(index)
         return []
@@ -416,12 +415,17 @@ class RaftEngine:
 
     def folded(self, keys: Sequence[bytes]) -> None:
         self.records.folded(keys)
+        self.journal.folded()
         if BASE_KEY in keys:
             self.purge.base = self._base_index
 
     @property
     def wants_checkpoint(self) -> bool:
         return self.records.wants_checkpoint or self.purge.wants_checkpoint
+
+    @property
+    def is_crowded(self) -> bool:
+        return self.records.is_crowded
 
     # Records that are not in memory.
 
@@ -597,7 +601,9 @@ class RaftEngine:
             self._stalled_at != self.machine.applied + 1 or self.machine.applied_operations > before
         ):
             # Unless an entry waits for its next records, which may be among those that have come.
-            self.records.evict(_EVICTION_SWEEP_MAX)
+            self.records.evict()
+        if self.records.bytes > self.records.cache_bytes or self.journal.is_full:
+            self.journal.set_full(self.records.is_full(context.capacity))
         return effects
 
     def _compact(self) -> None:
@@ -641,7 +647,8 @@ class RaftEngine:
                 **self.purge.counters,
                 **{name: self._past.get(name, 0) + led.get(name, 0) for name in {**self._past, **led}},
                 "truncations": self.log.truncations,
-                "disk_hangs": self.journal.is_muted or self.journal.hangs,
+                "disk_hangs": (self.journal.is_muted and not self.journal.is_full) or self.journal.hangs,
+                "disk_behind": self.journal.is_full,
             },
             "raft": {
                 "role": election.role,

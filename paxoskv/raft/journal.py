@@ -8,10 +8,14 @@ a majority; the leader's own disk is one among the others.
 """
 
 from collections import deque
+from typing import Final
 
 from paxoskv.core.engine import Effects
 from paxoskv.raft.context import Context
 from paxoskv.raft.messages import Append, Chunk, HardState, Install, Message
+
+# A slice of a checkpoint may take so many times as long as a commit.
+_SLICE_PATIENCE: Final = 5
 
 
 class Journal:
@@ -36,6 +40,10 @@ class Journal:
         self._backlog_bytes = 0
         self._committed_at = float("-inf")
         """When the disk last ended something."""
+        self.is_full = False
+        """Memory, of what no checkpoint has written;"""
+        self._stuck_since = 0.0
+        """and since when it has been, and none has got on."""
 
     # What goes into this turn's row.
 
@@ -90,6 +98,16 @@ class Journal:
         while backlog and backlog[0][0] <= sequence:
             self._backlog_bytes -= backlog.popleft()[1]
 
+    def set_full(self, is_full: bool) -> None:
+        """How memory is at the end of a turn."""
+        if not self.is_full:
+            self._stuck_since = self._context.now
+        self.is_full = is_full
+
+    def folded(self) -> None:
+        """A checkpoint has got on."""
+        self._stuck_since = self._context.now
+
     @property
     def awaited(self) -> int:
         """The turn with whose row all that was journaled so far will be on disk, 0 if it is."""
@@ -100,15 +118,17 @@ class Journal:
     @property
     def is_muted(self) -> bool:
         """The disk is so far behind that this node takes nothing more."""
-        return self._backlog_bytes > self._context.capacity.backlog_bytes
+        return self.is_full or self._backlog_bytes > self._context.capacity.backlog_bytes
 
     @property
     def hangs(self) -> bool:
-        """There are rows on their way to the disk, and it has ended nothing for too long.
+        """Rows wait for the disk, or memory for a checkpoint, and nothing of that has ended for too long.
 
         One that is merely behind does not hang: others' are no better off, and leadership would only wander.
         """
         context = self._context
+        if self.is_full and self._stuck_since + _SLICE_PATIENCE * context.timing.disk_patience_s <= context.now:
+            return True
         if not self._backlog:
             return False
         return max(self._backlog[0][2], self._committed_at) + context.timing.disk_patience_s <= context.now

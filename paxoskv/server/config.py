@@ -9,7 +9,7 @@ from typing import Any
 from paxoskv.core.address import Address
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.core.limits import Limits
+from paxoskv.core.limits import Capacity, Limits
 
 NODE_MAX = 255
 EPOCH_MAX = 2**63 - 1
@@ -71,6 +71,11 @@ class Options:
     """Where to write what happens, a file or a folder; None for nowhere."""
     trace_bytes: int = 16 * 1024 * 1024
     """What the trace takes at the most, together with the older half beside it."""
+
+    @property
+    def capacity(self) -> Capacity:
+        """Of this process' engine."""
+        return Capacity(operations=self.operations_max, agenda_bytes=self.cache_bytes // 8)
 
 
 def load(path: Path) -> ClusterConfig:

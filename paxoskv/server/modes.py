@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxoskv.core.engine import Engine
-from paxoskv.core.limits import Capacity
 from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft.engine import RaftEngine
@@ -23,10 +22,6 @@ class Mode:
     build: Callable[[ClusterConfig, int, Options, Storage], Engine[Any]]
 
 
-def _capacity(options: Options) -> Capacity:
-    return Capacity(operations=options.operations_max, agenda_bytes=options.cache_bytes // 8)
-
-
 def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storage) -> Engine[Any]:
     return PaxosEngine(
         number,
@@ -35,7 +30,7 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
         random.Random(),
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,
-        capacity=_capacity(options),
+        capacity=options.capacity,
         stored=storage.record_count,
         sweeps=True,
         founding=storage.membership.founding,
@@ -51,7 +46,7 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
         random.Random(),
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,
-        capacity=_capacity(options),
+        capacity=options.capacity,
         lease_reads=options.lease_reads,
         stored=storage.record_count,
         sweeps=True,

@@ -29,6 +29,7 @@ from paxoskv.server.clients import ClientConnection, ClientPort
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.peers import PeerConnection, PeerLink
+from paxoskv.server.stall import WriteStall
 from paxoskv.storage import datafile
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
@@ -37,6 +38,7 @@ from paxoskv.wire import framing, peer
 OK: Final = "ok"
 FULL: Final = "full"
 HANGS: Final = "hangs"
+BEHIND: Final = "behind"
 
 _CLIENTS_MAX: Final = 100_000
 _OWN_FILES: Final = 128
@@ -144,6 +146,7 @@ class Node:
         self._clock_offset = 0.0
         self._scheduled = False
         self._operations: list[Operation] = []
+        self._stall = WriteStall(options.capacity)
         self._scans: list[ScanOperation] = []
         self._messages: list[tuple[int, list[Any]]] = []
         self._committed = 0
@@ -291,12 +294,16 @@ class Node:
             self._messages = []
             for sender, messages in received:
                 engine.receive(sender, messages, now)
-        if self._operations:
+        if self._operations or self._stall.waiting:
             operations = self._operations
             self._operations = []
-            self._turns += 1
-            self._turn_operations += len(operations)
-            engine.submit(operations, now)
+            is_crowded = self._checkpointing and engine.is_crowded
+            if is_crowded or self._stall.waiting:
+                operations = self._stall.admit(operations, is_crowded and not self.stopping, now)
+            if operations:
+                self._turns += 1
+                self._turn_operations += len(operations)
+                engine.submit(operations, now)
         if self._scans:
             scans, self._scans = self._scans, []
             for scan in scans:
@@ -341,6 +348,8 @@ class Node:
         for scan in effects.scans:
             self.spawn(self._scan(scan))
         deadline = self._engine.deadline()
+        if self._stall.waiting and (deadline is None or self._stall.deadline() < deadline):
+            deadline = self._stall.deadline()
         if deadline is not None and (self._timer is None or deadline < self._timer_at):
             if self._timer is not None:
                 self._timer.cancel()
@@ -406,6 +415,7 @@ class Node:
         while records := self._engine.checkpoint_slice(
             *slice_limits(storage.journal_bytes, self.options.journal_bytes, self._engine.wants_checkpoint)
         ):
+            self._stall.saving(len(records), self.now())
             await self._storage.fold(records)
             self._engine.folded([key for key, _ in records])
             # Or memory would stay over its bound until somebody asks for something.
@@ -414,6 +424,9 @@ class Node:
         await self._storage.trim(boundary)
         self._checkpointing = False
         self.log.debug("checkpoint", records=count, seconds=time.monotonic() - started)
+        if self._engine.is_crowded:
+            # Writes wait, so that there may be no commit to begin the next one.
+            self._checkpoint_if_wanted()
 
     async def _housekeeping(self) -> None:
         """What need not happen at once: the disk's state for the log, checkpoints though nothing is committed."""
@@ -452,8 +465,10 @@ class Node:
         if self._storage.disk_full:
             return FULL
         # An engine hears of what hangs when it matters to its memory; people had better hear of it sooner.
-        hangs = self._storage.changing_s > _DISK_PATIENCE_S or self._engine.status()["engine"]["disk_hangs"]
-        return HANGS if hangs else OK
+        engine = self._engine.status()["engine"]
+        if self._storage.changing_s > _DISK_PATIENCE_S or engine["disk_hangs"]:
+            return HANGS
+        return BEHIND if engine["disk_behind"] else OK
 
     def _log_disk(self, before: str, now: str) -> None:
         path = self.config.node(self.id).data
@@ -462,6 +477,8 @@ class Node:
             self.log.error("disk full", path=path, effect=f"until there is room, {effect}")
         elif now == HANGS:
             self.log.warning("disk hangs", path=path, effect=f"until it answers, {effect}")
+        elif now == BEHIND:
+            self.log.warning("disk behind", path=path, effect=f"until checkpoints have made room in memory, {effect}")
         else:
             self.log.info("disk has room again" if before == FULL else "disk works again")
 
@@ -559,6 +576,7 @@ class Node:
             "uptime_s": round(time.monotonic() - self.started_at, 1),
             "keys": max(self._storage.record_count - own_records, engine["cached_keys"]),
             "clients": self.client_count,
+            "write_stall_s": round(self._stall.seconds, 3),
             "stale_frames": self.stale_frames,
             **engine,
             "disk": self._disk,
@@ -645,7 +663,8 @@ class Node:
         self._left.set()
 
     def _in_flight(self) -> int:
-        return len(self._operations) + len(self._scans) + int(self._engine.status()["operations_in_flight"])
+        waiting = len(self._operations) + len(self._stall.waiting) + len(self._scans)
+        return waiting + int(self._engine.status()["operations_in_flight"])
 
     async def stop(self) -> None:
         """End the background tasks and close every connection. What peers say from here on is not heard."""

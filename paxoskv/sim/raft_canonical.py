@@ -66,6 +66,7 @@ _IGNORED: Final = frozenset(
         "_pending_bytes",
         "_runs",
         "_scratch",
+        "_stuck_since",
         "_ticked_at",
         "_turn_bytes",
         "_unordered",

@@ -100,7 +100,7 @@ def test_blank_records_are_counted_until_they_change_or_leave() -> None:
     cache.soil(blank[0])
     cache.soil(blank[0])
     assert cache.blank == 3
-    cache.evict(sweep_max=100)
+    cache.evict()
     # What is dirty stays.
     assert (len(cache.resident), cache.blank) == (2, 0)
 
@@ -112,7 +112,7 @@ def test_records_that_say_nothing_leave_first_and_leave_no_doubt() -> None:
     cache.complete = True
     for number in range(22):
         cache.add(OneRecord(b"%d" % number, BLANK if number % 2 else CLEAN))
-    cache.evict(1000)
+    cache.evict()
     assert (cache.bytes, cache.blank, cache.complete) == (20, 9, True)
 
 
@@ -122,7 +122,7 @@ def test_but_memory_is_bounded_whatever_they_say() -> None:
     cache.complete = True
     for number in range(2000):
         cache.add(OneRecord(b"%d" % number, CLEAN if number % 10 else BLANK))
-        cache.evict(10)
+        cache.evict()
         assert cache.bytes <= 120
     assert not cache.complete
 
@@ -138,7 +138,7 @@ def test_what_has_changed_behind_a_slice_is_not_clean_when_that_is_on_the_disk()
     assert record.state == DIRTY
     cache.cache_bytes = 0
     for _ in range(2):
-        cache.evict(10)
+        cache.evict()
     assert cache.resident == {key: record}
 
 
@@ -149,15 +149,29 @@ def test_what_storage_brings_does_not_take_the_place_of_a_newer_record() -> None
     assert cache.resident == {key: record}
 
 
-def test_changed_records_are_not_in_the_way_of_others_twice_and_leave_once_they_are_written() -> None:
+def test_changed_records_are_not_in_the_way_of_others_twice_and_leave_once_they_are_written(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A node whose checkpoints were behind spent a quarter of its time going through them."""
     cache = changed(100)
     cache.cache_bytes = 0
-    cache.evict(100)
+    cache.evict()
     cache.add(OneRecord(b"clean"))
-    cache.evict(1)
+    with monkeypatch.context() as patch:
+        patch.setattr("paxoskv.core.cache._HAND_RECORDS_MAX", 1)
+        cache.evict()
     assert b"clean" not in cache.resident
     cache.begin_checkpoint()
     cache.folded([key for key, _ in cache.checkpoint_slice(SLICE)])
-    cache.evict(100)
+    cache.evict()
     assert not cache.resident
+
+
+def test_eviction_keeps_up_with_turns_that_bring_thousands_of_records() -> None:
+    """Under pipelined reads a cache of 16 MB came to 269 in twelve seconds."""
+    cache: RecordCache[OneRecord] = RecordCache(1000)
+    for turn in range(30):
+        for number in range(4000):
+            cache.add(OneRecord(b"%d/%d" % (turn, number))).used = True
+        cache.evict()
+        assert cache.bytes < 20_000

@@ -125,8 +125,8 @@ def test_what_was_saved_and_left_memory_before_a_page_began_is_taken_from_storag
 
     def save() -> None:
         save_all(records)
-        records.evict(10)
-        records.evict(10)
+        records.evict()
+        records.evict()
         assert not records.resident
 
     records.soil(records.add(Record(b"a")))

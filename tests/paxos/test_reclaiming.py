@@ -145,7 +145,7 @@ def test_nor_do_writers_outrun_what_has_left_memory() -> None:
     records = cluster.engine(1).records
     records.cache_bytes = 4096
     cluster.checkpoint(1)
-    records.evict(4000)
+    records.evict()
     records.cache_bytes = 1 << 28
     while not counted(cluster, "swept_keys")[0]:
         assert cluster.now < 2

@@ -51,7 +51,7 @@ def test_eviction_keeps_what_is_changed_or_in_use_and_ends_within_the_bound() ->
     busy = records.resident[b"key000002"]
     busy.busy = True
     for _ in range(3):
-        records.evict(1000)
+        records.evict()
     assert records.bytes <= records.cache_bytes
     assert records.resident[b"key000001"] is dirty
     assert records.resident[b"key000002"] is busy
@@ -60,12 +60,12 @@ def test_eviction_keeps_what_is_changed_or_in_use_and_ends_within_the_bound() ->
 
 def test_a_record_that_was_used_gets_a_second_chance() -> None:
     records = filled(10 * COST, 10)
-    records.evict(100)
+    records.evict()
     for record in records.resident.values():
         record.used = False
     records.resident[b"key000000"].used = True
     records.cache_bytes = 9 * COST
-    records.evict(100)
+    records.evict()
     assert b"key000000" in records.resident
 
 
