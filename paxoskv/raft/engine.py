@@ -182,12 +182,15 @@ class RaftEngine:
                 expired += self.reaper.found(key, expires_at)
         return Findings(expired, expiring)
 
-    def _note_expiring(self) -> None:
-        """What expires is the leader's to see to."""
-        if self.sweep is not None and self.leader is not None:
-            for record in self.machine.expiring:
-                self.reaper.written(record.key, record.expires_at)
-        self.machine.expiring = []
+    def _note_mortal(self) -> None:
+        """What expires is the leader's to see to, and tombstones are everybody's."""
+        machine = self.machine
+        if self.sweep is not None:
+            self.purge.remember(machine.absent)
+            if self.leader is not None:
+                for record in machine.expiring:
+                    self.reaper.written(record.key, record.expires_at)
+        machine.expiring, machine.absent = [], []
 
     def _ask(self, scan: Scan) -> None:
         self._effects.scans.append(scan)
@@ -339,7 +342,7 @@ class RaftEngine:
         self._replayed = 0
         self.journal.durable_index = self.log.last_index
         self.log.compact(self._log_bytes, self.machine.applied)
-        self._note_expiring()
+        self._note_mortal()
         self.records.evict()
         return []
 
@@ -589,8 +592,8 @@ class RaftEngine:
         if context.inner:
             context.take_inner()
             self.reaper.tick()
-        if self.machine.expiring:
-            self._note_expiring()
+        if self.machine.expiring or self.machine.absent:
+            self._note_mortal()
         self._effects = Effects()
         context.end_turn(effects)
         self.loads.end_turn(effects)

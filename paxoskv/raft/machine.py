@@ -64,6 +64,10 @@ class StateMachine:
         """What was, until the engine has taken note."""
         self.absent_at = 0
         """No entry after that one has left a tombstone."""
+        self.absent: list[bytes] = []
+        """The keys of those, until the engine has taken note."""
+        self.rebased_at = 0
+        """All entries after that one were applied here, by this process."""
         self.sessions: dict[int, Session] = {}
         # How far the next entry is applied: so many of its batches, and so many operations of the one after these; and
         # what came of both, where they are this node's own.
@@ -84,7 +88,7 @@ class StateMachine:
         """The records hold everything up to there."""
         assert base.index >= self.applied
         self.applied, self.applied_term = base.index, base.term
-        self.absent_at = base.index
+        self.absent_at = self.rebased_at = base.index
         self.sessions = {origin: Session(incarnation, number) for origin, incarnation, number in base.sessions}
         self._batches = self._operations = 0
         self._found, self._results = [], []
@@ -183,6 +187,7 @@ class StateMachine:
                     results.append(PASSED)
                 if record.value is None:
                     self.absent_at = version >> POSITION_BITS
+                    self.absent.append(key)
                 continue
             old = record.value
             expires_at = 0
@@ -213,6 +218,7 @@ class StateMachine:
                     value = None
                 if value is None:
                     self.absent_at = version >> POSITION_BITS
+                    self.absent.append(key)
             record.value = value
             record.version = version
             record.expires_at = expires_at

@@ -12,13 +12,16 @@ So each node purges by itself, whenever it likes: nothing of it is in the log, a
 Nodes tell each other where their stored bases are. One that is down, or that has not been heard of since this process
 began, keeps all tombstones that are newer than what is known of it.
 
-They are found by going through storage in the order of the keys, a page at a time, and only if there may be some. What
-is found is loaded like any other record, because a page may be older than what has left memory since it was read.
+A node remembers the tombstones that it makes, as far as it has room. All others, those from before its start or from a
+snapshot, are found by going through storage in the order of the keys, a page at a time. What is found is loaded like
+any other record, because a page may be older than what has left memory since it was read.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
+from paxoskv.core.agenda import ENTRY_BYTES
 from paxoskv.core.scan import LocalPages
 from paxoskv.raft.context import Context
 from paxoskv.raft.entry import POSITION_BITS
@@ -30,10 +33,14 @@ from paxoskv.raft.records import tombstone_version
 _PURGED_MAX: Final = 32_768
 # After a page with so many tombstones the next one is asked for at once; otherwise ticks set the pace.
 _BUSY_KEYS: Final = 32
+# Of those that are remembered so many go with a tick, and two more for each that was made since the last: so writers
+# cannot outrun them.
+_WAVE: Final = 1024
+_WAVE_MAX: Final = 16_384
 
 
 class Purge:
-    """One node's. Bounded: a page at a time, and where memory is short so many keys between two checkpoints."""
+    """One node's. Bounded: a wave or a page at a time, and where memory is short few between two checkpoints."""
 
     def __init__(
         self, context: Context, machine: StateMachine, pages: LocalPages, load: Callable[[Iterable[bytes]], None]
@@ -51,14 +58,25 @@ class Purge:
         self._bases = dict.fromkeys(context.peers, 0)
         """Of the others, as far as they have said."""
         self._told_at = float("-inf")
+        self._told = 0
+        """The base that the others were last told."""
         self._floor = 0
-        """Tombstones up to there go in this pass, or went in the last one."""
+        """Tombstones up to there may go (T1)."""
+        self._remembered: OrderedDict[bytes, int] = OrderedDict()
+        """Keys, the oldest first, each with the index of its tombstone or a later one."""
+        self._bytes_left = context.capacity.agenda_bytes
+        self._made = 0
+        """Tombstones since the last wave."""
+        self._missed_at = 0
+        """For those from after that index there was room."""
+        self._passed = 0
+        """The floor when the last pass through storage began."""
         self._start: bytes | None = None
         """The key that this pass goes on from, None between two passes."""
         self._paging = False
         """Storage was asked for a page."""
         self._loading: set[bytes] = set()
-        """Of the last page: tombstones whose records are not in memory yet."""
+        """Tombstones whose records are not in memory yet."""
         self._found = 0
         """How many the last page had."""
         self._purged = 0
@@ -72,6 +90,18 @@ class Purge:
         """Tell a peer where this node's stored base is."""
         self._context.send(peer, Checkpointed(term, self.base))
 
+    def remember(self, keys: list[bytes]) -> None:
+        """What was just applied has left tombstones of these keys."""
+        remembered, index = self._remembered, self._machine.absent_at
+        self._made += len(keys)
+        for key in keys:
+            if remembered.pop(key, None) is None:
+                if self._bytes_left <= 0:
+                    self._missed_at = index
+                    continue
+                self._bytes_left -= ENTRY_BYTES + len(key)
+            remembered[key] = index
+
     def checkpoint_begins(self) -> None:
         """It removes what was purged by now."""
         self._purged = 0
@@ -80,40 +110,61 @@ class Purge:
     def tick(self, term: int) -> None:
         """Tell the others, if it is time, and go on."""
         context = self._context
-        if self._told_at + context.timing.purge_s <= context.now:
-            self._told_at = context.now
+        is_time = self._told_at + context.timing.purge_s <= context.now
+        if is_time or self._told < self.base:
+            self._told = self.base
             for peer in context.peers:
                 if peer in context.up:
                     self.tell(peer, term)
+        if is_time:
+            self._told_at = context.now
             # Where little is written, no other reason for a checkpoint may come for days.
             if self._purged or self._machine.absent_at > self.base:
                 self.wants_checkpoint = True
-        if self._start is None:
-            floor = min([self.base, *self._bases.values()])
-            if min(floor, self._machine.absent_at) > self._floor:
-                self._floor = floor
-                self._start = b""
-        self._go_on()
+        self._floor = min([self.base, *self._bases.values()])
+        if self._start is None and min(self._floor, max(self._missed_at, self._machine.rebased_at)) > self._passed:
+            self._passed = self._floor
+            self._start = b""
+        if not self._loading:
+            self._go_on()
+            self._wave()
+
+    @property
+    def _has_room(self) -> bool:
+        return self._purged < _PURGED_MAX or self._records.bytes <= self._records.cache_bytes
+
+    def _wave(self) -> None:
+        """Purge the oldest of those that are remembered."""
+        most = min((_WAVE if self._has_room else 0) + 2 * self._made, _WAVE_MAX)
+        self._made = 0
+        keys: list[bytes] = []
+        for key, index in self._remembered.items():
+            if index > self._floor or len(keys) == most:
+                break
+            keys.append(key)
+        for key in keys:
+            del self._remembered[key]
+            self._bytes_left += ENTRY_BYTES + len(key)
+        self._load_and_purge(keys)
 
     def _go_on(self) -> None:
-        if self._start is None or self._paging or self._loading:
-            return
-        if self._purged >= _PURGED_MAX:
-            self.wants_checkpoint = True
-            if self._records.bytes > self._records.cache_bytes:
-                return
-        self._paging = True
-        self._pages.saved(self._start, self._take)
+        """With the pass through storage."""
+        if self._start is not None and not self._paging and not self._loading and self._has_room:
+            self._paging = True
+            self._pages.saved(self._start, self._take)
 
     def _take(self, keys: list[bytes], blobs: Mapping[bytes, bytes], following: bytes | None) -> None:
         self._paging = False
         self._start = following
         found = [key for key in keys if self._is_old(tombstone_version(blobs[key]))]
-        missing = self._records.missing(found)
         self._found = len(found)
+        self._load_and_purge(found)
+
+    def _load_and_purge(self, keys: list[bytes]) -> None:
+        missing = self._records.missing(keys)
         self._loading.update(missing)
         self._load(missing)
-        self._purge(found)
+        self._purge(keys)
 
     def loaded(self, keys: Collection[bytes]) -> None:
         """These records are in memory, as far as there are any."""
@@ -132,6 +183,8 @@ class Purge:
                 records.soil(record)
                 self._purged += 1
                 self.counters["forgotten_tombstones"] += 1
+        if self._purged >= _PURGED_MAX:
+            self.wants_checkpoint = True
         if self._found >= _BUSY_KEYS:
             self._go_on()
 

@@ -84,6 +84,7 @@ _IGNORED: Final = frozenset(
         "pages",
         "purge",
         "reaper",
+        "rebased_at",
         "scanner",
         "sent_at",
         "stored",

@@ -12,6 +12,7 @@ from harness.raft import Cluster
 from harness.raft_canaries import RAFT, RAFT_RARE
 
 from paxoskv.core import operations
+from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.raft import messages
@@ -37,9 +38,10 @@ def get(key: bytes = KEY) -> Operation:
     return Operation(operations.GET, key, deadline=1e9)
 
 
-def purging(nodes: int = 3, log_bytes: int = 0) -> Cluster:
+def purging(nodes: int = 3, log_bytes: int = 0, agenda_bytes: int = 1 << 20) -> Cluster:
     """Node 1 leads, and who lags a little needs a snapshot."""
-    cluster = Cluster(nodes, log_bytes=log_bytes, timing=Timing(purge_s=0.1), build=partial(RaftEngine, sweeps=True))
+    build = partial(RaftEngine, sweeps=True, capacity=Capacity(agenda_bytes=agenda_bytes))
+    cluster = Cluster(nodes, log_bytes=log_bytes, timing=Timing(purge_s=0.1), build=build)
     if nodes > 1:
         cluster.elect(1)
     else:
@@ -69,8 +71,9 @@ def without(rule: str, scenario: Callable[[], None]) -> None:
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
-def test_an_idle_cluster_forgets_what_was_deleted(nodes: int) -> None:
-    cluster = purging(nodes)
+@pytest.mark.parametrize("agenda_bytes", [0, 300, 1 << 20])
+def test_an_idle_cluster_forgets_what_was_deleted(nodes: int, agenda_bytes: int) -> None:
+    cluster = purging(nodes, agenda_bytes=agenda_bytes)
     for number in range(10):
         cluster.run(1, put(b"v", key=b"%d" % number))
         if number % 3:
@@ -232,7 +235,7 @@ def test_a_page_of_storage_may_be_older_than_the_key() -> None:
     """It was read before the key was written anew, saved, and left memory."""
 
     def scenario() -> None:
-        cluster = purging()
+        cluster = purging(agenda_bytes=0)
         cluster.run(1, put(b"v"))
         cluster.run(1, delete())
         cluster.settle(0.3)
@@ -286,9 +289,11 @@ def test_what_a_node_has_stored_deposes_no_leader() -> None:
     assert cluster.engine(1).election.term == term
 
 
-def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("agenda_bytes", [0, 1 << 20])
+def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch, agenda_bytes: int) -> None:
     monkeypatch.setattr("paxoskv.raft.purge._PURGED_MAX", 4)
-    cluster = purging()
+    monkeypatch.setattr("paxoskv.raft.purge._WAVE_MAX", 2)
+    cluster = purging(agenda_bytes=agenda_bytes)
     for number in range(20):
         cluster.run(1, put(b"v", key=b"%02d" % number))
         cluster.run(1, delete(key=b"%02d" % number))
@@ -305,17 +310,40 @@ def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch) -> No
     assert engine.purge.counters["forgotten_tombstones"] > purged
 
 
-def test_who_deletes_nothing_pays_nothing() -> None:
+def test_storage_is_not_searched_for_what_a_node_has_deleted_itself() -> None:
+    """A deletion now and then had every node go through all of its keys, again and again."""
     cluster = purging()
-    cluster.run(1, put(b"v"))
     tend(cluster)
     asked: list[bytes] = []
-    for number in cluster.nodes:
-        cluster.engine(number).pages.saved = lambda start, found: asked.append(start)  # type: ignore[method-assign]
+    cluster.engine(2).pages.saved = lambda start, found: asked.append(start)  # type: ignore[method-assign]
+    cluster.engine(2).records.cache_bytes = 0
     for _ in range(3):
         cluster.run(1, put(b"w"))
-        cluster.settle(0.3)
-        for number in cluster.nodes:
-            cluster.checkpoint(number)
-    cluster.settle(0.3)
+        cluster.run(1, delete())
+        tend(cluster)
     assert not asked
+    assert not stored(cluster, 2)
+
+
+def test_what_was_stored_before_a_start_is_searched() -> None:
+    cluster = purging()
+    cluster.run(1, put(b"v"))
+    cluster.run(1, delete())
+    cluster.settle(0.3)
+    cluster.checkpoint(3)
+    cluster.crash(3)
+    cluster.restart(3)
+    tend(cluster)
+    assert not stored(cluster, 3)
+
+
+def test_writers_cannot_outrun_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("paxoskv.raft.purge._WAVE", 1)
+    cluster = purging(1)
+    for wave in range(20):
+        keys = [b"%d/%d" % (wave, number) for number in range(50)]
+        cluster.submit(1, *[put(b"v", key=key) for key in keys], *[delete(key=key) for key in keys])
+        cluster.exchange(1)
+        cluster.tick(0.05)
+        cluster.checkpoint(1)
+    assert 50 <= len(stored(cluster, 1)) <= 150
