@@ -19,6 +19,7 @@ from paxoskv.storage.health import Health
 CHECKPOINT_FRAMES = 1000
 """A checkpoint begins when the WAL holds about so many pages, 4 MiB. Larger ones write less in all, but the longer
 their fsync keeps the device busy, the longer a commit beside it waits."""
+_SHARE_MIN = 1 / 8
 
 
 @dataclass(slots=True, eq=False)
@@ -38,10 +39,12 @@ class Changes:
         self.connection = connection
         self.is_full = False
         """The next one waits for room."""
-        self.wal_frames = 0
-        """About how many the WAL has got since the last checkpoint."""
+        self.pages = 0
+        """So many were changed since the last checkpoint, if no two rows had one in common."""
         self.checkpoint_due = False
 
+        self._share = 1.0
+        """Which part of those the WAL had got by the last one: neighbours, and new rows, do share pages."""
         self._health = disk
         disk.stops.append(self._stop)
         self._loop = asyncio.get_running_loop()
@@ -72,8 +75,10 @@ class Changes:
         self._go_on()
         await job.done
 
-    async def change(self, sql: str, parameters: Sequence[Any], pages: int) -> None:
-        """One durable change, by whose turn it is; `pages` is about how many frames it adds to the WAL."""
+    async def change(self, sql: str, parameters: Sequence[Any], pages: int) -> int:
+        """One durable change, by whose turn it is; it adds up to about `pages` frames to the WAL. Answers how many rows
+        it has changed."""
+        before = self.connection.bare.total_changes
         self._began = time.monotonic()
         try:
             await self.connection.run(sql, parameters)
@@ -84,9 +89,15 @@ class Changes:
             raise
         finally:
             self._began = None
-        self.wal_frames += pages
-        if self.wal_frames >= CHECKPOINT_FRAMES:
+        self.pages += pages
+        if self.pages * self._share >= CHECKPOINT_FRAMES:
             self._want_checkpoint()
+        return self.connection.bare.total_changes - before
+
+    def checkpointed(self, pages: int, frames: int) -> None:
+        """Changes of so many `pages` had come to so many frames."""
+        if pages and frames > 0:
+            self._share = min(max(frames / pages, _SHARE_MIN), 1.0)
 
     async def finish(self) -> None:
         """Do what is queued; nothing more comes."""

@@ -486,9 +486,8 @@ class SqliteStorage:
             ]
             await self._change_records(sql, columns, size, len(kept), len(kept) - known)
         if removed:
-            known = await self._known(removed)
             sql = f"DELETE FROM records WHERE key IN ({','.join('?' * len(removed))})"
-            await self._change_records(sql, removed, 0, len(removed), -known)
+            await self._change_records(sql, removed, 0, len(removed), None)
 
     async def _known(self, keys: Sequence[bytes]) -> int:
         """How many of the keys have a record. On the reader's connection, which also brings the pages into the
@@ -496,10 +495,12 @@ class SqliteStorage:
         [(known,)] = await self._read(f"SELECT count(*) FROM records WHERE key IN ({','.join('?' * len(keys))})", keys)
         return int(known)
 
-    async def _change_records(self, sql: str, columns: Sequence[Any], size: int, rows: int, more: int) -> None:
+    async def _change_records(self, sql: str, columns: Sequence[Any], size: int, rows: int, new: int | None) -> None:
+        """Write so many rows, of which some are `new`; with None, remove them."""
+
         async def step() -> None:
-            await self.changes.change(sql, columns, pages=2 * rows + size // datafile.PAGE_BYTES)
-            self.record_count += more
+            changed = await self.changes.change(sql, columns, pages=2 * rows + size // datafile.PAGE_BYTES)
+            self.record_count += -changed if new is None else new
             self._folds += 1
 
         await self._in_turn(step)
@@ -643,10 +644,11 @@ class SqliteStorage:
 
     async def _checkpoint(self) -> None:
         # However it ends, the next try comes when as much again has been written, or nothing fits any more.
-        self.changes.wal_frames = 0
+        pages, self.changes.pages = self.changes.pages, 0
         self.changes.checkpoint_due = False
         try:
-            await self._checkpointer.run("PRAGMA wal_checkpoint(PASSIVE)")
+            [(_, frames, _)] = await self._checkpointer.run("PRAGMA wal_checkpoint(PASSIVE)")
+            self.changes.checkpointed(pages, frames)
             async with self._reading:
                 [(busy, _, _)] = await self._checkpointer.run("PRAGMA wal_checkpoint(RESTART)")
         except sqlite3.Error as error:

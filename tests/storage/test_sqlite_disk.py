@@ -299,6 +299,14 @@ async def test_the_wal_starts_over_under_a_constant_load(sqlite_kit: Any, monkey
     assert storage._wal_path.stat().st_size < written // 3
 
 
+async def test_rows_that_share_pages_share_checkpoints(sqlite_kit: Any) -> None:
+    """There was one after each slice, for a few dozen pages: a third of the time that a bulk load's slices took."""
+    storage = await sqlite_kit.open()
+    for part in range(30):
+        await storage.fold([(b"%02d/%04d" % (part, n), b"x" * 50) for n in range(1000)])
+    assert 1 <= storage.status()["checkpoints"] < 10
+
+
 async def test_nothing_is_changed_beside_a_checkpoint(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite's WAL-reset bug, before 3.51.3: a pass beside the commit that starts the WAL over can lose frames."""
     monkeypatch.setattr(changes, "CHECKPOINT_FRAMES", 50)
