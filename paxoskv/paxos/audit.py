@@ -15,7 +15,10 @@ from paxoskv.paxos.repair import Repair
 
 # After a link has come up, which seldom is the only one.
 _CALM_S: Final = 5.0
+# Between two pages; hardly any after one of which somebody lacked so many.
 _PAGE_S: Final = 0.05
+_BUSY_S: Final = 0.005
+_BUSY_KEYS: Final = 32
 _PATIENCE_S: Final = 10.0
 _KEYS_MAX: Final = 256
 # With so much to repair the next page can wait.
@@ -109,15 +112,19 @@ class Audit:
     def _compare(self) -> None:
         end = min(self._ends, default=None)
         own = [(key, version) for key, version in self._own.items() if end is None or key < end]
+        pause = _PAGE_S
         for peer, theirs in self._theirs.items():
             assert theirs is not None
             # Of what it would have to look up it says 0.
-            self._repair.add(peer, [key for key, version in own if key not in theirs or 0 < theirs[key] < version])
+            lacking = [key for key, version in own if key not in theirs or 0 < theirs[key] < version]
+            self._repair.add(peer, lacking)
+            if len(lacking) >= _BUSY_KEYS:
+                pause = _BUSY_S
         self.counters["audited_keys"] += len(own)
         self._number = 0
         self._own, self._theirs = {}, {}
         self._start = end
-        self._wake = self._context.now + _PAGE_S * self._pace
+        self._wake = self._context.now + pause * self._pace
         if end is None:
             self.counters["audits"] += 1
 

@@ -103,3 +103,22 @@ def test_where_nothing_is_missing_nothing_is_sent_again() -> None:
         assert counters["audits"] >= 1
         assert counters["audited_keys"] >= 399
         assert counters["repaired"] == 0
+
+
+def test_it_hurries_where_much_is_missing() -> None:
+    """What a node had missed in twenty seconds, it got in four minutes."""
+    cluster = Cluster(sweeps=True, capacity=Capacity(repairs=1))
+    cluster.scan_records = 256
+    cluster.crash(3)
+    put(cluster, 1, *[b"%d" % number for number in range(2560)])
+    cluster.settle(30)
+    for number in (1, 2):
+        cluster.engine(number).context.capacity = Capacity()
+    cluster.restart(3)
+    for seconds in (5.0, *[0.01] * 25):
+        cluster.tick(seconds)
+        for _ in range(3):
+            for number in cluster.up:
+                cluster.load(number)
+            cluster.exchange(*cluster.up)
+    assert len(held(cluster, 3)) == 2560
