@@ -7,6 +7,7 @@ in `sim.canonical` and the modules beside it. Breadth first, so the first violat
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from paxoskv import check
@@ -59,7 +60,7 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
 
             def ask(after: World, node: int = node, number: int = number, request: Request = request) -> None:
                 after.next[node] = after.next.get(node, 0) + 1
-                after.submit(node, number, request)
+                after.at(node, World.submit, node, number, request)
 
             yield Step(f"a client asks node {node}: {_show(request)}", ask)
     for index, (source, target, frame) in enumerate(world.frames):
@@ -67,8 +68,8 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
             continue  # Its copy was tried.
         text = _describe(world, source, target, frame)
 
-        def take(after: World, index: int = index) -> None:
-            after.deliver(*after.frames.pop(index))
+        def take(after: World, index: int = index, target: int = target) -> None:
+            after.at(target, World.deliver, *after.frames.pop(index))
 
         yield Step(text, take, target)
         if world.losses:
@@ -80,17 +81,16 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
             yield Step(f"{text}: lost", lose)
         if world.duplicates:
 
-            def double(after: World, index: int = index) -> None:
+            def double(after: World, index: int = index, target: int = target) -> None:
                 after.duplicates -= 1
-                after.deliver(*after.frames[index])
+                after.at(target, World.deliver, *after.frames[index])
 
             yield Step(f"{text}, and once more later", double)
     for number, there in world.nodes.items():
         if there.queued:
 
             def commit(after: World, number: int = number) -> None:
-                after.commit_row(number)
-                after.turn(number)
+                after.at(number, World.commit, number)
 
             yield Step(f"node {number}'s disk commits", commit)
         if world.crashes:
@@ -152,7 +152,7 @@ def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda stat
                 except Exception as error:
                     return result(_raised(error), here, text, False)
                 if any(answer is not None for _, answer in after.events[told:]) and (
-                    illegal := _judge(after.events, bounds)
+                    illegal := _judge(tuple(after.events), bounds)
                 ):
                     return result(illegal, here, text, False)
                 if bounds.reduced and target and after.is_but_for_a_frame(world, target):
@@ -193,7 +193,7 @@ def _end(world: World, bounds: Bounds) -> str:
                 number += 1
     except Exception as error:
         return _raised(error)
-    return _judge(world.events, bounds)
+    return _judge(tuple(world.events), bounds)
 
 
 def _raised(error: Exception) -> str:
@@ -201,7 +201,8 @@ def _raised(error: Exception) -> str:
     return f"{'assertion' if isinstance(error, AssertionError) else type(error).__name__}: {error}"
 
 
-def _judge(events: list[tuple[int, Result | None]], bounds: Bounds) -> str:
+@lru_cache(maxsize=10_000)
+def _judge(events: tuple[tuple[int, Result | None], ...], bounds: Bounds) -> str:
     """What is impossible about what clients were told, or nothing."""
     calls: dict[int, int] = {}
     returns: dict[int, tuple[int, Result]] = {}

@@ -142,8 +142,6 @@ def find_form(world: "World", number: int, names: Naming | None = None) -> Form:
     node = world.nodes[number]
     if names is None:
         names = world.namings[0]
-    if node.form is None:
-        node.form = {}
     form = node.form.get(names)
     if form is None:
         form = node.form[names] = Form(number, node.peek(), names)

@@ -5,6 +5,7 @@ that the properties are held against is a part of the state, or a violation that
 engines, with different pasts, would be missed.
 """
 
+import pickle
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
@@ -183,12 +184,10 @@ def find_form(world: "RaftWorld", number: int, names: Naming | None = None) -> b
     node = world.nodes[number]
     if names is None:
         names = world.namings[0]
-    if node.form is None or node.form[0] != world.now:
-        node.form = world.now, {}
-    form = node.form[1].get(names)
+    form = node.form.get((world.now, names))
     if form is None:
         engine = node.peek()
-        form = node.form[1][names] = digest(_Walk(engine, world.now, names).of(engine))
+        form = node.form[world.now, names] = digest(_Walk(engine, world.now, names).of(engine))
     assert type(form) is bytes
     return form
 
@@ -249,14 +248,16 @@ def _named(world: "RaftWorld", names: Naming) -> bytes:
         )
     frames = sorted([(names[source], names[target], _said(frame)) for source, target, frame in world.frames])
     rest = (world.losses, world.duplicates, world.crashes, world.ticks, world.timeouts, sorted(world.next.items()))
-    return digest((rest, history(world.events), nodes, frames, _known(world.watch, names)))
+    return digest((rest, history(world.events), nodes, frames, _known(world.past(), names)))
 
 
-def _known(properties: Properties, names: Naming) -> Any:
+@lru_cache(maxsize=10_000)
+def _known(past: bytes, names: Naming) -> Any:
     """The past, as far as anything is still held against it.
 
     Of what was journaled, an engine and its disk tell; how long a leader's log was, its log tells.
     """
+    properties: Properties = pickle.loads(past)
     nodes = []
     for number, node in properties._nodes.items():
         disk = node.disk

@@ -47,13 +47,20 @@ class RaftWorld(World):
         if self._properties is None:
             self._properties = pickle.loads(self._packed)
         assert self._properties is not None
+        self._packed = b""
         return self._properties
+
+    def past(self) -> bytes:
+        if not self._packed:
+            self._packed = pickle.dumps(self._properties, protocol=5)
+        return self._packed
+
+    def recall(self, past: bytes) -> None:
+        self._properties, self._packed = None, past
 
     def seal(self) -> None:
         super().seal()
-        if self._properties is not None:
-            self._packed = pickle.dumps(self._properties, protocol=5)
-            self._properties = None
+        self.recall(self.past())
 
     # What happens.
 
@@ -173,8 +180,7 @@ class RaftWorld(World):
         """What is on its way to disks arrives, and nothing else."""
         for number, node in self.nodes.items():
             while node.queued:
-                self.commit_row(number)
-                self.turn(number)
+                self.commit(number)
         self.frames.clear()
 
 

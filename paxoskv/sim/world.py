@@ -7,7 +7,7 @@ import copy
 import pickle
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple, cast
 
@@ -24,6 +24,7 @@ from paxoskv.workload import Request
 _CLUSTER: Final = "explored"
 _FRAME_BYTES_MAX: Final = 1 << 20
 _DEADLINE_S: Final = 1e6
+_OUTCOMES_MAX: Final = 50_000
 SETTLE_TICKS: Final = 200
 
 
@@ -90,20 +91,21 @@ class Node:
         self.rows: tuple[bytes, ...] = ()
         self.queued: tuple[tuple[int, bytes], ...] = ()
         self.seen: dict[int, int] = {}
-        self.form: Any = None
-        """What identifies the engine's state, None when that has to be found out again."""
+        self.form: dict[Hashable, Any] = {}
+        """What identifies the engine's state under each naming, as far as that was found out."""
         self._engine: Any = None
         self._packed = b""
 
     @property
     def engine(self) -> Any:
         """The engine, which may change from now on."""
-        self.form = None
-        return self.peek()
+        engine = self.peek()
+        self.form, self._packed = {}, b""
+        return engine
 
     @engine.setter
     def engine(self, engine: Engine[Any]) -> None:
-        self.form = None
+        self.form, self._packed = {}, b""
         self._engine = engine
 
     def peek(self) -> Any:
@@ -112,17 +114,22 @@ class Node:
             self._engine = pickle.loads(self._packed)
         return self._engine
 
+    def pack(self) -> bytes:
+        """The engine as it is now."""
+        if not self._packed:
+            self._packed = pickle.dumps(self._engine, protocol=5)
+        return self._packed
+
     def seal(self) -> None:
         """It changes no more; whoever wants to go on from here takes a copy."""
-        if self._engine is not None:
-            self._packed = pickle.dumps(self._engine, protocol=5)
-            self._engine = None
+        self.pack()
+        self._engine = None
 
     def copy(self) -> "Node":
-        """Of a sealed one."""
+        """What either finds out about the engine, both know, until one changes."""
         node = Node()
         node.incarnation, node.rows, node.queued = self.incarnation, self.rows, self.queued
-        node.seen, node.form, node._packed = self.seen.copy(), self.form, self._packed
+        node.seen, node.form, node._packed = self.seen.copy(), self.form, self.pack()
         return node
 
 
@@ -137,6 +144,17 @@ class Step(NamedTuple):
     """Does it to a copy."""
     target: int = 0
     """The node that is reached, if all that happens is that a frame arrives."""
+
+
+class _Outcome(NamedTuple):
+    """Of something that has happened at one node."""
+
+    node: Node
+    rows: tuple[bytes, ...]
+    """Those that are new, as are the frames and the events."""
+    frames: list[tuple[int, int, bytes]]
+    events: list[tuple[int, Result | None]]
+    past: bytes
 
 
 class World(ABC):
@@ -164,6 +182,8 @@ class World(ABC):
         """What nodes may be called without a difference."""
         self.order = self.namings[0]
         """By these names nodes take their turns, and are sent to, where something happens to all in one step."""
+        self._outcomes: dict[Hashable, _Outcome] = {}
+        """Shared by all copies."""
         for number in self.nodes:
             self._start(number)
         for number in self.nodes:
@@ -221,8 +241,8 @@ class World(ABC):
         return (
             len(self.frames) == len(before.frames) - 1
             and len(self.events) == len(before.events)
-            and node.rows is then.rows
-            and node.queued is then.queued
+            and node.rows == then.rows
+            and node.queued == then.queued
             and node.seen == then.seen
             and self.form(target) == before.form(target)
         )
@@ -236,7 +256,40 @@ class World(ABC):
         """Who holds the properties of the whole cluster against all that happens."""
         return None
 
+    def past(self) -> bytes:
+        """All that the watch remembers."""
+        return b""
+
+    def recall(self, past: bytes) -> None:
+        """Have it remember that, and nothing else."""
+        assert not past
+
     # What happens.
+
+    def at(self, number: int, act: Callable[..., None], *arguments: Hashable) -> None:
+        """`act(self, *arguments)`, which is about that node alone.
+
+        A node has few states, and a cluster their product. So the same has mostly happened to the very same bytes of an
+        engine before, while the others were elsewhere, and is not run again.
+        """
+        node = self.nodes[number]
+        state = (node.pack(), node.incarnation, node.queued, tuple(node.seen.items()))
+        question = (state, self.now, self.order, self.past(), act, arguments)
+        known = self._outcomes.get(question)
+        if known is None:
+            rows, frames, events = len(node.rows), len(self.frames), len(self.events)
+            act(self, *arguments)
+            if len(self._outcomes) >= _OUTCOMES_MAX:
+                self._outcomes.clear()
+            self._outcomes[question] = _Outcome(
+                node.copy(), node.rows[rows:], self.frames[frames:], self.events[events:], self.past()
+            )
+            return
+        self.nodes[number] = known.node.copy()
+        self.nodes[number].rows = node.rows + known.rows
+        self.frames += known.frames
+        self.events += known.events
+        self.recall(known.past)
 
     def _start(self, number: int) -> None:
         node = self.nodes[number]
@@ -306,6 +359,11 @@ class World(ABC):
             self.watch.committed(number, sequence)
         node.engine.committed(sequence, self.now)
 
+    def commit(self, number: int) -> None:
+        """The same, and the node acts upon it."""
+        self.commit_row(number)
+        self.turn(number)
+
     def deliver(self, source: int, target: int, frame: bytes) -> None:
         """A frame arrives."""
         node = self.nodes[target]
@@ -356,6 +414,5 @@ class World(ABC):
                 busy = True
             for number, node in self.nodes.items():
                 while node.queued:
-                    self.commit_row(number)
-                    self.turn(number)
+                    self.commit(number)
                     busy = True

@@ -176,11 +176,40 @@ def _identity(world: World) -> bytes:
 
 
 def _bytes(world: World) -> bytes:
-    copy = pickle.loads(pickle.dumps(world))
-    copy.seal()
+    copy = world.copy()
     nodes = [(node.incarnation, node.rows, node.queued, node.seen, node._packed) for node in copy.nodes.values()]
     budgets = (copy.losses, copy.duplicates, copy.crashes)
     return pickle.dumps((nodes, sorted(copy.frames), copy.next, budgets, copy.events))
+
+
+@pytest.mark.parametrize(
+    "bounds",
+    [
+        Bounds(((1, INCR), (2, INCR)), crashes=1, ticks=1, duplicates=1, slow_disks=True),
+        Bounds(((1, INCR), (2, GET)), mode="raft", timeouts=1, crashes=1, slow_disks=True),
+    ],
+    ids=["paxos", "raft"],
+)
+def test_a_step_that_is_remembered_does_what_it_would_do_if_it_were_run(bounds: Bounds) -> None:
+    first = begin(bounds)
+    first.seal()
+    rng = random.Random(1)
+    remembered = 0
+    for _ in range(60):
+        world = first
+        for _ in range(12):
+            if not (possible := list(steps(world, bounds))):
+                break
+            step = rng.choice(possible[: rng.choice((2, 2, 2, 99))])
+            world, run = world.copy(), world.copy()
+            run._outcomes, known = {}, len(world._outcomes)
+            step.act(world)
+            step.act(run)
+            remembered += len(run._outcomes) - (len(world._outcomes) - known)
+            assert (world.identity(), world.frames, world.events) == (run.identity(), run.frames, run.events)
+            assert [node.rows for node in world.nodes.values()] == [node.rows for node in run.nodes.values()]
+            world.seal()
+    assert remembered > 100
 
 
 def test_a_copy_goes_its_own_way() -> None:
