@@ -333,11 +333,11 @@ class RaftEngine:
                 # It brought what had changed since an index up to which this node had applied the log. That all of that
                 # was committed, it may have known from a message that is in no row.
                 self.log.committed = max(self.log.committed, message.since)
-                if missing := self._apply_recovered():
+                if missing := self._apply_recovered(message.since):
                     return missing
             self._replay(message)
             self._replayed += 1
-        if missing := self._apply_recovered():
+        if missing := self._apply_recovered(0):
             return missing
         self._replayed = 0
         self.journal.durable_index = self.log.last_index
@@ -346,10 +346,14 @@ class RaftEngine:
         self.records.evict()
         return []
 
-    def _apply_recovered(self) -> list[bytes]:
-        """Apply what is known to be committed, or answer the keys whose records that takes."""
-        machine = self.machine
-        while machine.applied < self.log.committed:
+    def _apply_recovered(self, least: int) -> list[bytes]:
+        """Apply what is known to be committed, or answer the keys whose records that takes.
+
+        Beyond the index `least` only until memory is full: there are no checkpoints yet, and the rest waits for them.
+        """
+        machine, capacity = self.machine, self.context.capacity
+        while machine.applied < self.log.committed and (machine.applied < least or not self.records.is_full(capacity)):
+            machine.bytes_left = capacity.backlog_bytes
             index = machine.applied + 1
             entry = self.log.at(index)
             before = machine.applied_operations
@@ -357,6 +361,8 @@ class RaftEngine:
                 if machine.applied_operations > before:
                     # Else what has come would go again, before the first that is needed is here.
                     self.records.evict()
+                if machine.bytes_left < 0:
+                    continue
                 return machine.lacks(entry)
             self.log.applied(index)
         return []
@@ -374,7 +380,7 @@ class RaftEngine:
         elif isinstance(message, messages.Chunk):
             # A row may be older than the base, which has all that it brings. What made a key of it absent since may be
             # purged, and would not stand in its way.
-            if message.index >= self.machine.applied:
+            if message.index >= self.machine.applied + self.machine.is_amid:
                 self.follower.take_records(message)
         else:
             assert isinstance(message, messages.Install)
@@ -461,17 +467,21 @@ class RaftEngine:
             self._scanning = None
 
     def _apply(self) -> None:
-        """Apply what is committed, as far as one turn goes and the records are there."""
+        """Apply what is committed, as far as one turn goes, the records are there, and memory has room."""
         machine = self.machine
         log = self.log
         self._more_to_apply = False
         enough = machine.applied_operations + _APPLY_MAX
-        while machine.applied < log.committed:
+        machine.bytes_left = self.context.capacity.backlog_bytes
+        while machine.applied < log.committed and not self.journal.is_full:
             if machine.applied_operations >= enough:
                 self._more_to_apply = True
                 return
             index = machine.applied + 1
             found = machine.apply(index, log.at(index))
+            if found is None and machine.bytes_left < 0:
+                self._more_to_apply = True
+                return
             if found is None:
                 if self._stalled_at != index:
                     self._counters["load_stalls"] += 1
@@ -606,7 +616,10 @@ class RaftEngine:
             # Unless an entry waits for its next records, which may be among those that have come.
             self.records.evict()
         if self.records.bytes > self.records.cache_bytes or self.journal.is_full:
-            self.journal.set_full(self.records.is_full(context.capacity))
+            is_full = self.records.is_full(context.capacity)
+            if self.journal.is_full and not is_full:
+                self._more_to_apply = self.machine.applied < self.log.committed
+            self.journal.set_full(is_full)
         return effects
 
     def _compact(self) -> None:

@@ -35,13 +35,15 @@ class Loads:
         """Have the records of new entries loaded by the time these are committed."""
         records = self._records
         if not records.complete:
+            # More would have left memory again before their turn.
+            most = 1 + records.cache_bytes // 2 // (records.mean_bytes or 1)
             for entry in entries:
                 for batch in entry.batches:
                     for key in dict.fromkeys(records.missing(batch.keys)):
                         # Not while storage looks for it: that answer could come when a newer record has left memory.
                         if key not in self._loading and records.stored.lacks(key):
                             records.add(Record(key))
-                        else:
+                        elif len(self._loading) < most:
                             self.load_one(key)
 
     def overtake(self, key: bytes) -> None:

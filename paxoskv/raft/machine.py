@@ -11,6 +11,7 @@ One that failed left no trace, and fails again: nothing has changed the record s
 Sessions are not per key, so they are stored, and sent, as of exactly the base.
 """
 
+import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import islice, repeat
@@ -58,6 +59,8 @@ class StateMachine:
         self.applied = 0
         self.applied_term = 0
         self.applied_operations = 0
+        self.bytes_left = sys.maxsize
+        """Of values that may still be made: a few bytes of log can append to a megabyte, which is copied for that."""
         self.expiry_seen = False
         """Something that expires was applied here."""
         self.expiring: list[Record] = []
@@ -94,7 +97,7 @@ class StateMachine:
         self._found, self._results = [], []
 
     def apply(self, index: int, entry: Entry) -> list[tuple[int, list[Result]]] | None:
-        """Apply the next committed entry, as far as its keys are resident, or known to be new.
+        """Apply the next committed entry, as far as its keys are resident, or known to be new, and `bytes_left` last.
 
         Answers the results of this very node's batches, by number; None if some of it is left: see `lacks`. The records
         of an entry need not fit into memory together, and may be folded half-way, since each says which operation it
@@ -107,7 +110,7 @@ class StateMachine:
             if position == self._batches:
                 begin, end = self._operations, self._reach(batch)
                 is_own = (batch.origin, batch.incarnation) == self._origin
-                self._evaluate(batch, version, entry, self._results if is_own else None, begin, end)
+                end = self._evaluate(batch, version, entry, self._results if is_own else None, begin, end)
                 self.applied_operations += end - begin
                 if end < count:
                     self._operations = end
@@ -151,8 +154,8 @@ class StateMachine:
 
     def _evaluate(
         self, batch: Batch, version: int, entry: Entry, results: list[Result] | None, begin: int, end: int
-    ) -> None:
-        """The operations from `begin` to `end`, in order; the batch's first has `version` + 1.
+    ) -> int:
+        """The operations from `begin` to `end`, in order; the batch's first has `version` + 1. Answers where it ended.
 
         A value whose time has passed by the entry's clock ceases to exist before an operation, and after it. That
         gives the record the operation's version, also when the operation itself does nothing: or else an earlier
@@ -164,6 +167,7 @@ class StateMachine:
         resident = records.resident
         scratch = self._scratch
         size = 0
+        first = version + 1
         version += begin
         rows: Iterator[tuple[int, bytes, Argument, Condition, Expiry]] = zip(
             batch.kinds,
@@ -197,6 +201,9 @@ class StateMachine:
                 value: bytes | None = argument
                 if results is not None:
                     results.append(Result(operations.OK, None, version))
+            elif self.bytes_left < 0:
+                end = version - first
+                break
             else:
                 scratch.kind, scratch.argument, scratch.condition, scratch.expiry = kind, argument, condition, expiry
                 there, present = old, 0 if old is None else record.version
@@ -206,6 +213,8 @@ class StateMachine:
                     there, present, expires_at = None, 0, 0
                 done = operations.evaluate(scratch, there, present, expires_at, value_bytes_max)
                 value = done.value
+                if value is not None and value is not old:
+                    self.bytes_left -= len(value)
                 if done.effect:
                     present, expires_at = 0 if value is None else version, done.expires_at
                 if results is not None:
@@ -229,6 +238,7 @@ class StateMachine:
             if record.state != DIRTY:
                 records.soil(record)
         records.bytes += size
+        return end
 
     def read(self, record: Record | None) -> Result:
         """What a get answers."""

@@ -74,6 +74,7 @@ _IGNORED: Final = frozenset(
         "absent_at",
         "applied_operations",
         "bytes",
+        "bytes_left",
         "context",
         "counters",
         "dirty",

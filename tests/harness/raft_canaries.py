@@ -342,7 +342,7 @@ RAFT_RARE = (
         "parts of a snapshot that the base is past are taken again",
         "T1",
         _ENGINE + "_replay",
-        "if message.index >= self.machine.applied:",
+        "if message.index >= self.machine.applied + self.machine.is_amid:",
         "if True:",
     ),
 )

@@ -230,10 +230,10 @@ class _CountsEarlierRounds(Leader):
 class _AppliesTwice(StateMachine):
     """Does not look at the version that a record has."""
 
-    def _evaluate(self, *args: Any) -> None:
+    def _evaluate(self, *args: Any) -> int:
         for record in self.records.resident.values():
             record.version = min(record.version, args[1])
-        super()._evaluate(*args)
+        return super()._evaluate(*args)
 
 
 class _BasesTooLate(RaftEngine):

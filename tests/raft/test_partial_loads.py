@@ -172,3 +172,45 @@ def test_values_that_failed_conditions_answer_are_bounded_as_those_of_gets_are()
     cluster.settle(0.2)
     answers = [cluster.result(put) for put in asked]
     assert sum(len(answer.value or b"") for answer in answers if answer is not None) < 16 * VALUE  # type: ignore[arg-type]
+
+
+def test_a_turn_copies_no_more_than_so_much() -> None:
+    """Thousands of appends to a megabyte kept a leader from its heartbeats."""
+    cluster = stored(KEYS[:1])
+    engine = cluster.engine(1)
+    engine.context.capacity = Capacity(backlog_bytes=5 * VALUE)
+    before = engine.machine.applied_operations
+    asked = [Operation(operations.APPEND, KEYS[0], key, deadline=1e9) for key in KEYS]
+    cluster.submit(1, *asked)
+    cluster.commit(1)
+    assert engine.machine.applied_operations - before == 5
+    assert engine.deadline() == cluster.now
+    cluster.settle(until=lambda: cluster.result(asked[-1]) is not None)
+    assert cluster.run(1, Operation(operations.GET, KEYS[0])).value == b"v" * VALUE + b"".join(KEYS)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: bool) -> None:
+    """A follower that caught up took 53 times its cache, and as much again at its next start."""
+    build = partial(RaftEngine, capacity=Capacity(backlog_bytes=2 * VALUE))
+    cluster = Cluster(1, cache_bytes=8 * VALUE, build=build)
+    cluster.settle(until=lambda: bool(cluster.leader()))
+    far = VALUE.to_bytes(operations.OFFSET_BYTES, "big") + b"v"
+    cluster.submit(1, *[Operation(operations.SETRANGE, key, far, deadline=1e9) for key in KEYS])
+    cluster.commit(1)
+    cluster.submit(1, Operation(operations.PUT, b"its row says that they are committed", b"v", deadline=1e9))
+    cluster.commit(1)
+    if restarts:
+        cluster.crash(1)
+        cluster.restart(1)
+    for _ in range(10):
+        cluster.settle(1.0)
+        assert cluster.engine(1).records.bytes < 20 * VALUE
+        cluster.checkpoint(1)
+    assert cluster.run(1, Operation(operations.GET, KEYS[-1])).value == bytes(VALUE) + b"v"
+
+
+def test_no_more_is_read_ahead_than_memory_keeps() -> None:
+    cluster = stored()
+    cluster.submit(1, *[Operation(operations.APPEND, key, b"w", deadline=1e9) for key in KEYS])
+    assert 0 < len(cluster.nodes[1].loads) <= 8
