@@ -390,10 +390,10 @@ class SqliteStorage:
         self, start: bytes, end: bytes | None, floor: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         limit = SCAN_ROWS_MAX if limit is None else min(limit, SCAN_ROWS_MAX)
-        found, size, goes_on = await self._page(start or b"\0", end, min(limit, SCAN_ROWS), heads)
+        found, size, goes_on = await self._page(start or b"\0", end, min(limit, SCAN_ROWS), floor, heads)
         if goes_on and len(found) < limit and size < SCAN_BYTES // 2:
             limit = min(limit, len(found) * SCAN_BYTES // max(size, 1))
-            more, _, goes_on = await self._page(next(reversed(found)) + b"\0", end, limit - len(found), heads)
+            more, _, goes_on = await self._page(next(reversed(found)) + b"\0", end, limit - len(found), floor, heads)
             found.update(more)
         if long := [key for key, record in found.items() if record is None]:
             found.update(await self.load(long))
@@ -404,10 +404,10 @@ class SqliteStorage:
         return records, next(reversed(found)) if goes_on else None
 
     async def _page(
-        self, start: bytes, end: bytes | None, rows: int, heads: bool
+        self, start: bytes, end: bytes | None, rows: int, floor: bytes, heads: bool
     ) -> tuple[dict[bytes, bytes | None], int, bool]:
-        """The first keys from `start` on, up to SCAN_BYTES of records, with those that are short, and perhaps the heads
-        of the others. How many bytes are wanted of all. And whether there may be more."""
+        """The first keys from `start` on, up to SCAN_BYTES of records, with those that are short, and the heads of
+        others where those are enough. How many bytes are wanted of all. And whether there may be more."""
         # SQLite must not see long records: it would read all of them for each page that holds one. So their length is
         # taken where they stand, and `end` is looked at here, since SQLite compares a bound with whole rows, records
         # and all.
@@ -434,8 +434,12 @@ class SqliteStorage:
             if key <= before or not is_right:
                 raise datafile.damaged_row(self._path, "records", datafile.named_key(key))
             before = key
-            found[key] = read if is_short else read[:HEAD_BYTES] if heads else None
-            size += len(read) if is_short or heads else int(length)
+            if is_short or heads or read[:HEAD_BYTES] < floor[:HEAD_BYTES]:
+                found[key] = read if is_short else read[:HEAD_BYTES]
+                size += len(read)
+            else:
+                found[key] = None
+                size += int(length)
         return found, size, count == rows
 
     async def _check_removed(self, start: bytes, rows: int) -> None:

@@ -307,6 +307,13 @@ async def test_rows_that_share_pages_share_checkpoints(sqlite_kit: Any) -> None:
     assert 1 <= storage.status()["checkpoints"] < 10
 
 
+async def test_long_records_below_a_floor_are_not_read(sqlite_kit: Any) -> None:
+    """For a follower that had been away for seconds a leader read all of its store, a record at a time."""
+    storage = await sqlite_kit.open()
+    await storage.fold([*[(b"%02d" % n, b"\1" * 300_000) for n in range(20)], (b"new", b"\2" * 300_000)])
+    assert await storage.scan(b"", None, b"\2") == ([(b"new", b"\2" * 300_000)], None)
+
+
 async def test_nothing_is_changed_beside_a_checkpoint(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite's WAL-reset bug, before 3.51.3: a pass beside the commit that starts the WAL over can lose frames."""
     monkeypatch.setattr(changes, "CHECKPOINT_FRAMES", 50)
