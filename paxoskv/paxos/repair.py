@@ -113,7 +113,9 @@ class Repair:
                 if size > _SLICE_BYTES_MAX:
                     break
                 if not self._acceptor.records.has((key,)):
+                    # More than is sent next would only drive others out of memory.
                     missing.append(key)
+                    size += self._acceptor.records.mean_bytes
                     continue
                 del behind[key]
                 # Only what is on the own disk, so that nothing is revealed which a crash here could undo (D1).

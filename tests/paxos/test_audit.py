@@ -122,3 +122,16 @@ def test_it_hurries_where_much_is_missing() -> None:
                 cluster.load(number)
             cluster.exchange(*cluster.up)
     assert len(held(cluster, 3)) == 2560
+
+
+def test_no_more_is_read_for_a_repair_than_is_sent_next() -> None:
+    """Large records drove each other out of memory: twenty were read for one that was sent."""
+    cluster = Cluster(cache_bytes=500_000)
+    cluster.crash(3)
+    for number in range(30):
+        cluster.run(1, Operation(operations.PUT, b"%d" % number, bytes(100_000), deadline=1e6))
+        cluster.checkpoint(1)
+    cluster.restart(3)
+    cluster.settle(60)
+    assert len(held(cluster, 3)) == 30
+    assert cluster.engine(1).records.loads <= 40
