@@ -1,6 +1,7 @@
 """The garbage collector, which stops a loop and everybody on it."""
 
 import contextlib
+import ctypes
 import gc
 import sys
 from collections.abc import Iterator
@@ -36,6 +37,13 @@ class Collector:
 
 def _other_blocks(cached_bytes: int) -> int:
     return max(sys.getallocatedblocks() - cached_bytes // _BYTES_OF_A_BLOCK, 0)
+
+
+def give_back_memory() -> None:
+    """What large values have taken once, glibc keeps for as long as anything lies behind it. Can take tens of ms."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    if trim is not None:
+        trim(ctypes.c_size_t(0))
 
 
 @contextlib.contextmanager

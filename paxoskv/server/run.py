@@ -13,7 +13,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.engine import Engine
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.net import loops
-from paxoskv.net.collector import Collector
+from paxoskv.net.collector import Collector, give_back_memory
 from paxoskv.server.clients import ClientPort
 from paxoskv.server.config import ClusterConfig, Options, override
 from paxoskv.server.logs import NodeLog
@@ -27,6 +27,7 @@ from paxoskv.storage.sqlite import SqliteStorage
 
 DRAIN_S_MAX: Final = 10.0
 _COLLECT_S: Final = 0.5
+_CALM_S: Final = 20.0
 _CLOSE_S_MAX: Final = 5.0
 # What hangs is no reason to go on: a standard error that nobody reads, as little as a disk.
 _LAST_WORDS_S_MAX: Final = 0.5
@@ -127,6 +128,7 @@ async def _serve_from(
     ]
     node.start()
     node.spawn(_collect_garbage(Collector(engine.status()["cached_bytes"]), engine))
+    node.spawn(_give_back_memory())
     if reason := loops.why_slower():
         log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
     log.info(
@@ -197,3 +199,12 @@ async def _collect_garbage(collector: Collector, engine: Engine[Any]) -> None:
     while True:
         await asyncio.sleep(_COLLECT_S)
         collector.collect(engine.status()["cached_bytes"])
+
+
+async def _give_back_memory() -> None:
+    """When there is little to do: else it would hold many up, and be taken again at once."""
+    while True:
+        used_s = time.process_time()
+        await asyncio.sleep(_CALM_S)
+        if time.process_time() - used_s < _CALM_S / 10:
+            give_back_memory()
