@@ -15,7 +15,7 @@ VALUE = bytes(1000)
 def with_little_memory(cluster: Any, *numbers: int) -> None:
     for number in numbers:
         cluster.engine(number).records.cache_bytes = 5000
-        cluster.engine(number).context.capacity = Capacity(backlog_bytes=5000)
+        cluster.engine(number).context.capacity = Capacity(excess_bytes=10_000)
 
 
 def put(number: int) -> Operation:

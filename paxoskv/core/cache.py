@@ -27,6 +27,7 @@ _SPARE_KEYS_MAX: Final = 4_000_000
 # How far the clock's hand moves in a turn.
 _HAND_RECORDS: Final = 1024
 _HAND_RECORDS_MAX: Final = 65_536
+_LOADED_MAX: Final = 256
 _CROWDED_BYTES: Final = 2 * 1024 * 1024
 ORDER_KEYS: Final = 4096
 """So many keys are sorted at a time, in about a millisecond; all at once, 300,000 held the node up for 0.2 s."""
@@ -79,6 +80,10 @@ class RecordCache(Generic[RecordT]):
         """How many of the resident ones are BLANK."""
         self.evictions = 0
         self.loads = 0
+        self._loaded_bytes = 0.0
+        """A moving average of the records that storage has brought,"""
+        self._loaded = 0
+        """over about so many."""
         self.awaited: Counter[bytes] = Counter()
         """Keys whose records must not be evicted, since something waits until more of them are here: how many do."""
         self.dirty: dict[bytes, RecordT] = {}
@@ -124,12 +129,20 @@ class RecordCache(Generic[RecordT]):
         """What a resident record costs in the mean."""
         return self.bytes // max(1, len(self.resident))
 
+    @property
+    def stored_bytes(self) -> int:
+        """What to expect of one that has to be loaded. Many small ones that are in use say little of those."""
+        return max(int(self._loaded_bytes), self.mean_bytes)
+
     def admit(self, key: bytes, blob: bytes | None) -> RecordT:
         """Make a record that storage brought resident. A resident one is newer and stays."""
         record = self.resident.get(key)
         if record is None:
             self.loads += 1
             record = self.add(self.decode(key, blob))
+            if blob is not None:
+                self._loaded = min(self._loaded + 1, _LOADED_MAX)
+                self._loaded_bytes += (record.cached_bytes - self._loaded_bytes) / self._loaded
         return record
 
     def add(self, record: RecordT) -> RecordT:
@@ -193,7 +206,7 @@ class RecordCache(Generic[RecordT]):
 
     def is_full(self, capacity: Capacity) -> bool:
         """They keep it so far over its bound that nothing more is to be taken."""
-        return self._exceeds(2 * capacity.backlog_bytes)
+        return self._exceeds(capacity.excess_bytes)
 
     def _exceeds(self, margin_bytes: int) -> bool:
         return self.bytes > self.cache_bytes * 9 // 8 + margin_bytes and self.unsaved_count * 4 > len(self.resident)

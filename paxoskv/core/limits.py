@@ -37,8 +37,11 @@ class Capacity:
     answer_bytes: int = 256 * 1024 * 1024
     """Of the values that clients have asked for and not taken yet. Past it further gets are refused."""
     backlog_bytes: int = 32 * 1024 * 1024
-    """Journaled and not on disk. Past it nothing more is taken: this disk hangs, not others', and memory is finite.
-    The same where records that no checkpoint has written keep the cache twice as much over its bound."""
+    """Journaled and not on disk. Past it nothing more is taken: this disk hangs, not others', and memory is finite."""
+    excess_bytes: int = 64 * 1024 * 1024
+    """The same where records that no checkpoint has written keep the cache so far, and an eighth, over its bound."""
+    window_bytes: int = 8 * 1024 * 1024
+    """Leaderless: of the large registers that clients' writes have on their way, and as much for gets; others wait."""
     parked_messages: int = 1024
     """Of peers, which wait for records from storage; further ones are dropped, as the network might have."""
     loads: int = 65_536

@@ -20,7 +20,7 @@ _SLOT_S: Final = 0.05
 # written with an expiry since. So writers cannot outrun them.
 _WAVE: Final = 128
 _WAVE_MAX: Final = 4096
-# Of a wave, about, whose records have to be read first: so many, or so many bytes if they are like those in memory.
+# Of a wave, about, whose records have to be read first: so many, or so many bytes.
 _LOADS: Final = 128
 _LOAD_BYTES: Final = 2 * 1024 * 1024
 # For so many the next wave does not wait.
@@ -78,7 +78,7 @@ class Reaper:
             return
         context = self._context
         left = min(_WAVE + self._written, _WAVE_MAX) if self._was_short else _WAVE
-        loads = max(_LOADS, _LOAD_BYTES // (self._records.mean_bytes or _LOAD_BYTES))
+        loads = max(_LOADS, _LOAD_BYTES // (self._records.stored_bytes or _LOAD_BYTES))
         while loads > 0 and (keys := self._agenda.take(context.now, min(left, _WAVE))):
             left -= len(keys)
             for key in keys:

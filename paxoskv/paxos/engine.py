@@ -49,6 +49,7 @@ from paxoskv.paxos.reclaiming import Reclaiming
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.repair import Repair
 from paxoskv.paxos.scanner import Scanner
+from paxoskv.paxos.window import Window
 
 _ANSWER_BYTES_MAX: Final = 512 * 1024
 # Of the records that a replay needs, so many or more are asked for at a time, however small the journal's entries are.
@@ -119,6 +120,8 @@ class PaxosEngine:
             if sweeps
             else None
         )
+        self.write_window = Window(self.context, self._write)
+        self.read_window = Window(self.context, self._load_and_read)
         self.audit = Audit(self.context, self.scanner.read, self.repair, sweep_pace) if sweeps else None
         self._effects: Effects[Message] = Effects()
         self._held: deque[tuple[int, int, list[Message]]] = deque()
@@ -182,11 +185,23 @@ class PaxosEngine:
                     if not self.proposer.joins(operation, record):
                         self.reader.submit(operation, True)
                     continue
+                if self.read_window.takes(operation, records.stored_bytes):
+                    continue
             elif record is not None or (record := records.get(operation.key)) is not None:
-                self.proposer.write(operation, record)
+                if not self.write_window.takes(operation, len(record.register)):
+                    self.proposer.write(operation, record)
+                continue
+            elif self.write_window.takes(operation, records.stored_bytes):
                 continue
             self._park(operation)
         self.counters["operations"] += count
+
+    def _write(self, operation: Operation) -> None:
+        record = self.records.get(operation.key)
+        if record is None:
+            self._park(operation)
+        else:
+            self.proposer.write(operation, record)
 
     def scan(self, operation: ScanOperation, now: float) -> None:
         context = self.context
@@ -198,6 +213,9 @@ class PaxosEngine:
     def _get(self, operation: Operation) -> None:
         """A get of this engine's own, whose answer stays here."""
         self.context.begin_inner()
+        self._load_and_read(operation)
+
+    def _load_and_read(self, operation: Operation) -> None:
         if self.records.has((operation.key,)):
             self.reader.submit(operation, True)
         else:
@@ -607,6 +625,8 @@ class PaxosEngine:
                         # Nobody may have asked storage for it, and it may be known by now that there is none.
                         self.proposer.submit(operation, self.records.get(key))
         self.proposer.tick()
+        self.write_window.tick()
+        self.read_window.tick()
         self.reader.tick()
         self.repair.tick()
         self.directed.tick()
@@ -648,6 +668,8 @@ class PaxosEngine:
             soonest = min(soonest, self.audit.deadline())
         if (
             self.proposer.waiting
+            or self.write_window.waiting
+            or self.read_window.waiting
             or self.reader.waiting
             or self.repair.waiting
             or self._parked_operations
@@ -661,6 +683,10 @@ class PaxosEngine:
     def take_effects(self) -> Effects[Message]:
         context = self.context
         proposer = self.proposer
+        if self.write_window.waiting:
+            self.write_window.advance()
+        if self.read_window.waiting:
+            self.read_window.advance()
         # In most turns there is nothing of all this, and what each turn costs decides what few clients get.
         if (
             proposer.touched

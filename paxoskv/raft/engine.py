@@ -486,7 +486,7 @@ class RaftEngine:
                 if self._stalled_at != index:
                     self._counters["load_stalls"] += 1
                 self._stalled_at = index
-                self.loads.load(machine.lacks(log.at(index)))
+                self.loads.load(machine.lacks(log.at(index))[: self.loads.ahead_max])
                 return
             for number, results in found:
                 self.origin.applied(number, results)

@@ -1,11 +1,14 @@
 """Records that are not in memory, from the wish for them until storage has brought them."""
 
 from collections.abc import Iterable
+from typing import Final
 
 from paxoskv.core.engine import Effects
 from paxoskv.raft.entry import Entry
 from paxoskv.raft.messages import Message
 from paxoskv.raft.records import Record, Records
+
+_AHEAD_MIN: Final = 8
 
 
 class Loads:
@@ -31,12 +34,16 @@ class Loads:
         """Have the record of this key in memory soon."""
         self.load((key,))
 
+    @property
+    def ahead_max(self) -> int:
+        """How many records to ask for at a time: more would have left memory again before their turn."""
+        return max(_AHEAD_MIN, self._records.cache_bytes // 2 // (self._records.stored_bytes or 1))
+
     def prefetch(self, entries: Iterable[Entry]) -> None:
         """Have the records of new entries loaded by the time these are committed."""
         records = self._records
         if not records.complete:
-            # More would have left memory again before their turn.
-            most = 1 + records.cache_bytes // 2 // (records.mean_bytes or 1)
+            most = self.ahead_max
             for entry in entries:
                 for batch in entry.batches:
                     for key in dict.fromkeys(records.missing(batch.keys)):

@@ -169,6 +169,8 @@ class Configuration:
         return Capacity(
             operations=self.in_flight,
             backlog_bytes=self.backlog_bytes,
+            excess_bytes=self.backlog_bytes // 16,
+            window_bytes=self.backlog_bytes // 16,
             parked_messages=self.parked_messages,
             tombstones=self.tombstones,
             agenda_bytes=self.cache_bytes // 8,

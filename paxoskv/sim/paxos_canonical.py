@@ -56,7 +56,7 @@ _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, RelayAnswer
 
 # Attributes that nothing depends on which can still happen, and those by which the parts of an engine know each other.
 # Batches in flight know their set of replicas, and there is only one; effects are empty between turns; memory is large
-# enough, so nothing is ever evicted; nobody scans, and nobody makes checkpoints.
+# enough, so nothing is ever evicted; values are small; nobody scans, and nobody makes checkpoints.
 _IGNORED: Final = frozenset(
     (
         "_acceptor",
@@ -107,11 +107,13 @@ _IGNORED: Final = frozenset(
         "placement",
         "reclaiming",
         "rng",
+        "read_window",
         "scanner",
         "stored",
         "timing",
         "tombstones",
         "used",
+        "write_window",
         "writing",
     )
 )

@@ -57,6 +57,7 @@ _IGNORED: Final = frozenset(
         "_handlers",
         "_journal",
         "_load",
+        "_loaded_bytes",
         "_loads",
         "_log",
         "_machine",

@@ -66,7 +66,7 @@ def test_what_waits_behind_a_full_chain_goes_on_when_one_of_its_steps_is_chosen(
 
 def test_a_turn_proposes_only_so_much_and_the_next_goes_on_at_once() -> None:
     """All its votes are one row of the journal; of a gigabyte SQLite would have refused it, which ended the node."""
-    cluster = Cluster()
+    cluster = Cluster(capacity=Capacity(window_bytes=1 << 40))
     keys = [b"%d" % number for number in range(40)]
     for key in keys:
         cluster.run(1, Operation(operations.PUT, key, b"v" * (MEGABYTE - 10)))
@@ -143,7 +143,7 @@ def test_two_nodes_whose_clients_put_large_values_on_one_key_both_get_through() 
 
 def test_votes_that_are_made_again_are_bounded_too() -> None:
     """A disk that was stalled gets what is open in portions, and not as one row."""
-    cluster = Cluster()
+    cluster = Cluster(capacity=Capacity(window_bytes=1 << 40))
     keys = [b"%d" % number for number in range(60)]
     for key in keys:
         cluster.run(1, Operation(operations.PUT, key, b"v" * (MEGABYTE - 10)))

@@ -192,7 +192,7 @@ def test_a_turn_copies_no_more_than_so_much() -> None:
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: bool) -> None:
     """A follower that caught up took 53 times its cache, and as much again at its next start."""
-    build = partial(RaftEngine, capacity=Capacity(backlog_bytes=2 * VALUE))
+    build = partial(RaftEngine, capacity=Capacity(backlog_bytes=2 * VALUE, excess_bytes=4 * VALUE))
     cluster = Cluster(1, cache_bytes=8 * VALUE, build=build)
     cluster.settle(until=lambda: bool(cluster.leader()))
     far = VALUE.to_bytes(operations.OFFSET_BYTES, "big") + b"v"

@@ -1,0 +1,79 @@
+"""Operations on large values are begun a few at a time."""
+
+import pytest
+from harness.cluster import Cluster
+
+from paxoskv.core import errors
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import APPEND, GET, OFFSET_BYTES, OK, PUT, SETRANGE, Operation
+
+LARGE = bytes(100_000)
+KEYS = [b"%d" % number for number in range(20)]
+
+
+def holding(value: bytes, cache_bytes: int = 1 << 28) -> Cluster:
+    """Node 1 holds all keys, and has room for three large ones on their way."""
+    cluster = Cluster(capacity=Capacity(window_bytes=250_000), cache_bytes=cache_bytes)
+    for key in KEYS:
+        cluster.run(1, Operation(PUT, key, value))
+    return cluster
+
+
+def statuses(cluster: Cluster, asked: list[Operation]) -> list[int | None]:
+    return [None if (result := cluster.result(each)) is None else result.status for each in asked]
+
+
+@pytest.mark.parametrize(
+    ("before", "kind", "argument"),
+    [(b"", PUT, LARGE), (LARGE, APPEND, b"x"), (b"", SETRANGE, len(LARGE).to_bytes(OFFSET_BYTES, "big") + b"x")],
+    ids=["put", "append", "setrange"],
+)
+def test_a_few_are_on_their_way_and_small_ones_overtake_the_rest(before: bytes, kind: int, argument: bytes) -> None:
+    """Of 256 clients that put a megabyte each, nearly half were left in doubt, and others waited for seconds."""
+    cluster = holding(before)
+    cluster.run(1, Operation(PUT, b"small", b"v"))
+    asked = [*[Operation(kind, key, argument) for key in KEYS], Operation(PUT, b"small", b"w")]
+    cluster.submit(1, *asked)
+    assert [each.key for each in asked if each.number] == [*KEYS[:3], b"small"]
+    cluster.exchange(1, 2)
+    assert set(statuses(cluster, asked)) == {OK}
+
+
+def test_a_small_write_does_not_overtake_a_large_one_of_its_key() -> None:
+    cluster = holding(b"")
+    cluster.submit(1, *[Operation(PUT, key, LARGE) for key in KEYS])
+    cluster.run(1, Operation(PUT, KEYS[-1], b"last"))
+    assert cluster.run(2, Operation(GET, KEYS[-1])).value == b"last"
+
+
+def test_appends_to_one_key_count_once() -> None:
+    cluster = holding(LARGE)
+    asked = [Operation(APPEND, KEYS[0], b"x") for _ in range(50)]
+    cluster.submit(1, *asked)
+    assert all(each.number for each in asked)
+
+
+@pytest.mark.parametrize(("down", "error"), [((), errors.Overloaded), ((2, 3), errors.Unavailable)])
+def test_what_waits_in_vain_is_not_in_doubt(down: tuple[int, ...], error: type[errors.PaxosKVError]) -> None:
+    cluster = holding(b"")
+    asked = [Operation(PUT, key, LARGE, deadline=cluster.now + 4) for key in KEYS]
+    cluster.submit(1, *asked)
+    for number in down:
+        cluster.crash(number)
+    cluster.tick(3.5, 1)
+    assert statuses(cluster, asked) == [None] * 3 + [error.status] * 17
+    assert cluster.engine(1).status()["operations_in_flight"] == 3
+
+
+def test_gets_have_a_few_large_records_read_at_a_time() -> None:
+    """They drove each other out of memory on all replicas: 1,000 clients got a fifth of what eight got."""
+    cluster = holding(LARGE, cache_bytes=150_000)
+    cluster.checkpoint(1)
+    cluster.run(1, Operation(GET, KEYS[0]))
+    cluster.submit(1, *[Operation(PUT, b"small %d" % number, b"v") for number in range(100)])
+    cluster.settle()
+    asked = [Operation(GET, key) for key in KEYS]
+    cluster.submit(1, *asked)
+    assert len(cluster.engine(1).records.loading) == 3
+    cluster.settle()
+    assert set(statuses(cluster, asked)) == {OK}
