@@ -171,9 +171,9 @@ class RaftWorld(World):
                 self.deliver(source, target, frame)
             for each in self.nodes:
                 while self.nodes[each].queued:
-                    self.commit_row(each)
-                    before = len(self.frames)
-                    self.turn(each)
+                    if self._engine(number).leader is None:
+                        before = len(self.frames)
+                    self.commit(each)
         self.frames = [frame for frame in self.frames[before:] if frame[0] == number]
 
     def drop_and_commit(self) -> None:

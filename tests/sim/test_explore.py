@@ -380,3 +380,10 @@ def test_states_of_the_log_engine_that_differ_in_how_much_time_has_passed_are_on
     assert one.identity() == other.identity()
     one.submit(1, 0, INCR)
     assert one.identity() != other.identity()
+
+
+@pytest.mark.parametrize("slow_disks", [False, True])
+def test_all_follow_the_leader_where_the_search_begins(slow_disks: bool) -> None:
+    """With slow disks its first words were dropped: an increment through a follower had two states."""
+    world = begin(Bounds((), mode="raft", slow_disks=slow_disks))
+    assert {(node.peek().election.leader, node.peek().log.last_index) for node in world.nodes.values()} == {(1, 1)}
