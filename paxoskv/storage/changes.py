@@ -19,7 +19,9 @@ from paxoskv.storage.health import Health
 CHECKPOINT_FRAMES = 1000
 """A checkpoint begins when the WAL holds about so many pages, 4 MiB. Larger ones write less in all, but the longer
 their fsync keeps the device busy, the longer a commit beside it waits."""
-_SHARE_MIN = 1 / 8
+# A row changes a page of the keys and one of the records; but neighbours, and new rows, share theirs.
+_ROW_FRAMES_MAX = 2.0
+_ROW_FRAMES_MIN = 0.25
 
 
 @dataclass(slots=True, eq=False)
@@ -39,12 +41,12 @@ class Changes:
         self.connection = connection
         self.is_full = False
         """The next one waits for room."""
-        self.pages = 0
-        """So many were changed since the last checkpoint, if no two rows had one in common."""
         self.checkpoint_due = False
 
-        self._share = 1.0
-        """Which part of those the WAL had got by the last one: neighbours, and new rows, do share pages."""
+        self._rows = self._pages = 0
+        """Changed since the last checkpoint, and what their bytes fill."""
+        self._row_frames = _ROW_FRAMES_MAX
+        """What a row had added to the WAL besides, by the last one."""
         self._health = disk
         disk.stops.append(self._stop)
         self._loop = asyncio.get_running_loop()
@@ -76,8 +78,7 @@ class Changes:
         await job.done
 
     async def change(self, sql: str, parameters: Sequence[Any], pages: int) -> int:
-        """One durable change, by whose turn it is; it adds up to about `pages` frames to the WAL. Answers how many rows
-        it has changed."""
+        """One durable change, by whose turn it is, whose bytes fill so many `pages`. Answers how many rows it had."""
         before = self.connection.bare.total_changes
         self._began = time.monotonic()
         try:
@@ -89,15 +90,20 @@ class Changes:
             raise
         finally:
             self._began = None
-        self.pages += pages
-        if self.pages * self._share >= CHECKPOINT_FRAMES:
+        rows = self.connection.bare.total_changes - before
+        self._rows += rows
+        self._pages += pages
+        if self._pages + self._rows * self._row_frames >= CHECKPOINT_FRAMES:
             self._want_checkpoint()
-        return self.connection.bare.total_changes - before
+        return rows
 
-    def checkpointed(self, pages: int, frames: int) -> None:
-        """Changes of so many `pages` had come to so many frames."""
-        if pages and frames > 0:
-            self._share = min(max(frames / pages, _SHARE_MIN), 1.0)
+    def checkpointed(self, frames: int) -> None:
+        """One was tried, and found so many frames, if that is known. However it has ended, the next try comes when as
+        much again has been written, or nothing fits any more."""
+        if self._rows and frames > 0:
+            self._row_frames = min(max((frames - self._pages) / self._rows, _ROW_FRAMES_MIN), _ROW_FRAMES_MAX)
+        self._rows = self._pages = 0
+        self.checkpoint_due = False
 
     async def finish(self) -> None:
         """Do what is queued; nothing more comes."""

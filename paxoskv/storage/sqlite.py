@@ -488,10 +488,10 @@ class SqliteStorage:
                     record,
                 )
             ]
-            await self._change_records(sql, columns, size, len(kept), len(kept) - known)
+            await self._change_records(sql, columns, size, len(kept) - known)
         if removed:
             sql = f"DELETE FROM records WHERE key IN ({','.join('?' * len(removed))})"
-            await self._change_records(sql, removed, 0, len(removed), None)
+            await self._change_records(sql, removed, 0, None)
 
     async def _known(self, keys: Sequence[bytes]) -> int:
         """How many of the keys have a record. On the reader's connection, which also brings the pages into the
@@ -499,11 +499,11 @@ class SqliteStorage:
         [(known,)] = await self._read(f"SELECT count(*) FROM records WHERE key IN ({','.join('?' * len(keys))})", keys)
         return int(known)
 
-    async def _change_records(self, sql: str, columns: Sequence[Any], size: int, rows: int, new: int | None) -> None:
-        """Write so many rows, of which some are `new`; with None, remove them."""
+    async def _change_records(self, sql: str, columns: Sequence[Any], size: int, new: int | None) -> None:
+        """Write rows of `size` bytes, of which so many are `new`; with None, remove them."""
 
         async def step() -> None:
-            changed = await self.changes.change(sql, columns, pages=2 * rows + size // datafile.PAGE_BYTES)
+            changed = await self.changes.change(sql, columns, pages=size // datafile.PAGE_BYTES)
             self.record_count += -changed if new is None else new
             self._folds += 1
 
@@ -647,12 +647,9 @@ class SqliteStorage:
                 return
 
     async def _checkpoint(self) -> None:
-        # However it ends, the next try comes when as much again has been written, or nothing fits any more.
-        pages, self.changes.pages = self.changes.pages, 0
-        self.changes.checkpoint_due = False
+        frames = 0
         try:
             [(_, frames, _)] = await self._checkpointer.run("PRAGMA wal_checkpoint(PASSIVE)")
-            self.changes.checkpointed(pages, frames)
             async with self._reading:
                 [(busy, _, _)] = await self._checkpointer.run("PRAGMA wal_checkpoint(RESTART)")
         except sqlite3.Error as error:
@@ -660,6 +657,8 @@ class SqliteStorage:
                 raise
             # The main file cannot grow. It goes no further, but changes in the WAL still may.
             return
+        finally:
+            self.changes.checkpointed(frames)
         # If busy, a foreign program is reading.
         self._checkpoints += not busy
 

@@ -305,6 +305,9 @@ async def test_rows_that_share_pages_share_checkpoints(sqlite_kit: Any) -> None:
     for part in range(30):
         await storage.fold([(b"%02d/%04d" % (part, n), b"x" * 50) for n in range(1000)])
     assert 1 <= storage.status()["checkpoints"] < 10
+    for number in range(100):
+        await storage.fold([(b"long %d" % number, bytes(250_000))])
+    assert storage._wal_path.stat().st_size < 16 << 20, "long ones share none"
 
 
 async def test_long_records_below_a_floor_are_not_read(sqlite_kit: Any) -> None:
