@@ -48,16 +48,34 @@ def test_it_takes_nothing_more_and_votes_again_after_a_checkpoint(mode: str, thr
     assert cluster.run(3, Operation(GET, b"29", deadline=1e9)).value == VALUE
 
 
-def test_a_leader_hands_over_unless_its_checkpoints_get_on() -> None:
-    cluster = three("raft")
-    with_little_memory(cluster, 1)
+def fill(cluster: raft.Cluster, through: int) -> None:
+    """With more than there is room for."""
     for number in range(30):
-        cluster.submit(2, last := put(number))
-        cluster.exchange(1, 2, 3)
+        cluster.submit(through, last := put(number))
+        cluster.exchange(*cluster.nodes)
+    assert cluster.result(last) is None
+
+
+@pytest.mark.parametrize(("nodes", "full"), [(3, (1,)), (5, (1, 5))])
+def test_a_leader_hands_over_to_who_has_room(nodes: int, full: tuple[int, ...]) -> None:
+    """Also where its checkpoints crawl on. And it asked the same one for ever, who had none either."""
+    cluster = raft.Cluster(nodes)
+    cluster.elect(1)
+    with_little_memory(cluster, *full)
+    fill(cluster, nodes)
     for _ in range(4):
         cluster.engine(1).folded([])
-        cluster.settle(2.0)
-    assert (cluster.leader(), cluster.result(last)) == (1, None)
-    cluster.settle(6.0)
-    assert cluster.leader() in (2, 3)
-    assert cluster.result(last).status == OK
+        cluster.settle(1.0)
+    assert cluster.leader() not in (0, *full)
+    assert cluster.run(2, put(30)).status == OK
+
+
+def test_a_log_cluster_without_any_room_still_reads() -> None:
+    cluster = three("raft")
+    with_little_memory(cluster, 1, 2, 3)
+    for number in range(16):
+        cluster.submit(1, put(number))
+    cluster.settle(10.0)
+    for number in cluster.nodes:
+        assert cluster.engine(number).status()["engine"]["disk_behind"]
+        assert cluster.run(number, Operation(GET, b"15", deadline=1e9)).value == VALUE

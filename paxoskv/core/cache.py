@@ -11,7 +11,7 @@ from heapq import merge
 from typing import Final, Generic, Protocol, TypeVar
 
 from paxoskv.core.key_filter import StoredKeys
-from paxoskv.core.limits import SLICE_BYTES, Capacity
+from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.scan import KeyOrder
 
 # States of a record, in the order of how much would be lost with it.
@@ -202,13 +202,10 @@ class RecordCache(Generic[RecordT]):
     @property
     def is_crowded(self) -> bool:
         """They keep it well over its bound: checkpoints fall behind."""
-        return self._exceeds(_CROWDED_BYTES)
+        return self.exceeds(_CROWDED_BYTES)
 
-    def is_full(self, capacity: Capacity) -> bool:
-        """They keep it so far over its bound that nothing more is to be taken."""
-        return self._exceeds(capacity.excess_bytes)
-
-    def _exceeds(self, margin_bytes: int) -> bool:
+    def exceeds(self, margin_bytes: int) -> bool:
+        """They keep it over its bound by more than an eighth and so much."""
         return self.bytes > self.cache_bytes * 9 // 8 + margin_bytes and self.unsaved_count * 4 > len(self.resident)
 
     def begin_checkpoint(self) -> int:

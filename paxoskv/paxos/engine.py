@@ -717,7 +717,7 @@ class PaxosEngine:
             acceptor.end_turn()
         if self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX or self._is_full:
             self.records.evict()
-            self._is_full = self.records.is_full(context.capacity)
+            self._is_full = self.records.exceeds(context.capacity.excess_bytes)
         return effects
 
     def _tell_proposer(self) -> None:

@@ -131,7 +131,7 @@ class RaftEngine:
             messages.Rejected: self._on_rejected,
             messages.Vote: self.election.on_vote,
             messages.VoteRequest: self.election.on_vote_request,
-            messages.Campaign: self.election.on_campaign,
+            messages.Campaign: self._on_campaign,
             messages.Forward: self._on_forward,
             messages.Expected: self.follower.on_expected,
             messages.ReadRequest: self._on_read_request,
@@ -242,6 +242,10 @@ class RaftEngine:
         if self.leader is not None and message.term == self.election.term:
             self.leader.on_rejected(sender, message)
 
+    def _on_campaign(self, sender: int, message: Any) -> None:
+        if not self.journal.is_full:
+            self.election.on_campaign(sender, message)
+
     def _on_forward(self, sender: int, message: Any) -> None:
         if self.leader is None:
             self.context.send(sender, messages.Expected(self.election.term, 0))
@@ -278,6 +282,7 @@ class RaftEngine:
         self.origin.leader_changed()
         if election.role == LEADER:
             self._counters["terms_led"] += 1
+            self.journal.full_s = 0.0
             self.leader = Leader(
                 self.context,
                 self.log,
@@ -352,7 +357,9 @@ class RaftEngine:
         Beyond the index `least` only until memory is full: there are no checkpoints yet, and the rest waits for them.
         """
         machine, capacity = self.machine, self.context.capacity
-        while machine.applied < self.log.committed and (machine.applied < least or not self.records.is_full(capacity)):
+        while machine.applied < self.log.committed:
+            if machine.applied >= least and self.records.exceeds(capacity.excess_bytes):
+                break
             machine.bytes_left = capacity.backlog_bytes
             index = machine.applied + 1
             entry = self.log.at(index)
@@ -472,8 +479,12 @@ class RaftEngine:
         log = self.log
         self._more_to_apply = False
         enough = machine.applied_operations + _APPLY_MAX
-        machine.bytes_left = self.context.capacity.backlog_bytes
-        while machine.applied < log.committed and not self.journal.is_full:
+        capacity = self.context.capacity
+        # Much later than entries are refused, since reads wait for those that were taken.
+        if self.journal.is_full and self.records.exceeds(2 * capacity.excess_bytes):
+            return
+        machine.bytes_left = capacity.backlog_bytes
+        while machine.applied < log.committed:
             if machine.applied_operations >= enough:
                 self._more_to_apply = True
                 return
@@ -505,8 +516,9 @@ class RaftEngine:
             if not leader.tick():
                 self._counters["stepped_down"] += 1
                 self.election.follow(self.election.term, 0)
-            elif hangs and not leader.target:
+            elif (hangs or self.journal.full_s >= context.timing.disk_patience_s) and not leader.target:
                 # Others' disks may do, for as long as memory lasts; but whatever this node has to load, nobody gets.
+                self.journal.full_s = 0.0
                 self._hand_over()
         self.election.tick()
         self.origin.tick()
@@ -616,10 +628,7 @@ class RaftEngine:
             # Unless an entry waits for its next records, which may be among those that have come.
             self.records.evict()
         if self.records.bytes > self.records.cache_bytes or self.journal.is_full:
-            is_full = self.records.is_full(context.capacity)
-            if self.journal.is_full and not is_full:
-                self._more_to_apply = self.machine.applied < self.log.committed
-            self.journal.set_full(is_full)
+            self.journal.set_full(self.records.exceeds(context.capacity.excess_bytes))
         return effects
 
     def _compact(self) -> None:

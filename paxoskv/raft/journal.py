@@ -44,6 +44,9 @@ class Journal:
         """Memory, of what no checkpoint has written;"""
         self._stuck_since = 0.0
         """and since when it has been, and none has got on."""
+        self.full_s = 0.0
+        """For how long in all, until somebody begins to count anew."""
+        self._looked_at = 0.0
 
     # What goes into this turn's row.
 
@@ -100,9 +103,12 @@ class Journal:
 
     def set_full(self, is_full: bool) -> None:
         """How memory is at the end of a turn."""
-        if not self.is_full:
-            self._stuck_since = self._context.now
-        self.is_full = is_full
+        now = self._context.now
+        if self.is_full:
+            self.full_s += now - self._looked_at
+        else:
+            self._stuck_since = now
+        self.is_full, self._looked_at = is_full, now
 
     def folded(self) -> None:
         """A checkpoint has got on."""

@@ -45,6 +45,7 @@ class Progress:
     __slots__ = (
         "applied",
         "catching_up",
+        "declined",
         "flight_bytes",
         "flights",
         "heard_at",
@@ -90,6 +91,8 @@ class Progress:
         self.sender: Sender | None = None
         self.catching_up = False
         """It was sent a snapshot, and has not come to the end of what follows that."""
+        self.declined = 0
+        """How often it has not taken over in time."""
 
     def take_back(self, next_index: int) -> None:
         """What was sent from that index on did not, or may not have, arrived."""
@@ -530,15 +533,15 @@ class Leader:
         self.counters["transfers"] += 1
 
     def best_follower(self) -> int:
-        """Who is most up to date of those that were heard of lately; 0 if nobody was."""
+        """Who is most up to date of those that were heard of lately, and have declined least; 0 if nobody was."""
         context = self._context
         since = context.now - context.timing.election_s
         lately = [
-            (follower.match, peer)
+            (-follower.declined, follower.match, peer)
             for peer, follower in self.followers.items()
             if peer in context.up and follower.heard_at > since and follower.sender is None
         ]
-        return max(lately)[1] if lately else 0
+        return max(lately)[2] if lately else 0
 
     def _hand_over(self) -> None:
         context = self._context
@@ -562,6 +565,7 @@ class Leader:
             self._excused = True
             self._checked_at = now
         if self.target and self._transfer_since + timing.election_s <= now:
+            self.followers[self.target].declined += 1
             self.target = 0
         if self._lease_reads and not self._rounds:
             self._begin_round()

@@ -2,7 +2,7 @@
 
 A journal takes writes faster than a tree does, so without that a bulk load would fill any memory. Reads do not wait,
 and neither do peers. Nor does anybody wait long, or for a disk that does not get on: then the node is left to fall
-behind, until its engine takes no more (`RecordCache.is_full`), and the others do without it.
+behind, until its engine takes no more (`Capacity.excess_bytes`), and the others do without it.
 """
 
 from typing import Final

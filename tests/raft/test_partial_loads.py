@@ -192,7 +192,7 @@ def test_a_turn_copies_no_more_than_so_much() -> None:
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: bool) -> None:
     """A follower that caught up took 53 times its cache, and as much again at its next start."""
-    build = partial(RaftEngine, capacity=Capacity(backlog_bytes=2 * VALUE, excess_bytes=4 * VALUE))
+    build = partial(RaftEngine, capacity=Capacity(backlog_bytes=2 * VALUE, excess_bytes=2 * VALUE))
     cluster = Cluster(1, cache_bytes=8 * VALUE, build=build)
     cluster.settle(until=lambda: bool(cluster.leader()))
     far = VALUE.to_bytes(operations.OFFSET_BYTES, "big") + b"v"
@@ -214,3 +214,56 @@ def test_no_more_is_read_ahead_than_memory_keeps() -> None:
     cluster = stored()
     cluster.submit(1, *[Operation(operations.APPEND, key, b"w", deadline=1e9) for key in KEYS])
     assert 0 < len(cluster.nodes[1].loads) <= 8
+
+
+def patient(kind: int, key: bytes, value: bytes | None = None) -> Operation:
+    return Operation(kind, key, value, deadline=1e9)
+
+
+def test_a_replayed_chunk_does_not_take_back_half_an_entry() -> None:
+    cluster = Cluster(
+        3, cache_bytes=4000, build=partial(RaftEngine, capacity=Capacity(backlog_bytes=20_000, excess_bytes=40_000))
+    )
+    cluster.elect(1)
+    cluster.crash(3)
+    cluster.run(1, patient(operations.PUT, b"a", b"old"))
+    leader = cluster.engine(1)
+    leader.log.compact(0, leader.machine.applied)
+    cluster.restart(3)
+    while not cluster.of(1, 3, messages.Chunk):
+        cluster.tick(0.05, 1)
+        cluster.hand(1, 3, messages.Append)
+        cluster.hand(3, 1)
+    [late] = cluster.of(1, 3, messages.Chunk)
+    cluster.settle(1.0)
+    cluster.checkpoint(3)
+    cached = cluster.engine(3).records
+    cached.cache_bytes = 0
+    cluster.settle(1.0, until=lambda: not cached.resident)
+    cached.cache_bytes = 4000
+
+    # The next entry is committed, a row says so, and node 3 waits for its records when a copy of the chunk comes.
+    fill = [patient(operations.SWAP, b"f%02d" % number, bytes(8000)) for number in range(12)]
+    for entry in ([patient(operations.PUT, b"a", b"new"), *fill], [patient(operations.PUT, b"z", b"")]):
+        cluster.submit(1, *entry)
+        cluster.hand(1, 3)
+        cluster.commit(1)
+        cluster.commit(3)
+        cluster.hand(3, 1)
+    engine = cluster.engine(3)
+    assert late.message.index == engine.machine.applied < engine.log.committed
+    cluster.deliver(late, keep=True)
+    assert cluster.commit(3)
+
+    # Half a checkpoint has the new value: a replay passes over the put, and the record, being clean, is evicted.
+    cluster.load(3)
+    cluster.step_checkpoint(3)
+    cluster.step_checkpoint(3)
+    assert cluster.nodes[3].disk.records[b"a"].endswith(b"new")
+    cluster.crash(3)
+    cluster.restart(3)
+    for _ in range(6):
+        for number in cluster.up:
+            cluster.checkpoint(number)
+        cluster.settle(0.5)
+    assert cluster.run(3, patient(operations.GET, b"a")).value == b"new"
