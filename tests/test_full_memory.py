@@ -79,3 +79,13 @@ def test_a_log_cluster_without_any_room_still_reads() -> None:
     for number in cluster.nodes:
         assert cluster.engine(number).status()["engine"]["disk_behind"]
         assert cluster.run(number, Operation(GET, b"15", deadline=1e9)).value == VALUE
+
+
+def test_a_follower_whose_checkpoints_are_stuck_sends_its_clients_away() -> None:
+    cluster = three("raft")
+    with_little_memory(cluster, 3)
+    for number in range(30):
+        cluster.run(1, put(number))
+    cluster.settle(6.0)
+    cluster.submit(3, asked := put(30))
+    assert b"disk hangs" in cluster.result(asked).value

@@ -194,7 +194,9 @@ def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: boo
     """A follower that caught up took 53 times its cache, and as much again at its next start."""
     build = partial(RaftEngine, capacity=Capacity(backlog_bytes=2 * VALUE, excess_bytes=2 * VALUE))
     cluster = Cluster(1, cache_bytes=8 * VALUE, build=build)
-    cluster.settle(until=lambda: bool(cluster.leader()))
+    cluster.settle(until=lambda: cluster.engine(1).machine.applied > 0)
+    if restarts:
+        cluster.engine(1).records.cache_bytes = 1 << 30  # Or it would not take the second entry.
     far = VALUE.to_bytes(operations.OFFSET_BYTES, "big") + b"v"
     cluster.submit(1, *[Operation(operations.SETRANGE, key, far, deadline=1e9) for key in KEYS])
     cluster.commit(1)
@@ -203,6 +205,7 @@ def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: boo
     if restarts:
         cluster.crash(1)
         cluster.restart(1)
+        assert cluster.engine(1).machine.is_amid
     for _ in range(10):
         cluster.settle(1.0)
         assert cluster.engine(1).records.bytes < 20 * VALUE

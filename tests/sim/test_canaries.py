@@ -77,7 +77,7 @@ RAFT_BEGIN = {
     "stale leader answers reads": 14,
     "reads before the index is applied": 12,
     "a scan takes from storage what has changed since it asked": 49,
-    "an old answer of storage takes the place of what a snapshot has brought": 510,
+    "an old answer of storage takes the place of what a snapshot has brought": 1479,
     "a scan does not ask who leads": 5,
     "a scan is blind for what storage does not have": 8,
     "a scan is blind for what is new since it began": 8,
