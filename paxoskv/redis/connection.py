@@ -30,6 +30,11 @@ for a reason to send it again."""
 UNREAD_S_MAX: Final = 60.0
 """How long a client may read nothing of what it is owed."""
 _WRITE_BYTES: Final = 1024 * 1024
+_EARLY_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Kept of what a client sends while it does not read: libraries send all of a pipeline first, and each side would wait
+for the other. Of all clients together:"""
+_ALL_EARLY_BYTES_MAX: Final = 256 * 1024 * 1024
+_PIECE_BYTES: Final = 256 * 1024
 _CALLS_MAX: Final = 256
 """Commands of one connection that are not answered, past which it is not read from;"""
 _CALLS_LARGE_MAX: Final = 16
@@ -61,6 +66,8 @@ class RedisConnection(asyncio.Protocol):
         self._calls: deque[Call] = deque()
         self._calls_max = _CALLS_MAX
         self._commands: deque[list[bytes]] = deque()
+        self._early = bytearray()
+        """What came while the client did not read, and is not parsed yet."""
         self._busy: dict[bytes, int] = {}
         """Keys on which commands wait, and how many unconditional changes these are; _ONE_ELSE if it is another one."""
         self._behind: dict[bytes, deque[tuple[One, bool]]] = {}
@@ -93,13 +100,20 @@ class RedisConnection(asyncio.Protocol):
     def eof_received(self) -> bool:
         """A client that has no more to say still gets its answers."""
         self._half_closed = True
-        return bool(self._calls or self._commands)
+        return bool(self._calls) or self._has_more
+
+    @property
+    def _has_more(self) -> bool:
+        """Something has come that is not begun."""
+        return bool(self._commands or self._early) or self._parser.has_more
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         # What is under way goes on; nothing else is begun for somebody who is gone.
         self._ended = True
         self._behind.clear()
+        self._sessions.early_bytes -= len(self._early)
+        self._early.clear()
         if self._session is not None:
             self._sessions.remove(self._session)
         self._sessions.connections.discard(self)
@@ -117,10 +131,16 @@ class RedisConnection(asyncio.Protocol):
         self._writable = True
         assert self._unread is not None
         self._unread.rest()
+        self._throttle()
         self._proceed()
 
     def data_received(self, data: bytes) -> None:
         if self._ended:
+            return
+        if self._early or not self._writable:
+            self._early += data
+            self._sessions.early_bytes += len(data)
+            self._throttle()
             return
         self._parse(data)
         self._proceed()
@@ -145,7 +165,16 @@ class RedisConnection(asyncio.Protocol):
         self._resuming = False
         if self._parser.has_more and not self._ended:
             self._parse(b"")
+        elif self._takes_early:
+            piece = bytes(self._early[:_PIECE_BYTES])
+            del self._early[:_PIECE_BYTES]
+            self._sessions.early_bytes -= len(piece)
+            self._parse(piece)
         self._proceed()
+
+    @property
+    def _takes_early(self) -> bool:
+        return bool(self._early) and self._writable and not self._commands and not self._ended
 
     def _proceed(self) -> None:
         """Take on as many commands as may be in flight, and answer what is done, until there is nothing to do, or
@@ -428,15 +457,19 @@ class RedisConnection(asyncio.Protocol):
             assert self._unread is not None
             self._unread.written_bytes += len(data)
             transport.write(data)
-        if not calls and (self._ended or (self._half_closed and not self._commands)):
+        if not calls and (self._ended or (self._half_closed and not self._has_more)):
             transport.close()
 
     def _throttle(self) -> None:
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        has_room = not self._commands and len(self._calls) < self._calls_max
-        reading = self._writable and has_room and not self._resuming
+        if self._takes_early:
+            self._resume_soon()
+        if self._writable:
+            reading = not self._commands and len(self._calls) < self._calls_max and not self._resuming
+        else:
+            reading = len(self._early) < _EARLY_BYTES_MAX and self._sessions.early_bytes < _ALL_EARLY_BYTES_MAX
         if reading != self._reading:
             self._reading = reading
             if reading:

@@ -95,6 +95,8 @@ class Sessions:
         self.connections: set[Closable] = set()
         self.commands_processed = 0
         self.error_replies = 0
+        self.early_bytes = 0
+        """What clients have sent ahead while they did not read."""
         self.connections_received = 0
         self._ids = itertools.count(1)
 

@@ -293,10 +293,12 @@ async def test_a_command_waits_for_an_earlier_one_on_its_key_but_for_changes_tha
 
 
 @pytest.mark.interpreted
+@pytest.mark.parametrize("bound", ["_EARLY_BYTES_MAX", "_ALL_EARLY_BYTES_MAX"])
 async def test_who_reads_no_answers_is_read_no_further_and_finally_closed(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    door: Door, monkeypatch: pytest.MonkeyPatch, bound: str
 ) -> None:
     monkeypatch.setattr(connections, "UNREAD_S_MAX", 0.2)
+    monkeypatch.setattr(connections, bound, 1024 * 1024)
     _, writer = await door.connect(receive_bytes=4096)
     writer.write(b"ECHO %b\r\n" % (b"x" * 1000) * 20_000)
     await eventually(lambda: bool(door.connections))
@@ -305,6 +307,7 @@ async def test_who_reads_no_answers_is_read_no_further_and_finally_closed(
 
     def is_closed() -> bool:
         nonlocal seen
+        assert door.sessions.early_bytes < 2 * 1024 * 1024
         if owner._transport is not None:
             seen = max(seen, owner._transport.get_write_buffer_size())
         return not door.sessions.connections
@@ -312,6 +315,23 @@ async def test_who_reads_no_answers_is_read_no_further_and_finally_closed(
     await eventually(is_closed)
     assert 1024 * 1024 < seen < 3 * 1024 * 1024
     assert door.sessions.commands_processed < 10_000
+    assert door.sessions.early_bytes == 0
+
+
+@pytest.mark.parametrize("half_closes", [False, True])
+async def test_a_pipeline_can_be_sent_whole_before_anything_is_read(door: Door, half_closes: bool) -> None:
+    """As redis-py does. From some megabytes on each side waited for the other, until it sent everything again."""
+    reader, writer = await door.connect()
+    values = [b"%010d" % number * 1000 for number in range(4000)]
+    writer.write(b"".join(b"SET k %b\r\nGET k\r\n" % value for value in values))
+    expected = b"".join(b"+OK\r\n$10000\r\n%b\r\n" % value for value in values)
+    async with asyncio.timeout(60):
+        await writer.drain()
+        if half_closes:
+            writer.write_eof()
+        is_right = await (reader.read() if half_closes else reader.readexactly(len(expected))) == expected
+    assert is_right
+    assert door.sessions.early_bytes == 0
 
 
 LARGE = b"x" * 1024 * 1024
