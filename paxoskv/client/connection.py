@@ -67,7 +67,8 @@ class Connection(asyncio.Protocol):
         """Called when `writes_to` has changed."""
         self.on_leaving: Callable[[], object] | None = None
         """Called when the node is about to stop."""
-        self._leaving = False
+        self.leaving = False
+        """From then on: what is still sent keeps the connection open until the node breaks it, and is in doubt."""
         self._on_lost = on_lost
         self._introduced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._frames = framing.FrameBuffer(framing.FRAME_BYTES_CEILING - 1)
@@ -274,7 +275,7 @@ class Connection(asyncio.Protocol):
             self.on_room()
 
     def data_received(self, data: bytes) -> None:
-        self.suspect = self._leaving
+        self.suspect = self.leaving
         self.heard = True
         self._heard_at = self.loop.time()
         try:
@@ -283,7 +284,7 @@ class Connection(asyncio.Protocol):
                     self._answered(wire.parse_answers(body))
                 else:
                     self._receive(framing.unpack(body))
-            if self._leaving:
+            if self.leaving:
                 self._leave()
         except ProtocolError as error:
             self._reason = str(error)
@@ -321,7 +322,7 @@ class Connection(asyncio.Protocol):
             if self.on_route is not None:
                 self.on_route()
         elif kind == wire.LEAVING:
-            self._leaving = self.suspect = True
+            self.leaving = self.suspect = True
             if self.on_leaving is not None:
                 self.on_leaving()
         elif kind == wire.GOODBYE and len(body) == 2:

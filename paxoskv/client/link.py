@@ -157,7 +157,7 @@ class Link:
         """Whether another operation may be sent now."""
         connection = self.connection
         assert connection is not None
-        return connection.writable and len(connection.in_flight) < _IN_FLIGHT_MAX
+        return connection.writable and not connection.leaving and len(connection.in_flight) < _IN_FLIGHT_MAX
 
     def start(self) -> None:
         """Connect, now and whenever the connection is lost."""
@@ -293,6 +293,8 @@ class Link:
         finally:
             timer.cancel()
         if not woken:
+            if connection is not None and connection.leaving:
+                raise Unavailable(f"{self.address}: the node is stopping, so this call was never sent")
             if connection is not None:
                 self.suspect(connection)
             raise Unavailable(
@@ -317,7 +319,7 @@ class Link:
     def _pass_on(self) -> None:
         """Wake the next one, if there is room for it, too: whoever was woken may go elsewhere, and end nothing here."""
         connection = self.connection
-        if connection is not None and connection.writable and len(connection.in_flight) + 1 < _IN_FLIGHT_MAX:
+        if connection is not None and self.has_room and len(connection.in_flight) + 1 < _IN_FLIGHT_MAX:
             self._wake()
 
     async def exchange(

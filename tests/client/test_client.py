@@ -15,6 +15,8 @@ import paxoskv
 from paxoskv.client import link as link_module
 from paxoskv.core import errors, operations
 from paxoskv.core.address import Address
+from paxoskv.wire import client as wire
+from paxoskv.wire import framing
 
 Pair = tuple[FakeNode, FakeNode]
 Call = Callable[[paxoskv.Client], Awaitable[object]]
@@ -1229,3 +1231,20 @@ async def test_a_status_that_is_no_status_does_not_hide_the_others(pair: Pair) -
             if statuses[1]["up"]:
                 break
     assert statuses[0]["error"] == f"{pair[0].address}: malformed STATUS"
+
+
+async def test_nothing_more_is_sent_to_a_node_that_stops_though_there_is_no_other(node: FakeNode) -> None:
+    """A busy client never fell silent, so that the node had to break the connection, and left calls in doubt."""
+    async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
+        node.hold = True
+        first = asyncio.create_task(kv.put("first", "v"))
+        await node.until(lambda: bool(node.seen))
+        [session] = node.connections
+        session.write(framing.pack((wire.LEAVING,)))
+        await kv.status()
+        with pytest.raises(errors.Unavailable):
+            await kv.put("never", "v", timeout=0.05)
+        second = asyncio.create_task(kv.put("second", "v"))
+        node.release()
+        await asyncio.gather(first, second)
+    assert ([request.key for request in node.seen], node.accepted) == ([b"first", b"second"], 2)
