@@ -129,6 +129,8 @@ class PaxosEngine:
         self._backlog: deque[tuple[int, int, float]] = deque()
         """(turn, bytes, since when) of what is journaled and not on disk."""
         self._backlog_bytes = 0
+        self._unread_since = _NEVER
+        """When an operation first went on without its record, if storage has brought none since."""
         self._is_full = False
         """Memory, of what no checkpoint has written; as of the end of the last turn."""
         self._turn_bytes = 0
@@ -240,7 +242,7 @@ class PaxosEngine:
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)
-        self._loaded_at = now
+        self._loaded_at, self._unread_since = now, _NEVER
         for key, blob in records.items():
             if key == FLOOR_KEY:
                 self._floor_wanted = False
@@ -618,6 +620,8 @@ class PaxosEngine:
             waited_since = max(parked.since, min(self._loaded_at, parked.since + timing.load_s_max))
             if waited_since + timing.load_patience_s <= now:
                 del self._parked_operations[key]
+                if key in self.records.loading:
+                    self._unread_since = min(self._unread_since, now)
                 for operation in parked.operations:
                     if operation.kind == operations.GET:
                         self.reader.submit(operation, False)
@@ -684,9 +688,9 @@ class PaxosEngine:
         context = self.context
         proposer = self.proposer
         if self.write_window.waiting:
-            self.write_window.advance()
+            self.write_window.advance(self._reads_nothing)
         if self.read_window.waiting:
-            self.read_window.advance()
+            self.read_window.advance(self._reads_nothing)
         # In most turns there is nothing of all this, and what each turn costs decides what few clients get.
         if (
             proposer.touched
@@ -719,6 +723,11 @@ class PaxosEngine:
             self.records.evict()
             self._is_full = self.records.exceeds(context.capacity.excess_bytes)
         return effects
+
+    @property
+    def _reads_nothing(self) -> bool:
+        """The own disk does. The windows would go by a guess then that nothing corrects, and hold up small keys."""
+        return self._unread_since + self.context.timing.load_s_max < self.context.now
 
     def _tell_proposer(self) -> None:
         """How the own acceptor and its disk are."""

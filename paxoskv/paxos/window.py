@@ -54,11 +54,11 @@ class Window:
         self.waiting.setdefault(operation.key, []).append((operation, size, until))
         return True
 
-    def advance(self) -> None:
-        """Begin what there is room for."""
+    def advance(self, everything: bool) -> None:
+        """Begin what there is room for, or `everything`."""
         self._forget_answered()
         room = self._context.capacity.window_bytes - sum([size for _, size in self._begun])
-        while room > 0 and self.waiting:
+        while (room > 0 or everything) and self.waiting:
             _, queue = self.waiting.popitem(last=False)
             largest = max([size for _, size, _ in queue])
             room -= largest

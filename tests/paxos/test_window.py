@@ -77,3 +77,19 @@ def test_gets_have_a_few_large_records_read_at_a_time() -> None:
     assert len(cluster.engine(1).records.loading) == 3
     cluster.settle()
     assert set(statuses(cluster, asked)) == {OK}
+
+
+@pytest.mark.parametrize(("kind", "argument"), [(GET, None), (PUT, b"v")])
+def test_nobody_waits_in_line_for_a_disk_that_reads_nothing(kind: int, argument: bytes | None) -> None:
+    """Small keys were taken for large ones, which nothing could correct, and refused."""
+    cluster = holding(b"", cache_bytes=1)
+    cluster.checkpoint(1)
+    cluster.run(1, Operation(GET, b"other"))
+    engine = cluster.engine(1)
+    engine.records._loaded_bytes = 1e6
+    cluster.submit(1, *[Operation(kind, key, argument) for key in KEYS])
+    cluster.tick(0.05, 1)
+    assert engine.read_window.waiting or engine.write_window.waiting
+    cluster.tick(0.5, 1)
+    assert not engine.read_window.waiting
+    assert not engine.write_window.waiting
