@@ -726,7 +726,7 @@ class PaxosEngine:
 
     @property
     def _reads_nothing(self) -> bool:
-        """The own disk does. The windows would go by a guess then that nothing corrects, and hold up small keys."""
+        """Loads hang. The windows would go by a guess then that nothing corrects, and hold up small keys."""
         return self._unread_since + self.context.timing.load_s_max < self.context.now
 
     def _tell_proposer(self) -> None:

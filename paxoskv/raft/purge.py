@@ -63,7 +63,8 @@ class Purge:
         self._floor = 0
         """Tombstones up to there may go (T1)."""
         self._remembered: OrderedDict[bytes, int] = OrderedDict()
-        """Keys, the oldest first, each with the index of its tombstone or a later one."""
+        """Keys, the oldest first, each with the index of its tombstone or a later one. Not an `Agenda`, which would
+        keep a slot for every index while a node is down, be it for one key."""
         self._bytes_left = context.capacity.agenda_bytes
         self._made = 0
         """Tombstones since the last wave."""
