@@ -18,9 +18,9 @@ MAKE_VENV = -m venv $(if $(wildcard $(1)/pyvenv.cfg),--clear) $(1)
 # has the package's name.
 EDITABLE := --config-settings editable_mode=compat --editable
 # More than four processes would fight over the disk. A file's tests share clusters, so they stay together.
-SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile
+SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
 
-.PHONY: help install demo test lint types pytest sim verify agreement bench compare can-compile compiled test-compiled clean
+.PHONY: help bytecode install demo test lint types pytest sim verify agreement bench compare can-compile compiled test-compiled clean
 
 help:
 	@echo "make install       paxoskv and its tools, into $(VENV); the others do it by themselves"
@@ -43,9 +43,13 @@ $(INSTALLED): pyproject.toml
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '.[dev]'
 	@touch $@
 
-install: $(INSTALLED)
+# As pip does for what it installs. With PYTHONDONTWRITEBYTECODE, which many containers set, every node would do it at each start.
+bytecode: $(INSTALLED)
+	@$(BIN)/python -m compileall -q paxoskv bench comparison
 
-demo: $(INSTALLED)
+install: bytecode
+
+demo: bytecode
 	@$(BIN)/paxoskv demo --mode $(MODE)
 
 test: lint types pytest
@@ -57,7 +61,7 @@ lint: $(INSTALLED)
 types: $(INSTALLED)
 	$(BIN)/mypy
 
-pytest: $(INSTALLED)
+pytest: bytecode
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE)
 
 # By the compiled build, if there is one of these sources: the same universes, in half the time. `make compiled` makes one.

@@ -67,7 +67,7 @@ if os.environ.get("PAXOSKV_COMPILE") and "bdist_wheel" in sys.argv:
     extensions = mypycify(
         [name for paths in GROUPS.values() for name in sources(paths)],
         separate=[(sources(paths), f"paxoskv_{group}") for group, paths in GROUPS.items()],
-        opt_level="2",
+        opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),
         debug_level="0",
     )
     setup(ext_modules=extensions, options={"build_ext": {"parallel": os.cpu_count()}})

@@ -8,6 +8,8 @@ import pytest
 
 from paxoskv.server import launcher
 
+_SLOW_FOLDERS = ("bench", "cli", "comparison", "server", "sim", "storage", "verify")
+
 # A shell has what it runs in the background ignore Ctrl-C, and that is inherited: `make test &` would find commands
 # that Ctrl-C does not end.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
@@ -31,6 +33,11 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_xdist_auto_num_workers() -> int:
     """One more than there are cores: many tests mostly wait for a node."""
     return (os.cpu_count() or 1) + 1
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Slow files first, so that no process is left alone with one at the end."""
+    items.sort(key=lambda item: item.path.parent.name not in _SLOW_FOLDERS)
 
 
 def pytest_collection_finish() -> None:
