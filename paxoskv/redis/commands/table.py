@@ -320,7 +320,9 @@ def write_failure(results: Sequence[Result], changed: bool = False) -> bytes | N
     if failed is None or worst.status == errors.OutcomeUnknown.status:
         return failed
     if changed or any([result.status == operations.OK for result in results]):
-        return replies.error(f"UNKNOWN some of the keys were changed, and others not: {_reason(worst)}")
+        # What follows the cause is true of one key, and bad advice for all of them.
+        cause = _reason(worst).partition("; ")[0]
+        return replies.error(f"UNKNOWN some of the keys were changed, and others not: {cause}")
     return failed
 
 
