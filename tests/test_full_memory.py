@@ -89,3 +89,19 @@ def test_a_follower_whose_checkpoints_are_stuck_sends_its_clients_away() -> None
     cluster.settle(6.0)
     cluster.submit(3, asked := put(30))
     assert b"disk hangs" in cluster.result(asked).value
+
+
+@pytest.mark.parametrize("full", [(2,), (3,), (2, 3)])
+def test_a_term_is_opened_without_any_room(full: tuple[int, ...]) -> None:
+    """Nothing is read before the entry is committed that opens it, and that was not proposed, or not taken."""
+    cluster = three("raft")
+    for number in range(30):
+        cluster.run(1, put(number))
+    cluster.settle(1.0)
+    for number in full:
+        cluster.engine(number).records.cache_bytes = 5000
+        cluster.engine(number).context.capacity = Capacity(excess_bytes=20_000)
+    cluster.crash(1)
+    cluster.settle(2.0)
+    assert all(cluster.engine(number).journal.is_full for number in full)
+    assert cluster.run(2, Operation(GET, b"29", deadline=cluster.now + 2)).value == VALUE

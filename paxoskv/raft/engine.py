@@ -643,7 +643,7 @@ class RaftEngine:
         self.origin.request(self._read_here)
         leader.begin_round()
         is_behind = self.log.is_behind(self.machine.applied, self.context.capacity.unapplied_bytes)
-        if not is_behind and not self.journal.is_muted:
+        if not is_behind and self.journal.takes_entries(open_term=self.log.last_index < leader.first):
             for message in leader.propose():
                 self.journal.append(message, message.previous_index + 1)
                 self.loads.prefetch(message.entries)

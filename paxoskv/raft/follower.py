@@ -96,7 +96,7 @@ class Follower:
             self._reject(sender, previous, max(hint, log.base_index))
             return
         if message.entries:
-            if self._journal.is_muted:
+            if not self._journal.takes_entries(open_term=message.previous_term < message.term):
                 self.counters["ignored_while_disk_hangs"] += 1
                 return
             if log.is_behind(self._machine.applied, self._context.capacity.unapplied_bytes):

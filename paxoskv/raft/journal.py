@@ -126,6 +126,10 @@ class Journal:
         """The disk is so far behind that this node takes nothing more."""
         return self.is_full or self._backlog_bytes > self._context.capacity.backlog_bytes
 
+    def takes_entries(self, open_term: bool) -> bool:
+        """Those that `open_term`, or lead up to that, are taken though memory is full: all reads wait for them."""
+        return (open_term or not self.is_full) and self._backlog_bytes <= self._context.capacity.backlog_bytes
+
     @property
     def hangs(self) -> bool:
         """Rows wait for the disk, or memory for a checkpoint, and nothing of that has ended for too long.
