@@ -25,6 +25,8 @@ class Timing:
     """The same of a forwarded batch and a part of a snapshot, the first time (`Patience`)."""
     disk_patience_s: float = 1.000
     """A leader whose own disk has taken nothing for so long hands over."""
+    lag_s: float = 2.000
+    """A follower that takes longer to apply what it knows to be committed sends its clients to other nodes."""
     purge_s: float = 10.0
     """How often nodes tell each other where their stored bases are, and how long a deleted key waits at the most for a
     checkpoint."""

@@ -11,6 +11,7 @@ from paxoskv.raft import records
 from paxoskv.raft.context import Context
 from paxoskv.raft.election import Election
 from paxoskv.raft.journal import Journal
+from paxoskv.raft.lag import Lag
 from paxoskv.raft.loads import Loads
 from paxoskv.raft.log import Log
 from paxoskv.raft.machine import Base, StateMachine
@@ -51,6 +52,7 @@ class Follower:
         self._verified = 0
         """The log equals that of this term's leader up to here."""
         self._leader_committed = 0
+        self._lag = Lag()
         self._round = 0
         """The leader's last read round."""
         self._answer_at_once = False
@@ -69,6 +71,7 @@ class Follower:
         self._verified = self._leader_committed = self._round = self._answered = 0
         self._answer_at_once = False
         self._stored.clear()
+        self._lag.leader_changed()
 
     def peer_restarted(self, peer: int) -> None:
         """What waits for this node's disk was meant for an incarnation that is gone."""
@@ -229,6 +232,7 @@ class Follower:
         if not leader or leader not in context.up:
             return
         origin = self._origin
+        self._lag.observe(self._leader_committed, self._machine.applied, context.now)
         if origin.is_idle:
             pass
         elif self._leader_committed > self._machine.applied + context.capacity.lag:
@@ -236,9 +240,11 @@ class Follower:
         elif self._leader_committed > self._log.last_index and self._journal.hangs:
             # It is sent few entries beyond those that it acknowledges, so what it would answer comes to it no more.
             origin.refuse(HANGING)
+        elif context.now - self._lag.timed_since > context.timing.lag_s:
+            origin.refuse(BEHIND)
         else:
             origin.request(self._request_read)
-            if self._verified:
+            if self._verified and context.now - self._lag.current_at <= context.timing.lag_s:
                 origin.forward(leader, election.term)
         match = min(self._journal.durable_index, self._verified)
         if (self._answer_at_once or match > self._answered) and election.is_durable:

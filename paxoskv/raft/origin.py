@@ -361,7 +361,7 @@ _UNKNOWN: Final = Result(
 )
 BEHIND: Final = Result(
     errors.Unavailable.status,
-    b"this node was away and is catching up with the others; nothing was changed, ask another node",
+    b"this node is far behind the others, and catching up; nothing was changed, ask another node",
     0,
 )
 HANGING: Final = Result(

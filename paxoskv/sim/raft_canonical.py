@@ -56,6 +56,7 @@ _IGNORED: Final = frozenset(
         "_folding",
         "_handlers",
         "_journal",
+        "_lag",
         "_load",
         "_loaded_bytes",
         "_loads",

@@ -27,6 +27,7 @@ _TIMING: Final = Timing(
     resend_s=ELECTION_S,
     resend_large_s=ELECTION_S,
     disk_patience_s=1e9,
+    lag_s=float("inf"),
 )
 _FLOW: Final = Flow(append_bytes=1)
 

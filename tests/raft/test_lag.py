@@ -1,0 +1,64 @@
+"""A follower that is few entries behind, and long at them, left its clients' writes in doubt."""
+
+import pytest
+from harness.raft import Cluster
+
+from paxoskv.core.operations import APPEND, GET, OK, PUT, Operation
+from paxoskv.raft import messages
+from paxoskv.raft.origin import BEHIND
+
+
+def returned() -> Cluster:
+    """Node 3 has missed an entry, and needs a record from its disk to apply it."""
+    cluster = Cluster()
+    cluster.elect(1)
+    cluster.run(3, Operation(PUT, b"stored", b"v"))
+    cluster.checkpoint(3)
+    cluster.crash(3)
+    cluster.run(1, Operation(APPEND, b"stored", b"w"))
+    cluster.restart(3)
+    return cluster
+
+
+def without_loads(cluster: Cluster, seconds: float) -> None:
+    for _ in range(round(seconds / 0.05)):
+        cluster.tick(0.05)
+        while cluster.packets or any([cluster.commit(number) for number in cluster.up]):
+            for packet in list(cluster.packets):
+                cluster.deliver(packet)
+
+
+@pytest.mark.parametrize(("seconds", "status", "value"), [(1.5, OK, b"v"), (2.5, BEHIND.status, None)])
+def test_a_write_is_kept_back_until_it_is_clear_whether_the_node_keeps_up(
+    seconds: float, status: int, value: bytes | None
+) -> None:
+    cluster = returned()
+    cluster.submit(3, write := Operation(PUT, b"k", b"v", deadline=cluster.now + 5))
+    without_loads(cluster, seconds)
+    assert b"k" not in cluster.engine(1).records.resident
+    cluster.settle()
+    assert (result := cluster.result(write)) is not None
+    assert result.status == status
+    assert cluster.run(3, Operation(GET, b"k")).value == value
+
+
+def test_who_is_always_a_little_behind_forwards_at_once() -> None:
+    cluster = Cluster()
+    cluster.elect(1)
+    keys = [b"%d" % number for number in range(10)]
+    for key in keys:
+        cluster.run(3, Operation(PUT, key, b"v"))
+    cluster.checkpoint(3)
+    cluster.crash(3)
+    cluster.restart(3)
+    cluster.settle()
+    engine = cluster.engine(3)
+    disk = cluster.nodes[3].disk
+    for before, key in zip([None, *keys], keys, strict=False):
+        cluster.submit(3, Operation(APPEND, key, b"w"))
+        assert cluster.of(3, 1, messages.Forward)
+        without_loads(cluster, 0.4)
+        if before is not None:
+            engine.loaded({before: disk.records[before]}, cluster.now)
+            cluster.turn(3)
+        assert engine.machine.applied < engine.log.committed
