@@ -20,6 +20,7 @@ from paxoskv.paxos.audit import Audit
 from paxoskv.paxos.context import Context, Timing
 from paxoskv.paxos.directed import Directed
 from paxoskv.paxos.forgetting import Forgetting
+from paxoskv.paxos.intake import Intake
 from paxoskv.paxos.joining import Joining
 from paxoskv.paxos.messages import (
     Accepted,
@@ -49,7 +50,6 @@ from paxoskv.paxos.reclaiming import Reclaiming
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.repair import Repair
 from paxoskv.paxos.scanner import Scanner
-from paxoskv.paxos.window import Window
 
 _ANSWER_BYTES_MAX: Final = 512 * 1024
 # Of the records that a replay needs, so many or more are asked for at a time, however small the journal's entries are.
@@ -63,16 +63,6 @@ _RENEWAL_S_MAX: Final = 10.0
 
 def _ignore(operation: Operation, result: Result) -> None:
     """Nobody waits for this answer."""
-
-
-class _ParkedOperations:
-    """Operations on one key whose record is being loaded."""
-
-    __slots__ = ("operations", "since")
-
-    def __init__(self, since: float) -> None:
-        self.operations: list[Operation] = []
-        self.since = since
 
 
 class PaxosEngine:
@@ -120,8 +110,7 @@ class PaxosEngine:
             if sweeps
             else None
         )
-        self.write_window = Window(self.context, self._write)
-        self.read_window = Window(self.context, self._load_and_read)
+        self.intake = Intake(self.context, self.records, self.reader, self.proposer, self._load)
         self.audit = Audit(self.context, self.scanner.read, self.repair, sweep_pace) if sweeps else None
         self._effects: Effects[Message] = Effects()
         self._held: deque[tuple[int, int, list[Message]]] = deque()
@@ -129,8 +118,6 @@ class PaxosEngine:
         self._backlog: deque[tuple[int, int, float]] = deque()
         """(turn, bytes, since when) of what is journaled and not on disk."""
         self._backlog_bytes = 0
-        self._unread_since = _NEVER
-        """When an operation first went on without its record, if storage has brought none since."""
         self._is_full = False
         """Memory, of what no checkpoint has written; as of the end of the last turn."""
         self._turn_bytes = 0
@@ -146,9 +133,6 @@ class PaxosEngine:
         self._replayed = 0
         """How many of the journal's entries at hand `recover` is done with."""
         self._incarnations: dict[int, int] = {}
-        self._parked_operations: dict[bytes, _ParkedOperations] = {}
-        self._loaded_at = 0.0
-        """When storage brought something last."""
         self._handlers = {
             Proposals: self._on_proposals,
             Accepted: self._on_accepted,
@@ -172,38 +156,8 @@ class PaxosEngine:
     # What clients ask.
 
     def submit(self, operations_: Iterable[Operation], now: float) -> None:
-        context = self.context
-        context.advance(now)
-        records = self.records
-        resident = records.resident
-        count = 0
-        for operation in operations_:
-            count += 1
-            if not context.admit(operation):
-                continue
-            record = resident.get(operation.key)
-            if operation.kind == operations.GET:
-                if record is not None or records.complete or records.get(operation.key) is not None:
-                    if not self.proposer.joins(operation, record):
-                        self.reader.submit(operation, True)
-                    continue
-                if self.read_window.takes(operation, records.stored_bytes):
-                    continue
-            elif record is not None or (record := records.get(operation.key)) is not None:
-                if not self.write_window.takes(operation, len(record.register)):
-                    self.proposer.write(operation, record)
-                continue
-            elif self.write_window.takes(operation, records.stored_bytes):
-                continue
-            self._park(operation)
-        self.counters["operations"] += count
-
-    def _write(self, operation: Operation) -> None:
-        record = self.records.get(operation.key)
-        if record is None:
-            self._park(operation)
-        else:
-            self.proposer.write(operation, record)
+        self.context.advance(now)
+        self.counters["operations"] += self.intake.submit(operations_)
 
     def scan(self, operation: ScanOperation, now: float) -> None:
         context = self.context
@@ -215,34 +169,20 @@ class PaxosEngine:
     def _get(self, operation: Operation) -> None:
         """A get of this engine's own, whose answer stays here."""
         self.context.begin_inner()
-        self._load_and_read(operation)
-
-    def _load_and_read(self, operation: Operation) -> None:
-        if self.records.has((operation.key,)):
-            self.reader.submit(operation, True)
-        else:
-            self._park(operation)
-
-    def _park(self, operation: Operation) -> None:
-        parked = self._parked_operations.get(operation.key)
-        if parked is None:
-            parked = self._parked_operations[operation.key] = _ParkedOperations(self.context.now)
-            self._load([operation.key])
-        parked.operations.append(operation)
+        self.intake.read(operation)
 
     def _load(self, keys: Iterable[bytes]) -> None:
         loading = self.records.loading
         for key in keys:
             # A resident record is newer than storage. Asked for all the same, it could change, be written and leave
             # memory before the answer comes, and an older copy would take its place.
-            # While the disk hangs they pile up. What is asked for beyond that is not read from here: see `tick`.
+            # While the disk hangs they pile up. What is asked for beyond that is not read from here (`Intake.tick`).
             if key not in loading and key not in self.records.resident and len(loading) < self.context.capacity.loads:
                 loading.add(key)
                 self._effects.loads.append(key)
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
         self.context.advance(now)
-        self._loaded_at, self._unread_since = now, _NEVER
         for key, blob in records.items():
             if key == FLOOR_KEY:
                 self._floor_wanted = False
@@ -251,16 +191,7 @@ class PaxosEngine:
                     self.acceptor.restore_floor(self._floor_saved)
                 continue
             self.records.loading.discard(key)
-            record = self.records.admit(key, blob)
-            parked = self._parked_operations.pop(key, None)
-            if parked is not None:
-                for operation in parked.operations:
-                    if operation.done:
-                        continue
-                    if operation.kind == operations.GET:
-                        self.reader.submit(operation, True)
-                    else:
-                        self.proposer.write(operation, record)
+            self.intake.loaded(self.records.admit(key, blob))
         self.reader.loaded()
         for waited in self.parking.loaded(records):
             if isinstance(waited.message, Reads):
@@ -613,24 +544,8 @@ class PaxosEngine:
         self.context.advance(now)
         self._tick_at = self.context.wake_at = _NEVER
         self._tell_proposer()
-        timing = self.context.timing
-        for key, parked in list(self._parked_operations.items()):
-            # The own disk does not read, or has very much to read: go on without it, by the others' quorum. As long as
-            # it reads, that would only have them read, and send, the same.
-            waited_since = max(parked.since, min(self._loaded_at, parked.since + timing.load_s_max))
-            if waited_since + timing.load_patience_s <= now:
-                del self._parked_operations[key]
-                if key in self.records.loading:
-                    self._unread_since = min(self._unread_since, now)
-                for operation in parked.operations:
-                    if operation.kind == operations.GET:
-                        self.reader.submit(operation, False)
-                    else:
-                        # Nobody may have asked storage for it, and it may be known by now that there is none.
-                        self.proposer.submit(operation, self.records.get(key))
+        self.intake.tick()
         self.proposer.tick()
-        self.write_window.tick()
-        self.read_window.tick()
         self.reader.tick()
         self.repair.tick()
         self.directed.tick()
@@ -672,11 +587,9 @@ class PaxosEngine:
             soonest = min(soonest, self.audit.deadline())
         if (
             self.proposer.waiting
-            or self.write_window.waiting
-            or self.read_window.waiting
+            or self.intake.waiting
             or self.reader.waiting
             or self.repair.waiting
-            or self._parked_operations
             or self.directed.waiting
             or self.scanner.waiting
             or self.forgetting.waiting
@@ -687,10 +600,9 @@ class PaxosEngine:
     def take_effects(self) -> Effects[Message]:
         context = self.context
         proposer = self.proposer
-        if self.write_window.waiting:
-            self.write_window.advance(self._reads_nothing)
-        if self.read_window.waiting:
-            self.read_window.advance(self._reads_nothing)
+        intake = self.intake
+        if intake.write_window.waiting or intake.read_window.waiting:
+            intake.advance()
         # In most turns there is nothing of all this, and what each turn costs decides what few clients get.
         if (
             proposer.touched
@@ -723,11 +635,6 @@ class PaxosEngine:
             self.records.evict()
             self._is_full = self.records.exceeds(context.capacity.excess_bytes)
         return effects
-
-    @property
-    def _reads_nothing(self) -> bool:
-        """Loads hang. The windows would go by a guess then that nothing corrects, and hold up small keys."""
-        return self._unread_since + self.context.timing.load_s_max < self.context.now
 
     def _tell_proposer(self) -> None:
         """How the own acceptor and its disk are."""

@@ -172,14 +172,15 @@ PAXOS = (
     Canary(
         "read answered from the holder's memory",
         "section 4",
-        _ENGINE + "submit",
-        "if not self.proposer.joins(operation, record):",
-        "from paxoskv.core.results import Result\n"
+        "paxoskv.paxos.intake:Intake.submit",
+        "if not self._proposer.joins(operation, record):",
+        "from paxoskv.core.operations import OK\n"
+        "                from paxoskv.core.results import Result\n"
         "                from paxoskv.paxos.register import decode\n"
         "                tail = decode(record.register) if record is not None and record.held else None\n"
         "                if tail is not None:\n"
-        "                    context.answer(operation, Result(operations.OK, tail.value, tail.version, 0))\n"
-        "                elif not self.proposer.joins(operation, record):",
+        "                    context.answer(operation, Result(OK, tail.value, tail.version, 0))\n"
+        "                elif not self._proposer.joins(operation, record):",
     ),
     Canary(
         "a solo operation keeps a key that is another's by now",

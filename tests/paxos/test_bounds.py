@@ -348,9 +348,9 @@ def test_a_disk_that_reads_is_waited_for_longer_than_one_that_does_not() -> None
     engine.take_effects()
     engine.loaded({b"0": None}, 0.025)
     engine.tick(0.050)
-    assert len(engine._parked_operations) == 2
+    assert len(engine.intake.parked) == 2
     engine.tick(0.056)
-    assert not engine._parked_operations
+    assert not engine.intake.parked
 
 
 def test_what_waits_for_large_records_is_not_counted_for_each_of_them(monkeypatch: pytest.MonkeyPatch) -> None:

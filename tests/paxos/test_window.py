@@ -89,7 +89,7 @@ def test_nobody_waits_in_line_for_a_disk_that_reads_nothing(kind: int, argument:
     engine.records._loaded_bytes = 1e6
     cluster.submit(1, *[Operation(kind, key, argument) for key in KEYS])
     cluster.tick(0.05, 1)
-    assert engine.read_window.waiting or engine.write_window.waiting
+    assert engine.intake.read_window.waiting or engine.intake.write_window.waiting
     cluster.tick(0.5, 1)
-    assert not engine.read_window.waiting
-    assert not engine.write_window.waiting
+    assert not engine.intake.read_window.waiting
+    assert not engine.intake.write_window.waiting

@@ -7,11 +7,11 @@ import pytest
 
 from paxoskv.core import errors
 from paxoskv.core.context import ALONE
-from paxoskv.redis.commands.table import write_failure
 from paxoskv.core.operations import OK, VALUE_TOO_LARGE
 from paxoskv.core.results import Result
 from paxoskv.redis.commands.counters import incrbyfloat
 from paxoskv.redis.commands.keyspace import Cursors, _Flush
+from paxoskv.redis.commands.table import write_failure
 from paxoskv.redis.session import Session
 
 NO_QUORUM = Result(errors.Unavailable.status, b"no majority answered this scan in time", 0)

@@ -1,0 +1,146 @@
+"""The way of an operation from this node's client to the reader or the proposer.
+
+Nearly all go straight there. The others wait in a window, since their register is large, or for their key's record from
+storage, or for one after the other. Writes of one key keep their order.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from paxoskv.core.operations import GET, Operation
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.proposer import Proposer
+from paxoskv.paxos.reader import Reader
+from paxoskv.paxos.records import Record, Records
+from paxoskv.paxos.window import Window
+
+_NEVER: Final = float("inf")
+
+
+class _Parked:
+    """Operations on one key whose record is being loaded."""
+
+    __slots__ = ("operations", "since")
+
+    def __init__(self, since: float) -> None:
+        self.operations: list[Operation] = []
+        self.since = since
+
+
+class Intake:
+    """Of one engine. `load` asks storage for records."""
+
+    def __init__(
+        self,
+        context: Context,
+        records: Records,
+        reader: Reader,
+        proposer: Proposer,
+        load: Callable[[Iterable[bytes]], None],
+    ) -> None:
+        self.write_window = Window(context, self._write)
+        self.read_window = Window(context, self.read)
+        self.parked: dict[bytes, _Parked] = {}
+        self._context = context
+        self._records = records
+        self._reader = reader
+        self._proposer = proposer
+        self._load = load
+        self._loaded_at = 0.0
+        """When storage brought something last."""
+        self._unread_since = _NEVER
+        """When an operation first went on without its record, if storage has brought none since."""
+
+    def submit(self, operations: Iterable[Operation]) -> int:
+        """Take clients' operations; answers how many they were."""
+        context = self._context
+        records = self._records
+        resident = records.resident
+        count = 0
+        for operation in operations:
+            count += 1
+            if not context.admit(operation):
+                continue
+            key = operation.key
+            record = resident.get(key)
+            if operation.kind == GET:
+                if record is not None or records.complete or records.get(key) is not None:
+                    if not self._proposer.joins(operation, record):
+                        self._reader.submit(operation, True)
+                elif not self.read_window.takes(operation, records.stored_bytes):
+                    self._park(operation)
+            elif record is not None or (record := records.get(key)) is not None:
+                if not self.write_window.takes(operation, len(record.register)):
+                    self._proposer.write(operation, record)
+            elif not self.write_window.takes(operation, records.stored_bytes):
+                self._park(operation)
+        return count
+
+    def read(self, operation: Operation) -> None:
+        """Begin a get, as soon as its record is here."""
+        if self._records.has((operation.key,)):
+            self._reader.submit(operation, True)
+        else:
+            self._park(operation)
+
+    def _write(self, operation: Operation) -> None:
+        record = self._records.get(operation.key)
+        if record is None:
+            self._park(operation)
+        else:
+            self._proposer.write(operation, record)
+
+    def _park(self, operation: Operation) -> None:
+        parked = self.parked.get(operation.key)
+        if parked is None:
+            parked = self.parked[operation.key] = _Parked(self._context.now)
+            self._load([operation.key])
+        parked.operations.append(operation)
+
+    def loaded(self, record: Record) -> None:
+        """Storage has brought it."""
+        self._loaded_at, self._unread_since = self._context.now, _NEVER
+        parked = self.parked.pop(record.key, None)
+        if parked is None:
+            return
+        for operation in parked.operations:
+            if operation.kind == GET:
+                self._reader.submit(operation, True)
+            else:
+                self._proposer.write(operation, record)
+
+    @property
+    def waiting(self) -> bool:
+        """Whether `tick` has anything to look at."""
+        return bool(self.parked or self.write_window.waiting or self.read_window.waiting)
+
+    def advance(self) -> None:
+        """Begin what the windows have room for."""
+        # Where loads hang they would go by a guess that nothing corrects, and hold up small keys.
+        reads_nothing = self._unread_since + self._context.timing.load_s_max < self._context.now
+        self.write_window.advance(reads_nothing)
+        self.read_window.advance(reads_nothing)
+
+    def tick(self) -> None:
+        """See to what has waited too long."""
+        timing = self._context.timing
+        for key, parked in list(self.parked.items()):
+            # The own disk does not read, or has very much to read: go on without it, by the others' quorum. As long as
+            # it reads, that would only have them read, and send, the same.
+            waited_since = max(parked.since, min(self._loaded_at, parked.since + timing.load_s_max))
+            if waited_since + timing.load_patience_s <= self._context.now:
+                self._do_without(key)
+        self.write_window.tick()
+        self.read_window.tick()
+
+    def _do_without(self, key: bytes) -> None:
+        records = self._records
+        parked = self.parked.pop(key)
+        if key in records.loading:
+            self._unread_since = min(self._unread_since, self._context.now)
+        for operation in parked.operations:
+            if operation.kind == GET:
+                self._reader.submit(operation, False)
+            else:
+                # Nobody may have asked storage for it, and it may be known by now that there is none.
+                self._proposer.submit(operation, records.get(key))
