@@ -13,6 +13,7 @@ from typing import Final, Generic, Protocol, TypeVar
 from paxoskv.core.key_filter import StoredKeys
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.scan import KeyOrder
+from paxoskv.core.sizes import LARGE_RECORD_BYTES, StoredSizes
 
 # States of a record, in the order of how much would be lost with it.
 BLANK: Final = 0
@@ -27,7 +28,6 @@ _SPARE_KEYS_MAX: Final = 4_000_000
 # How far the clock's hand moves in a turn.
 _HAND_RECORDS: Final = 1024
 _HAND_RECORDS_MAX: Final = 65_536
-_LOADED_MAX: Final = 256
 _CROWDED_BYTES: Final = 2 * 1024 * 1024
 ORDER_KEYS: Final = 4096
 """So many keys are sorted at a time, in about a millisecond; all at once, 300,000 held the node up for 0.2 s."""
@@ -80,10 +80,7 @@ class RecordCache(Generic[RecordT]):
         """How many of the resident ones are BLANK."""
         self.evictions = 0
         self.loads = 0
-        self._loaded_bytes = 0.0
-        """A moving average of the records that storage has brought,"""
-        self._loaded = 0
-        """over about so many."""
+        self.sizes = StoredSizes(self.complete)
         self.awaited: Counter[bytes] = Counter()
         """Keys whose records must not be evicted, since something waits until more of them are here: how many do."""
         self.dirty: dict[bytes, RecordT] = {}
@@ -132,7 +129,12 @@ class RecordCache(Generic[RecordT]):
     @property
     def stored_bytes(self) -> int:
         """What to expect of one that has to be loaded. Many small ones that are in use say little of those."""
-        return max(int(self._loaded_bytes), self.mean_bytes)
+        return max(self.sizes.mean, self.mean_bytes)
+
+    def stored_bytes_of(self, key: bytes) -> int:
+        """The same of a certain one."""
+        size = self.sizes.of(key)
+        return self.stored_bytes if size is None else size
 
     def admit(self, key: bytes, blob: bytes | None) -> RecordT:
         """Make a record that storage brought resident. A resident one is newer and stays."""
@@ -141,8 +143,7 @@ class RecordCache(Generic[RecordT]):
             self.loads += 1
             record = self.add(self.decode(key, blob))
             if blob is not None:
-                self._loaded = min(self._loaded + 1, _LOADED_MAX)
-                self._loaded_bytes += (record.cached_bytes - self._loaded_bytes) / self._loaded
+                self.sizes.loaded(key, record.cached_bytes)
         return record
 
     def add(self, record: RecordT) -> RecordT:
@@ -191,7 +192,10 @@ class RecordCache(Generic[RecordT]):
             else:
                 self.complete = False
             del self.resident[record.key]
-            self.bytes -= record.cached_bytes
+            size = record.cached_bytes
+            if size > LARGE_RECORD_BYTES:
+                self.sizes.evicted(record.key, size)
+            self.bytes -= size
             self.evictions += 1
 
     @property

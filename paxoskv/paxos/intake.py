@@ -67,12 +67,12 @@ class Intake:
                 if record is not None or records.complete or records.get(key) is not None:
                     if not self._proposer.joins(operation, record):
                         self._reader.submit(operation, True)
-                elif not self.read_window.takes(operation, records.stored_bytes):
+                elif not self.read_window.takes(operation, records.stored_bytes_of(key)):
                     self._park(operation)
             elif record is not None or (record := records.get(key)) is not None:
                 if not self.write_window.takes(operation, len(record.register)):
                     self._proposer.write(operation, record)
-            elif not self.write_window.takes(operation, records.stored_bytes):
+            elif not self.write_window.takes(operation, records.stored_bytes_of(key)):
                 self._park(operation)
         return count
 

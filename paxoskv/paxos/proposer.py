@@ -467,7 +467,11 @@ class Proposer:
         record = chain.record
         # Who promises has to have the record in memory, and may have to send it. One that the own disk has not read is
         # taken to be like others.
-        size = len(chain.key) + (self._records.stored_bytes if record is None else len(record.register)) + ROW_BYTES
+        size = (
+            len(chain.key)
+            + (self._records.stored_bytes_of(chain.key) if record is None else len(record.register))
+            + ROW_BYTES
+        )
         if size > LARGE_BYTES and (self._full_at == context.now or self._preparing_bytes() > TURN_BYTES_MAX):
             # In a moment, when others are promised.
             self._full_at = context.now

@@ -115,7 +115,7 @@ class Repair:
                 if not self._acceptor.records.has((key,)):
                     # More than is sent next would only drive others out of memory.
                     missing.append(key)
-                    size += self._acceptor.records.stored_bytes
+                    size += self._acceptor.records.stored_bytes_of(key)
                     continue
                 del behind[key]
                 # Only what is on the own disk, so that nothing is revealed which a crash here could undo (D1).

@@ -109,6 +109,7 @@ _IGNORED: Final = frozenset(
         "reclaiming",
         "rng",
         "scanner",
+        "sizes",
         "stored",
         "timing",
         "tombstones",

@@ -6,6 +6,7 @@ from harness.cluster import Cluster
 from paxoskv.core import errors
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, GET, OFFSET_BYTES, OK, PUT, SETRANGE, Operation
+from paxoskv.paxos.messages import Proposals
 
 LARGE = bytes(100_000)
 KEYS = [b"%d" % number for number in range(20)]
@@ -86,10 +87,51 @@ def test_nobody_waits_in_line_for_a_disk_that_reads_nothing(kind: int, argument:
     cluster.checkpoint(1)
     cluster.run(1, Operation(GET, b"other"))
     engine = cluster.engine(1)
-    engine.records._loaded_bytes = 1e6
+    engine.records.sizes.loaded(b"large", 1_000_000)
     cluster.submit(1, *[Operation(kind, key, argument) for key in KEYS])
     cluster.tick(0.05, 1)
     assert engine.intake.read_window.waiting or engine.intake.write_window.waiting
     cluster.tick(0.5, 1)
     assert not engine.intake.read_window.waiting
     assert not engine.intake.write_window.waiting
+
+
+def mixed() -> Cluster:
+    """Large keys and a small one, none of them in node 1's memory."""
+    cluster = holding(LARGE, cache_bytes=1)
+    cluster.run(1, Operation(PUT, b"small", b"v"))
+    cluster.checkpoint(1)
+    cluster.run(1, Operation(GET, b"other"))
+    records = cluster.engine(1).records
+    assert records.resident.keys().isdisjoint([*KEYS, b"small"])
+    records.cache_bytes = 1 << 28
+    return cluster
+
+
+@pytest.mark.parametrize("read_last", [b"small", KEYS[0]])
+def test_a_write_counts_with_what_storage_has_of_its_key(read_last: bytes) -> None:
+    """It counted with what had been read last: large ones all began at once, or small ones waited behind them."""
+    cluster = mixed()
+    cluster.run(1, Operation(GET, read_last))
+    asked = [Operation(APPEND, key, b"x") for key in [*KEYS, b"small"]]
+    cluster.submit(1, *asked)
+    cluster.load(1)
+    assert {key for packet in cluster.of(1, 2, Proposals) for key in packet.message.prepare_keys} == {
+        *KEYS[:3],
+        b"small",
+    }
+    cluster.settle()
+    assert set(statuses(cluster, asked)) == {OK}
+
+
+def test_writes_keep_their_order_though_their_record_comes_and_goes() -> None:
+    cluster = mixed()
+    cluster.engine(1).records.cache_bytes = 1
+    for suffix in b"abcdefgh":
+        cluster.submit(1, *[Operation(APPEND, key, bytes([suffix])) for key in KEYS])
+        if suffix % 2:
+            cluster.load(1)
+        if suffix % 4 == 0:
+            cluster.exchange(1, 2)
+    cluster.settle()
+    assert {cluster.run(1, Operation(GET, key)).value for key in KEYS} == {LARGE + b"abcdefgh"}
