@@ -202,3 +202,28 @@ def test_a_lock_is_one_key(door: redis.Redis) -> None:
     with pytest.raises(redis.ResponseError, match="this script takes 1 arguments behind its key"):
         door.eval(RELEASE, 1, "a")
     assert door.mget("a", "b") == [b"token"] * 2
+
+
+INCREMENT = "return redis.call('INCRBY', KEYS[1], ARGV[1])"
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        INCREMENT,
+        f"local exists = redis.call('EXISTS', KEYS[1]) if (exists == 1) then {INCREMENT} else return false end",
+    ],
+    ids=["any", "existing"],
+)
+def test_the_counters_of_django_redis_count_as_in_redis(both: tuple[redis.Redis, redis.Redis], script: str) -> None:
+    """Refused its script, it reads and sets: of 1,000 increments by eight threads, 276 were left."""
+    for client in both:
+        client.set("n", 5, ex=100)
+        assert client.eval(script, 1, "n", -7) == -2
+        assert client.ttl("n") > 0
+        assert (client.eval(script, 1, "absent", 3), client.get("absent")) == (
+            (3, b"3") if script == INCREMENT else (None, None)
+        )
+        client.set("n", "text")
+        with pytest.raises(redis.ResponseError, match="not an integer"):
+            client.eval(script, 1, "n", 1)

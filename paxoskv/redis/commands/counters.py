@@ -20,7 +20,8 @@ from paxoskv.redis.session import Session
 _NO_FLOAT = "ERR value is not a valid float"
 
 
-def _sum(result: Result, protocol: int) -> bytes:
+def answer_sum(result: Result, protocol: int) -> bytes:
+    """The number that an increment has left, or why there is none."""
     if result.status == NOT_AN_INTEGER:
         return replies.error(table.NOT_AN_INTEGER)
     if result.status == INTEGER_OVERFLOW:
@@ -31,17 +32,17 @@ def _sum(result: Result, protocol: int) -> bytes:
 
 @command("incr", 2, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Adds one to a number.", "key")
 def incr(session: Session, arguments: Arguments) -> One:
-    return One(Operation(INCR, arguments[0], 1), _sum)
+    return One(Operation(INCR, arguments[0], 1), answer_sum)
 
 
 @command("decr", 2, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Takes one from a number.", "key")
 def decr(session: Session, arguments: Arguments) -> One:
-    return One(Operation(INCR, arguments[0], -1), _sum)
+    return One(Operation(INCR, arguments[0], -1), answer_sum)
 
 
 @command("incrby", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Adds to a number.", "key increment")
 def incrby(session: Session, arguments: Arguments) -> One:
-    return One(Operation(INCR, arguments[0], integer(arguments[1])), _sum)
+    return One(Operation(INCR, arguments[0], integer(arguments[1])), answer_sum)
 
 
 @command("decrby", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Takes from a number.", "key decrement")
@@ -49,7 +50,7 @@ def decrby(session: Session, arguments: Arguments) -> One:
     amount = integer(arguments[1])
     if amount == INTEGER_MIN:
         raise Refusal("ERR decrement would overflow")
-    return One(Operation(INCR, arguments[0], -amount), _sum)
+    return One(Operation(INCR, arguments[0], -amount), answer_sum)
 
 
 @command(

@@ -1,4 +1,4 @@
-"""The scripts by which client libraries release and prolong their locks.
+"""The scripts by which client libraries release and prolong their locks, or count.
 
 There is no Lua here. A few scripts are known by their text, and each changes its key by one atomic operation, whose
 condition is what the script compares. White space, comments and quotes may differ.
@@ -10,9 +10,10 @@ from collections.abc import Callable
 from hashlib import sha1
 from typing import Final
 
-from paxoskv.core.operations import DELETE, EXPIRE, EXPIRY_MAX, GET, OK, PUT, Operation
+from paxoskv.core.operations import CONDITION_FAILED, DELETE, EXISTS, EXPIRE, EXPIRY_MAX, GET, INCR, OK, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.redis import replies
+from paxoskv.redis.commands.counters import answer_sum
 from paxoskv.redis.commands.expiry import FIRST_MS, deadline_of, moment_of
 from paxoskv.redis.commands.table import (
     NO_KEY,
@@ -116,6 +117,19 @@ def _extend_or_keep(session: Session, key: bytes, values: Arguments) -> Plan:
     return _Extension(session, key, values, keeps=True).plan()
 
 
+def _increment(session: Session, key: bytes, values: Arguments) -> One:
+    return One(Operation(INCR, key, integer(values[0])), answer_sum)
+
+
+def _increment_existing(session: Session, key: bytes, values: Arguments) -> One:
+    def finish(result: Result, protocol: int) -> bytes:
+        return replies.null(protocol) if result.status == CONDITION_FAILED else answer_sum(result, protocol)
+
+    return One(Operation(INCR, key, integer(values[0]), EXISTS), finish)
+
+
+_INCREMENT: Final = b"return redis.call('incrby', KEYS[1], ARGV[1])"
+_IF_EXISTS: Final = b"local exists = redis.call('exists', KEYS[1]) if (exists == 1) then %b else return false end"
 _IF_OWN: Final = b"if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call(%b) else return 0 end"
 _UNLESS_OWN: Final = (
     b"local token = redis.call('get', KEYS[1]) if not token or token ~= ARGV[1] then return 0 end %b return 1"
@@ -154,6 +168,9 @@ _KNOWN: Final[dict[bytes, tuple[Script, int]]] = {
             _release,
             1,
         ),
+        # django-redis. Refused, it would read and set, and lose increments without a word.
+        (_INCREMENT, _increment, 1),
+        (_IF_EXISTS % _INCREMENT, _increment_existing, 1),
     )
 }
 
@@ -170,7 +187,8 @@ class _Loaded:
         if found is None:
             raise Refusal(
                 f"ERR {name} is not supported: there are no scripts here but those that release and prolong the locks "
-                "of redis-py, valkey-py and Redlock; CAS, SETV and INCRBY change a key atomically"
+                "of redis-py, valkey-py and Redlock, and the increments of django-redis; CAS, SETV and INCRBY change a "
+                "key atomically"
             )
         digest = sha1(text).hexdigest().encode()
         self._scripts[digest] = found
