@@ -312,7 +312,7 @@ def _memory_info(session: Session) -> dict[str, object]:
         "used_memory": used,
         "used_memory_human": f"{used / 2**20:.2f}M",
         "used_memory_rss": used,
-        "used_memory_peak": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024,
+        "used_memory_peak": max(used, resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024),
         "maxmemory": 0,
         "maxmemory_policy": "noeviction",
     }
