@@ -113,6 +113,13 @@ class Size(click.ParamType[int]):
     "needs clocks whose speeds differ by less than 10 %, others may read what is old.",
 )
 @click.option(
+    "--redis-serial",
+    is_flag=True,
+    envvar="PAXOSKV_REDIS_SERIAL",
+    help="Do the commands of a Redis connection one after the other, as Redis does, for applications that rely on a "
+    "pipeline's order across keys. Each then takes a round trip of its own.",
+)
+@click.option(
     "--trace",
     type=click.Path(path_type=Path),
     envvar="PAXOSKV_TRACE",
@@ -142,6 +149,7 @@ def serve(
     log_level: str,
     fault_injection: bool,
     lease_reads: bool,
+    redis_serial: bool,
     trace: Path | None,
     trace_bytes: int,
     stop_with_stdin: bool,
@@ -186,6 +194,7 @@ def serve(
         lease_reads,
         trace,
         trace_bytes,
+        redis_serial,
     )
     code = loops.run(lambda: run.serve(config.load(config_path), node, options))
     raise SystemExit(code)

@@ -1,10 +1,4 @@
-"""One connection: commands to the engine, answers back in the order of the commands.
-
-Commands of one connection on different keys go to the engine together, and so do unconditional changes of one key,
-which an engine makes in the order in which it is given them. Any other command on a key on which an earlier one still
-waits, waits too; those on other keys overtake it, unless it has several keys. So a client sees its own writes, whatever
-it pipelines.
-"""
+"""One connection: commands to the engine, answers back in the order of the commands. `order` says when each begins."""
 
 import asyncio
 import select
@@ -12,7 +6,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, cast
 
-from paxoskv.core.operations import ERROR_STATUS_MIN, GET, SETRANGE, Operation
+from paxoskv.core.operations import ERROR_STATUS_MIN, SETRANGE, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.net.unread import Unread
@@ -21,22 +15,20 @@ from paxoskv.redis.commands import find
 from paxoskv.redis.commands.table import Call, Command, One, Plan, Refusal, failure, too_large, wrong_number
 from paxoskv.redis.commands.transactions import HEARD, NOT_CARRIED_OUT
 from paxoskv.redis.host import Host
+from paxoskv.redis.order import EXCLUSIVE, OPERATION_S_MAX, Order
 from paxoskv.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
 from paxoskv.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session, Sessions
 
-OPERATION_S_MAX: Final = 3.0
-"""An operation that is not decided by then is answered with an error: redis-py takes five seconds of silence
-for a reason to send it again."""
 UNREAD_S_MAX: Final = 60.0
 """How long a client may read nothing of what it is owed."""
 _WRITE_BYTES: Final = 1024 * 1024
 _EARLY_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Kept of what a client sends while it does not read: libraries send all of a pipeline first, and each side would wait
-for the other. Of all clients together:"""
+"""Kept of what a client sends ahead. Libraries send all of a pipeline before they read, and again if that takes long.
+Of all clients together:"""
 _ALL_EARLY_BYTES_MAX: Final = 256 * 1024 * 1024
 _PIECE_BYTES: Final = 256 * 1024
 _CALLS_MAX: Final = 256
-"""Commands of one connection that are not answered, past which it is not read from;"""
+"""Commands of one connection that are not answered, past which no more are begun;"""
 _CALLS_LARGE_MAX: Final = 16
 """and while its answers are large."""
 _LARGE_BYTES: Final = 1024 * 1024
@@ -67,16 +59,12 @@ class RedisConnection(asyncio.Protocol):
         self._calls_max = _CALLS_MAX
         self._commands: deque[list[bytes]] = deque()
         self._early = bytearray()
-        """What came while the client did not read, and is not parsed yet."""
-        self._busy: dict[bytes, int] = {}
-        """Keys on which commands wait, and how many unconditional changes these are; _ONE_ELSE if it is another one."""
-        self._behind: dict[bytes, deque[tuple[One, bool]]] = {}
-        """Commands that wait for a busy key, in their order, and whether each is an unconditional change."""
+        """What came while commands waited, or the client did not read, and is not parsed yet."""
+        self._order = Order(self, self._calls, host.now)
         self._alone: Call | None = None
         """The command that is about all keys, or very many, while it waits."""
         self._looked_through = 0
         """How much of the next command, if it is a long one."""
-        self._submitting: list[Operation] = []
         self._writable = self._reading = True
         self._unread: Unread | None = None
         self._ended = self._half_closed = False
@@ -109,9 +97,8 @@ class RedisConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
-        # What is under way goes on; nothing else is begun for somebody who is gone.
         self._ended = True
-        self._behind.clear()
+        self._order.close()
         self._sessions.early_bytes -= len(self._early)
         self._early.clear()
         if self._session is not None:
@@ -137,7 +124,7 @@ class RedisConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._ended:
             return
-        if self._early or not self._writable:
+        if self._early or self._commands or not self._writable or self._parser.has_more:
             self._early += data
             self._sessions.early_bytes += len(data)
             self._throttle()
@@ -154,7 +141,6 @@ class RedisConnection(asyncio.Protocol):
             self._refusal = f"ERR {error}"
         if self._parser.has_more:
             self._resume_soon()
-            self._throttle()
 
     def _resume_soon(self) -> None:
         if not self._resuming:
@@ -179,7 +165,7 @@ class RedisConnection(asyncio.Protocol):
     def _proceed(self) -> None:
         """Take on as many commands as may be in flight, and answer what is done, until there is nothing to do, or
         others have waited long enough."""
-        commands, calls = self._commands, self._calls
+        commands, calls, order = self._commands, self._calls, self._order
         session = self._session
         assert session is not None
         at_first = self._sessions.commands_processed
@@ -195,22 +181,24 @@ class RedisConnection(asyncio.Protocol):
                         break
                     commands.popleft()
                 self._sessions.commands_processed += before - len(commands)
-            if self._submitting:
-                operations, self._submitting = self._submitting, []
+            if order.deletions:
+                order.begin_deletions()
+            if order.begun:
+                operations, order.begun = order.begun, []
                 self._host.submit(operations)
             if len(commands) == before or (not commands and calls[0].reply is None):
                 break
             if commands and self._sessions.commands_processed - at_first >= _COMMANDS_AT_ONCE:
                 self._resume_soon()
                 break
-        if commands or not self._reading or len(calls) >= self._calls_max:
+        if self._early or not self._reading:
             self._throttle()
 
     def _take(self, session: Session, command: list[bytes], now: float) -> bool:
         """Begin a command. False if it has to wait for a key, or for all that came before."""
         if session.replies == SKIP_NEXT:
             session.replies = SKIP
-        busy = self._busy
+        busy = self._order.busy
         keys: Sequence[bytes] = ()
         try:
             if not command:
@@ -219,7 +207,11 @@ class RedisConnection(asyncio.Protocol):
             found = find(command)
             if session.in_transaction and found.name not in HEARD:
                 raise Refusal(NOT_CARRIED_OUT)
-            if self._alone is not None or self._plans >= _PLANS_MAX or (busy and found.covers_all):
+            if (
+                self._alone is not None
+                or self._plans >= _PLANS_MAX
+                or (busy and (found.covers_all or self._sessions.serial))
+            ):
                 return False
             if len(command) > _LONG and found.last_key < 0:
                 return self._take_long(session, command, found)
@@ -241,7 +233,9 @@ class RedisConnection(asyncio.Protocol):
             command_before, session.last_command = session.last_command, found.name
             outcome = found.handler(session, arguments)
             if type(outcome) is One:
-                self._take_one(session, outcome, now)
+                self._check(outcome.operation)
+                self._append(session, outcome)
+                self._order.add(outcome, now)
                 return True
             if type(outcome) is Plan:
                 for operation in outcome.operations:
@@ -260,8 +254,8 @@ class RedisConnection(asyncio.Protocol):
             self._append(session, Call(replies.error(reason)))
             return True
         # Each once: with it goes the mark on the key, and the next one's is not to go along.
-        marks = dict.fromkeys(keys, _ONE_ELSE)
-        if busy and any(map(busy.__contains__, marks)):
+        marks = dict.fromkeys(keys, EXCLUSIVE)
+        if busy and (any(map(busy.__contains__, marks)) or (outcome.deletes and not self._order.may_delete)):
             session.last_command = command_before
             return False
         outcome.keys = tuple(marks)
@@ -273,21 +267,10 @@ class RedisConnection(asyncio.Protocol):
         self._carry_out(outcome, outcome)
         return True
 
-    def _take_one(self, session: Session, call: One, now: float) -> None:
-        """Begin it, or have it wait for its key. Raises Refusal."""
-        operation, key = call.operation, call.key
-        self._check(operation)
-        self._append(session, call)
-        is_change = operation.condition is None and operation.kind != GET
-        if key in self._busy and not self._may_begin(key, is_change):
-            self._behind.setdefault(key, deque()).append((call, is_change))
-        else:
-            self._begin(call, is_change, now)
-
     def _take_long(self, session: Session, command: list[bytes], found: Command) -> bool:
         """Begin a command of very many keys, which is alone on its connection: marking each would take too long. False
         if it has to wait, or was looked through only in part."""
-        if self._busy:
+        if self._order.busy:
             return False
         if (len(command) - found.words) % found.key_step:
             raise Refusal(wrong_number(found.name))
@@ -324,31 +307,6 @@ class RedisConnection(asyncio.Protocol):
         if longest > self._value_bytes_max:
             raise Refusal(too_large(self._value_bytes_max, longest))
 
-    def _may_begin(self, key: bytes, is_change: bool) -> bool:
-        """Whether nothing has to be done on the key before."""
-        count = self._busy.get(key, 0)
-        return not count or (is_change and count > 0 and key not in self._behind)
-
-    def _begin(self, call: One, is_change: bool, now: float) -> None:
-        operation, busy, key = call.operation, self._busy, call.key
-        busy[key] = busy.get(key, 0) + 1 if is_change else _ONE_ELSE
-        operation.deadline = now + OPERATION_S_MAX
-        operation.reply = (self, call)
-        # In a circle, the two would live until the collector comes: a tenth of all work under load.
-        call.operation = _UNDER_WAY
-        self._submitting.append(operation)
-
-    def _go_on(self, key: bytes) -> None:
-        """Nothing is under way on the key any more: begin what waited for it."""
-        waiting = self._behind.pop(key, None)
-        if waiting is None:
-            return
-        while waiting and self._may_begin(key, waiting[0][1]):
-            call, is_change = waiting.popleft()
-            self._begin(call, is_change, self._host.now())
-        if waiting:
-            self._behind[key] = waiting
-
     def _append(self, session: Session, call: Call) -> None:
         call.protocol = session.protocol
         if session.replies != ON:
@@ -369,7 +327,7 @@ class RedisConnection(asyncio.Protocol):
             if isinstance(operation, ScanOperation):
                 self._host.scan(operation)
             else:
-                self._submitting.append(operation)
+                self._order.begun.append(operation)
         step.operations = []  # As above.
 
     def _is_given_up(self, call: Plan) -> bool:
@@ -397,16 +355,15 @@ class RedisConnection(asyncio.Protocol):
     def completed(self, waiting: Any, result: Result) -> bool:
         """What `waiting`, of the operation's `reply`, was for is done. True when `flush` has to be called in this turn,
         for the first time."""
-        busy = self._busy
         if type(waiting) is One:
             waiting.reply = (
                 waiting.finish(result, waiting.protocol) if result.status < ERROR_STATUS_MIN else failure(result)
             )
-            count = busy.pop(waiting.key, 0)
-            if count > 1:
-                busy[waiting.key] = count - 1
-            elif self._behind:
-                self._go_on(waiting.key)
+            self._order.done(waiting.key)
+        elif type(waiting) is list:
+            for read in waiting:
+                read.reply = failure(result) or read.finish(result, read.protocol)
+            self._order.done(waiting[0].key)
         else:
             call, index = waiting
             assert type(call) is Plan
@@ -428,13 +385,12 @@ class RedisConnection(asyncio.Protocol):
         if self._alone is call:
             self._alone = None
         for key in call.keys:
-            del self._busy[key]
-            self._go_on(key)
+            self._order.done(key)
 
     def flush(self) -> None:
         """Write the answers of this turn, and go on with what waited for them."""
         self._flush_due = False
-        if self._commands or self._submitting or not self._reading:
+        if self._commands or self._order.begun or self._order.deletions or not self._reading:
             self._proceed()
         else:
             self._answer()
@@ -466,10 +422,9 @@ class RedisConnection(asyncio.Protocol):
             return
         if self._takes_early:
             self._resume_soon()
-        if self._writable:
-            reading = not self._commands and len(self._calls) < self._calls_max and not self._resuming
-        else:
-            reading = len(self._early) < _EARLY_BYTES_MAX and self._sessions.early_bytes < _ALL_EARLY_BYTES_MAX
+        # Half is left to those who do not read before all is sent: they would wait for ever.
+        all_max = _ALL_EARLY_BYTES_MAX // 2 if self._writable else _ALL_EARLY_BYTES_MAX
+        reading = not self._early or (len(self._early) < _EARLY_BYTES_MAX and self._sessions.early_bytes < all_max)
         if reading != self._reading:
             self._reading = reading
             if reading:
@@ -518,8 +473,6 @@ class _Farewell(asyncio.Protocol):
 
 
 _NOTHING: Final = Result(0, None, 0)
-_UNDER_WAY: Final = Operation(GET, b"")
-_ONE_ELSE: Final = -1
 _ERROR: Final = ord("-")
 # Without it, which only Linux has, one learns of resets alone.
 _POLLRDHUP: Final[int] = getattr(select, "POLLRDHUP", 0)

@@ -90,13 +90,15 @@ class Closable(Protocol):
 class Sessions:
     """Those who are connected through the door."""
 
-    def __init__(self) -> None:
+    def __init__(self, serial: bool = False) -> None:
+        self.serial = serial
+        """Each command of a connection begins when the one before it is done."""
         self.open: dict[int, Session] = {}
         self.connections: set[Closable] = set()
         self.commands_processed = 0
         self.error_replies = 0
         self.early_bytes = 0
-        """What clients have sent ahead while they did not read."""
+        """What clients have sent ahead, and is not parsed yet."""
         self.connections_received = 0
         self._ids = itertools.count(1)
 

@@ -71,6 +71,8 @@ class Options:
     """Where to write what happens, a file or a folder; None for nowhere."""
     trace_bytes: int = 16 * 1024 * 1024
     """What the trace takes at the most, together with the older half beside it."""
+    redis_serial: bool = False
+    """The commands of a Redis connection are done one after the other."""
 
     @property
     def capacity(self) -> Capacity:

@@ -114,7 +114,7 @@ class Node:
         self.started_at = time.monotonic()
         self.connections: set[ClientConnection] = set()
         self.silent_connections: set[ClientPort] = set()
-        self.redis_sessions = Sessions()
+        self.redis_sessions = Sessions(options.redis_serial)
         self.unread: set[Unread] = set()
         """Connections of clients that do not read as fast as they are answered."""
         self.clients_max = _clients_max()

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import random
 import socket
 import struct
 import time
@@ -184,8 +185,8 @@ async def test_commands_on_other_keys_overtake_one_that_waits_for_its_key(door: 
         await asyncio.sleep(0)
     expected = b"+OK\r\n$1\r\n1\r\n+OK\r\n:3\r\n$1\r\n3\r\n+OK\r\n$1\r\n5\r\n+OK\r\n*2\r\n$1\r\n3\r\n$1\r\n7\r\n"
     assert await reader.readexactly(len(expected)) == expected
-    assert not door.connections[0]._busy
-    assert not door.connections[0]._behind
+    assert not door.connections[0]._order.busy
+    assert not door.connections[0]._order.behind
 
 
 @pytest.mark.parametrize("command", [b"MGET a a", b"EXISTS a b a", b"MSET a 1 a 2"])
@@ -666,3 +667,92 @@ async def test_what_was_answered_leaves_nothing_for_the_collector(door: Door) ->
         assert left() == before
     finally:
         gc.enable()
+
+
+async def test_a_pipeline_can_be_sent_whole_while_its_first_commands_wait(door: Door) -> None:
+    """redis.asyncio gives the sending five seconds, and then sends all again: one INCR counted eleven times."""
+    door.host.held_keys.add(b"k")
+    reader, writer = await door.connect()
+    writer.write(b"SET k %b\r\n" % (b"x" * 10_000) * 3000)
+    async with asyncio.timeout(60):
+        await writer.drain()
+        door.host.release()
+        assert await reader.readexactly(5 * 3000) == b"+OK\r\n" * 3000
+    assert door.sessions.early_bytes == 0
+
+
+async def test_what_others_have_sent_ahead_stops_nobody(door: Door) -> None:
+    door.sessions.early_bytes = 1 << 40
+    reader, writer = await door.connect()
+    writer.write(b"SET k %b\r\n" % (b"x" * 100) * 10_000)
+    async with asyncio.timeout(60):
+        assert await reader.readexactly(5 * 10_000) == b"+OK\r\n" * 10_000
+
+
+@pytest.mark.parametrize("before", [b"SET data 1", b"GET data", b"MSET data 1 more 2"])
+@pytest.mark.parametrize("release", [b"DEL lock", b"UNLINK lock other", b"GETDEL lock", b"DELV lock 1"])
+async def test_a_lock_is_not_released_before_what_it_guards_is_done(door: Door, before: bytes, release: bytes) -> None:
+    """Of 445 increments under a lock, each in one pipeline with its release, 385 were left."""
+    host = door.host
+    host.values[b"lock"] = b"token", 1, 0
+    host.held_keys.add(b"data")
+    reader, writer = await door.connect()
+    writer.write(b"SET quick 1\r\n%b\r\n%b\r\nINCR lock\r\nPING\r\n" % (before, release))
+    assert await reader.readline() == b"+OK\r\n"
+    await asyncio.sleep(0)
+    assert host.values[b"lock"][0] == b"token"
+    host.release()
+    await reader.readuntil(b"+PONG\r\n")
+    assert host.values[b"lock"][0] == b"1"
+
+
+async def test_deletions_go_together_and_hold_up_nothing_else(door: Door) -> None:
+    host = door.host
+    host.held_keys |= {b"first", b"last", *[b"%d" % number for number in range(100)]}
+    reader, writer = await door.connect()
+    writer.write(b"SET first 1\r\n%bSET last 1\r\n" % b"".join(b"DEL %d\r\n" % number for number in range(100)))
+    await eventually(lambda: bool(host.held))
+    assert [operation.key for operation in host.held] == [b"first", b"last"]
+    host.answer([host.held.pop(0)])
+    await eventually(lambda: len(host.held) == 101)
+    host.release()
+    assert await reader.readexactly(410) == b"+OK\r\n" + b":0\r\n" * 100 + b"+OK\r\n"
+
+
+async def test_reads_that_wait_for_one_key_share_an_operation(door: Door) -> None:
+    """Clients that have one connection for all callers took a round trip for each GET of a popular key."""
+    reader, writer = await door.connect()
+    writer.write(b"SET k 7\r\n" + b"GET k\r\nSTRLEN k\r\nEXISTS k\r\n" * 50 + b"INCR k\r\nGET k\r\n")
+    expected = b"+OK\r\n" + b"$1\r\n7\r\n:1\r\n:1\r\n" * 50 + b":8\r\n$1\r\n8\r\n"
+    assert await reader.readexactly(len(expected)) == expected
+    assert door.host.submitted == 4
+
+
+@pytest.mark.parametrize("serial", [False, True])
+@pytest.mark.parametrize("seed", range(10))
+async def test_whatever_the_engine_does_first_the_answers_are_those_of_one_command_after_the_other(
+    door: Door, seed: int, serial: bool
+) -> None:
+    rng, host = random.Random(seed), door.host
+    forms = ("GET {}", "GET {}", "INCR {}", "SETNX {} 5", "DEL {}", "GETDEL {}", "DEL {} {}", "MGET {} {}", "ECHO {}")
+    commands = [f"{rng.choice(forms)}\r\n".format(*rng.choices("abcd", k=2)).encode() for _ in range(300)]
+    door.sessions.serial = serial
+    reader, writer = await door.connect()
+    expected = b""
+    for command in commands:
+        writer.write(command + b"PING\r\n")
+        expected += (await reader.readuntil(b"+PONG\r\n")).removesuffix(b"+PONG\r\n")
+    host.values.clear()
+    host.held_keys |= {b"a", b"b", b"c", b"d"}
+    writer.write(b"".join(commands))
+    writer.write_eof()
+    answers = asyncio.create_task(reader.read())
+    most = 0
+    async with asyncio.timeout(60):
+        while not answers.done():
+            most = max(most, len(host.held))
+            if keys := [operation.key for operation in host.held]:
+                host.answer([host.held.pop(keys.index(rng.choice(keys)))])
+            await asyncio.sleep(0)
+    assert answers.result() == expected
+    assert (most == 2) == serial, "one command has two keys at the most"

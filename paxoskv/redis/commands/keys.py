@@ -10,11 +10,11 @@ from paxoskv.redis.session import Session
 _EMBEDDED_BYTES_MAX = 44
 
 
-def _delete(session: Session, arguments: Arguments) -> Plan:
+def _delete(session: Session, arguments: Arguments) -> One | Plan:
     return counting(arguments, DELETE, lambda result: result.status == OK, changes=True)
 
 
-def _exists(session: Session, arguments: Arguments) -> Plan:
+def _exists(session: Session, arguments: Arguments) -> One | Plan:
     return counting(arguments, GET, lambda result: result.value is not None, changes=False)
 
 

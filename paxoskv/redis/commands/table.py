@@ -27,6 +27,7 @@ WINDOW_LARGE: Final = 256
 TOO_LONG: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
 
+_DELETIONS: Final = frozenset((operations.DELETE, operations.TAKE))
 ONE_KEY: Final = (1, 1, 1)
 NO_KEY: Final = (0, 0, 0)
 ALL_KEYS: Final = (1, -1, 1)
@@ -39,12 +40,13 @@ class Refusal(Exception):
 class Call:
     """A command that was not answered yet, as its connection keeps it."""
 
-    __slots__ = ("protocol", "reply", "silent")
+    __slots__ = ("deletes", "protocol", "reply", "silent")
 
     def __init__(self, reply: bytes | None = None) -> None:
         self.reply = reply
         """Once it is known."""
         self.protocol = 2
+        self.deletes = False
         self.silent = False
         """Nobody wants to know the reply."""
 
@@ -58,6 +60,7 @@ class One(Call):
     def __init__(self, operation: Operation, finish: Callable[[Result, int], bytes]) -> None:
         self.reply = None
         self.silent = False
+        self.deletes = operation.kind in _DELETIONS
         self.key = operation.key
         self.operation = operation
         self.finish = finish
@@ -71,6 +74,7 @@ class Plan(Call):
 
     def __init__(self, operations: list[Operation], finish: Finish) -> None:
         super().__init__()
+        self.deletes = operations[0].kind in _DELETIONS
         self.keys: Sequence[bytes] = ()
         """On which later commands wait for it."""
         self.operations = operations
@@ -381,8 +385,10 @@ def each_key(kind: int) -> Callable[[Arguments], list[Operation]]:
     return lambda keys: [Operation(kind, key) for key in keys]
 
 
-def counting(keys: Arguments, kind: int, counts: Callable[[Result], bool], changes: bool) -> Plan:
+def counting(keys: Arguments, kind: int, counts: Callable[[Result], bool], changes: bool) -> One | Plan:
     """The plan of a command that answers for how many keys something holds; `changes`: of those it has changed."""
+    if len(keys) == 1:
+        return One(Operation(kind, keys[0]), lambda result, _: replies.ONE if counts(result) else replies.ZERO)
     count = 0
 
     def take(results: list[Result], protocol: int) -> bytes | None:

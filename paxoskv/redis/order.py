@@ -1,0 +1,109 @@
+"""When each command of one connection may begin.
+
+Redis does one after the other. Here that would be a round trip to a majority for each, so they run side by side, but:
+
+- On one key they keep their order, and a client sees its own writes. Unconditional changes go together all the same,
+  since an engine makes them in the order in which it is given them; reads that have waited together are one read.
+- A deletion waits for all earlier commands but deletions, since it may release a lock that guards them.
+
+A command of one key that waits is overtaken by those on other keys. Nothing waits for a later command.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.core.operations import GET, Operation
+from paxoskv.redis.commands.table import Call, One
+
+OPERATION_S_MAX: Final = 3.0
+"""An operation that is not decided by then is answered with an error: redis-py takes five seconds of silence
+for a reason to send it again."""
+EXCLUSIVE: Final = -1
+_UNDER_WAY: Final = Operation(GET, b"")
+
+
+class Order:
+    """Of the `calls` of a `connection`, which is told the results; `now` gives seconds."""
+
+    def __init__(self, connection: object, calls: deque[Call], now: Callable[[], float]) -> None:
+        self.busy: dict[bytes, int] = {}
+        """Keys that commands have, and how many unconditional changes these are; or EXCLUSIVE."""
+        self.behind: dict[bytes, deque[One]] = {}
+        """Commands that wait for a busy key, in their order."""
+        self.deletions: set[One] = set()
+        """That have their key, and wait for earlier commands."""
+        self.begun: list[Operation] = []
+        """For the engine."""
+        self._connection = connection
+        self._calls = calls
+        self._now = now
+
+    def add(self, call: One, now: float) -> None:
+        """Begin the latest of the calls, or have it wait."""
+        if call.key in self.behind or not self._take_key(call, now):
+            self.behind.setdefault(call.key, deque()).append(call)
+
+    def _take_key(self, call: One, now: float) -> bool:
+        operation = call.operation
+        count = self.busy.get(call.key, 0)
+        if count >= 0 and operation.condition is None and operation.kind != GET and not call.deletes:
+            self.busy[call.key] = count + 1
+        elif count:
+            return False
+        else:
+            self.busy[call.key] = EXCLUSIVE
+            if call.deletes:
+                self.deletions.add(call)
+                return True
+        self._begin(call, call, now)
+        return True
+
+    def _begin(self, call: One, waiting: One | list[One], now: float) -> None:
+        operation = call.operation
+        operation.deadline = now + OPERATION_S_MAX
+        operation.reply = (self._connection, waiting)
+        # In a circle, the two would live until the collector comes: a tenth of all work under load.
+        call.operation = _UNDER_WAY
+        self.begun.append(operation)
+
+    def done(self, key: bytes) -> None:
+        """A command gives the key back."""
+        count = self.busy.pop(key)
+        if count > 1:
+            self.busy[key] = count - 1
+        elif key in self.behind:
+            self._go_on(key, self.behind[key], self._now())
+
+    def _go_on(self, key: bytes, waiting: deque[One], now: float) -> None:
+        reads: list[One] = []
+        while waiting and waiting[0].operation.kind == GET:
+            reads.append(waiting.popleft())
+        if reads:
+            self.busy[key] = EXCLUSIVE
+            self._begin(reads[0], reads, now)
+        while waiting and self._take_key(waiting[0], now):
+            waiting.popleft()
+        if not waiting:
+            del self.behind[key]
+
+    @property
+    def may_delete(self) -> bool:
+        """Whether a deletion that comes now has nothing to wait for."""
+        return all([call.deletes or call.reply is not None for call in self._calls])
+
+    def begin_deletions(self) -> None:
+        """Those that have nothing to wait for any more."""
+        now = self._now()
+        for call in self._calls:
+            if not call.deletes and call.reply is None:
+                return
+            if type(call) is One and call in self.deletions:
+                self.deletions.remove(call)
+                self._begin(call, call, now)
+
+    def close(self) -> None:
+        """What is under way goes on; nothing else is begun for somebody who is gone."""
+        self.behind.clear()
+        self.deletions.clear()
+        self._connection = None  # Which need not wait for the garbage collector.
