@@ -52,7 +52,7 @@ class Follower:
         self._verified = 0
         """The log equals that of this term's leader up to here."""
         self._leader_committed = 0
-        self._lag = Lag()
+        self._lag = Lag(context.timing.lag_s)
         self._round = 0
         """The leader's last read round."""
         self._answer_at_once = False
@@ -240,11 +240,11 @@ class Follower:
         elif self._leader_committed > self._log.last_index and self._journal.hangs:
             # It is sent few entries beyond those that it acknowledges, so what it would answer comes to it no more.
             origin.refuse(HANGING)
-        elif context.now - self._lag.timed_since > context.timing.lag_s:
+        elif self._lag.is_late(context.now):
             origin.refuse(BEHIND)
         else:
             origin.request(self._request_read)
-            if self._verified and context.now - self._lag.current_at <= context.timing.lag_s:
+            if self._verified and self._lag.keeps_up(context.now):
                 origin.forward(leader, election.term)
         match = min(self._journal.durable_index, self._verified)
         if (self._answer_at_once or match > self._answered) and election.is_durable:

@@ -11,18 +11,28 @@ _NEVER: Final = float("-inf")
 class Lag:
     """One index at a time is timed, from when it is known to be committed until it is applied."""
 
-    def __init__(self) -> None:
-        self.current_at = _NEVER
-        """All that was known to be committed then is applied."""
-        self.timed_since = _NEVER
+    def __init__(self, lag_s: float) -> None:
+        self._lag_s = lag_s
         self._timed = 0
+        self._timed_since = _NEVER
+        self._in_time_at = _NEVER
+        """When one was last applied within `lag_s`."""
 
     def observe(self, committed: int, applied: int, now: float) -> None:
         """How the leader's log and the own records stand."""
         if applied >= self._timed:
-            self.current_at = now if applied >= committed else self.timed_since
-            self._timed, self.timed_since = committed, now
+            if applied >= committed or not self.is_late(now):
+                self._in_time_at = now
+            self._timed, self._timed_since = committed, now
+
+    def is_late(self, now: float) -> bool:
+        """The index that is timed has taken too long."""
+        return now - self._timed_since > self._lag_s
+
+    def keeps_up(self, now: float) -> bool:
+        """The one before it has not. After a start, neither holds until one has been timed."""
+        return now - self._in_time_at <= self._lag_s
 
     def leader_changed(self) -> None:
         """The time without a leader is not held against the index that was timed."""
-        self._timed, self.timed_since = 0, self.current_at
+        self._timed, self._timed_since = 0, _NEVER

@@ -42,10 +42,12 @@ def test_a_write_is_kept_back_until_it_is_clear_whether_the_node_keeps_up(
     assert cluster.run(3, Operation(GET, b"k")).value == value
 
 
-def test_who_is_always_a_little_behind_forwards_at_once() -> None:
+@pytest.mark.parametrize("steps", [1, 3])
+def test_who_is_always_a_little_behind_forwards_at_once(steps: int) -> None:
+    """Kept back, writes had too little of their time left, and ended in doubt."""
     cluster = Cluster()
     cluster.elect(1)
-    keys = [b"%d" % number for number in range(10)]
+    keys = [b"%d" % number for number in range(20)]
     for key in keys:
         cluster.run(3, Operation(PUT, key, b"v"))
     cluster.checkpoint(3)
@@ -54,7 +56,7 @@ def test_who_is_always_a_little_behind_forwards_at_once() -> None:
     cluster.settle()
     engine = cluster.engine(3)
     disk = cluster.nodes[3].disk
-    for before, key in zip([None, *keys], keys, strict=False):
+    for before, key in zip([*[None] * steps, *keys], keys, strict=False):
         cluster.submit(3, Operation(APPEND, key, b"w"))
         assert cluster.of(3, 1, messages.Forward)
         without_loads(cluster, 0.4)
