@@ -22,7 +22,7 @@ class _Mean:
 
 
 class StoredSizes:
-    """Large records are remembered as they leave memory. Any other is taken to be like the others that were loaded."""
+    """Large records are remembered as they leave memory."""
 
     def __init__(self, is_empty: bool) -> None:
         """`is_empty`: storage has no records."""
@@ -30,7 +30,7 @@ class StoredSizes:
         """By the checksum of the key, which may be long."""
         self._has_all = is_empty
         self._loaded = _Mean()
-        self._unforeseen = _Mean()
+        self._small = _Mean()
 
     @property
     def mean(self) -> int:
@@ -38,10 +38,10 @@ class StoredSizes:
         return int(self._loaded.value)
 
     def of(self, key: bytes) -> int | None:
-        """What to expect of the key's record; None if there is nothing to go by."""
+        """What to expect of the key's record; None if it may be a large one that is not remembered."""
         if self._large and (size := self._large.get(crc32(key))):
             return size
-        return int(self._unforeseen.value) if self._has_all or self._unforeseen.samples else None
+        return int(self._small.value) if self._has_all else None
 
     def evicted(self, key: bytes, size: int) -> None:
         """A record of more than `LARGE_RECORD_BYTES` has left memory."""
@@ -54,4 +54,4 @@ class StoredSizes:
         """Storage has brought a record."""
         self._loaded.add(size)
         if not (self._large and self._large.pop(crc32(key), 0)):
-            self._unforeseen.add(size)
+            self._small.add(size)

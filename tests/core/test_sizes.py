@@ -3,13 +3,19 @@
 from paxoskv.core.sizes import StoredSizes
 
 
-def test_what_was_remembered_says_nothing_of_others_and_is_forgotten_when_it_is_back() -> None:
-    sizes = StoredSizes(is_empty=False)
+def test_a_large_one_is_remembered_until_it_is_back() -> None:
+    sizes = StoredSizes(is_empty=True)
     sizes.evicted(b"large", 50_000)
-    assert (sizes.of(b"large"), sizes.of(b"other")) == (50_000, None)
+    assert (sizes.of(b"large"), sizes.of(b"other")) == (50_000, 0)
     sizes.loaded(b"small", 100)
     sizes.loaded(b"large", 50_000)
-    assert (sizes.of(b"large"), sizes.of(b"other"), sizes.mean) == (100, 100, 25_050)
+    assert (sizes.of(b"large"), sizes.mean) == (100, 25_050)
+
+
+def test_after_a_restart_one_small_record_says_nothing_of_others() -> None:
+    sizes = StoredSizes(is_empty=False)
+    sizes.loaded(b"small", 100)
+    assert sizes.of(b"other") is None
 
 
 def test_what_there_is_no_room_to_remember_is_not_taken_for_small() -> None:
