@@ -4,7 +4,8 @@ Redis does one after the other. Here that would be a round trip to a majority fo
 
 - On one key they keep their order, and a client sees its own writes. Unconditional changes go together all the same,
   since an engine makes them in the order in which it is given them; reads that have waited together are one read.
-- A deletion waits for all earlier commands but deletions, since it may release a lock that guards them.
+- A deletion waits for all earlier commands but deletions, since it may release a lock that guards them; unless
+  its key is changed unconditionally next, as no lock is.
 
 A command of one key that waits is overtaken by those on other keys. Nothing waits for a later command.
 """
@@ -31,7 +32,7 @@ class Order:
         """Keys that commands have, and how many unconditional changes these are; or EXCLUSIVE."""
         self.behind: dict[bytes, deque[One]] = {}
         """Commands that wait for a busy key, in their order."""
-        self.deletions: set[One] = set()
+        self.deletions: dict[bytes, One] = {}
         """That have their key, and wait for earlier commands."""
         self.begun: list[Operation] = []
         """For the engine."""
@@ -47,14 +48,17 @@ class Order:
     def _take_key(self, call: One, now: float) -> bool:
         operation = call.operation
         count = self.busy.get(call.key, 0)
-        if count >= 0 and operation.condition is None and operation.kind != GET and not call.deletes:
+        is_change = operation.condition is None and operation.kind != GET and not call.deletes
+        if is_change and count >= 0:
             self.busy[call.key] = count + 1
         elif count:
+            if is_change and (deletion := self.deletions.pop(call.key, None)) is not None:
+                self._begin(deletion, deletion, now)
             return False
         else:
             self.busy[call.key] = EXCLUSIVE
             if call.deletes:
-                self.deletions.add(call)
+                self.deletions[call.key] = call
                 return True
         self._begin(call, call, now)
         return True
@@ -98,8 +102,8 @@ class Order:
         for call in self._calls:
             if not call.deletes and call.reply is None:
                 return
-            if type(call) is One and call in self.deletions:
-                self.deletions.remove(call)
+            if type(call) is One and self.deletions.get(call.key) is call:
+                del self.deletions[call.key]
                 self._begin(call, call, now)
 
     def close(self) -> None:

@@ -80,7 +80,7 @@ class Host:
 
     def _evaluate(self, operation: Operation) -> Result:
         value, version, expires_at = self.values.get(operation.key, (None, 0, 0))
-        done = evaluate(operation, value, version, expires_at, self.value_bytes_max)
+        done = evaluate(operation, value, 0 if value is None else version, expires_at, self.value_bytes_max)
         if done.effect:
             value, version, expires_at = self.values[operation.key] = done.value, version + 1, done.expires_at
         return Result(done.status, done.result, version, expires_at)
@@ -697,7 +697,7 @@ async def test_a_lock_is_not_released_before_what_it_guards_is_done(door: Door, 
     host.values[b"lock"] = b"token", 1, 0
     host.held_keys.add(b"data")
     reader, writer = await door.connect()
-    writer.write(b"SET quick 1\r\n%b\r\n%b\r\nINCR lock\r\nPING\r\n" % (before, release))
+    writer.write(b"SET quick 1\r\n%b\r\n%b\r\nSETNX lock 1\r\nPING\r\n" % (before, release))
     assert await reader.readline() == b"+OK\r\n"
     await asyncio.sleep(0)
     assert host.values[b"lock"][0] == b"token"
@@ -717,6 +717,18 @@ async def test_deletions_go_together_and_hold_up_nothing_else(door: Door) -> Non
     await eventually(lambda: len(host.held) == 101)
     host.release()
     assert await reader.readexactly(410) == b"+OK\r\n" + b":0\r\n" * 100 + b"+OK\r\n"
+
+
+async def test_keys_that_are_deleted_to_be_set_anew_do_not_wait_for_each_other(door: Door) -> None:
+    host = door.host
+    host.held_keys |= {b"a", b"b"}
+    reader, writer = await door.connect()
+    writer.write(b"DEL a\r\nSET a 1\r\nDEL b\r\nINCR b\r\nDEL lock\r\n")
+    await eventually(lambda: bool(host.held))
+    begun = host.submitted
+    host.release()
+    assert await reader.readexactly(21) == b":0\r\n+OK\r\n:0\r\n:1\r\n:0\r\n"
+    assert begun == 2
 
 
 async def test_reads_that_wait_for_one_key_share_an_operation(door: Door) -> None:
