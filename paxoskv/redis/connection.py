@@ -361,7 +361,7 @@ class RedisConnection(asyncio.Protocol):
             )
             self._order.done(waiting.key)
         elif type(waiting) is list:
-            for read in waiting:
+            for read in self._order.share(waiting, result):
                 read.reply = failure(result) or read.finish(result, read.protocol)
             self._order.done(waiting[0].key)
         else:

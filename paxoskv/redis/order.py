@@ -15,12 +15,14 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.core.operations import GET, Operation
+from paxoskv.core.results import Result
 from paxoskv.redis.commands.table import Call, One
 
 OPERATION_S_MAX: Final = 3.0
 """An operation that is not decided by then is answered with an error: redis-py takes five seconds of silence
 for a reason to send it again."""
 EXCLUSIVE: Final = -1
+_SHARED_BYTES: Final = 1024 * 1024
 _UNDER_WAY: Final = Operation(GET, b"")
 
 
@@ -70,6 +72,14 @@ class Order:
         # In a circle, the two would live until the collector comes: a tenth of all work under load.
         call.operation = _UNDER_WAY
         self.begun.append(operation)
+
+    def share(self, reads: list[One], result: Result) -> list[One]:
+        """Which of these the result is for. Each makes a copy: where those would be large, the rest wait again."""
+        value = result.value
+        count = max(1, _SHARED_BYTES // len(value)) if type(value) is bytes and value else len(reads)
+        if count < len(reads) and self._connection is not None:
+            self.behind.setdefault(reads[0].key, deque()).extendleft(reversed(reads[count:]))
+        return reads[:count]
 
     def done(self, key: bytes) -> None:
         """A command gives the key back."""

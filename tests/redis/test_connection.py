@@ -731,6 +731,18 @@ async def test_keys_that_are_deleted_to_be_set_anew_do_not_wait_for_each_other(d
     assert begun == 2
 
 
+async def test_one_read_makes_few_copies_of_a_large_value(door: Door) -> None:
+    """The engine, which bounds what clients are owed, knows of one."""
+    value = b"x" * 300_000
+    door.host.values[b"k"] = value, 1, 0
+    reader, writer = await door.connect()
+    writer.write(b"GET k\r\n" * 31 + b"DEL k\r\n")
+    expected = b"$300000\r\n%b\r\n" % value * 31 + b":1\r\n"
+    is_right = await reader.readexactly(len(expected)) == expected
+    assert is_right
+    assert door.host.submitted == 1 + 10 + 1
+
+
 async def test_reads_that_wait_for_one_key_share_an_operation(door: Door) -> None:
     """Clients that have one connection for all callers took a round trip for each GET of a popular key."""
     reader, writer = await door.connect()
