@@ -102,7 +102,7 @@ def _hot_key(results: Results) -> str:
 
 
 def _first(results: Results, pairs: list[tuple[str, float]]) -> str:
-    return results.title(pairs[0][0])
+    return " and ".join(results.title(name) for name, value in pairs if value == pairs[0][1])
 
 
 def _distance(results: Results) -> str:

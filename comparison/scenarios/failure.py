@@ -18,6 +18,7 @@ _FAULTS: Final = {
 _CLIENTS: Final = 60
 _TIMEOUT_S: Final = 1.0
 _BIN_S: Final = 0.01
+_AT_FAULT_BINS: Final = 10
 
 
 class Failure(Scenario):
@@ -97,13 +98,14 @@ class Failure(Scenario):
                         results.title(system),
                         number(figures["before_per_s"]),
                         f"{number(figures['nobody_ms'])} ({number(worst)})",
+                        *_worst_silences([record["data"] for record in results.select(self.name, system, fault=fault)]),
                         "" if kept is None else f"{kept:.0%}",
                         number(results.median(self.name, system, "longest_gap_ms", fault=fault)),
                         number(figures["errors_count"]),
                     ]
                 )
-            head = ["", "writes/s before", "nobody is answered, ms (worst)", "throughput meanwhile"]
-            head += ["longest gap of one client, ms", "errors"]
+            head = ["", "writes/s before", "nobody is answered, ms (worst)", "worst at the fault", "worst before it"]
+            head += ["throughput meanwhile", "longest gap of one client, ms", "errors"]
             tables.append(f"When {_FAULTS[fault]}:\n\n" + table(head, rows))
         notes = [
             f"{_CLIENTS} clients write, each through a node of its own; who gets no answer within {_TIMEOUT_S:g} s "
@@ -111,7 +113,10 @@ class Failure(Scenario):
             "a node refuses at once counts as an error, too. A disk hangs by `fsfreeze` on "
             "a file system that its node has for itself. PySyncObj never waits for a disk, so that was not asked of "
             "it; its clients live in its nodes, and die and pause with them. Gryadka's nodes are acceptors, its "
-            "proposers are with the clients. Election timeouts are each system's defaults."
+            "proposers are with the clients. Election timeouts are each system's defaults.",
+            "*Nobody is answered* is the longest silence from the fault to the end of the run, whatever its cause. "
+            f"*At the fault* is one that begins within {_AT_FAULT_BINS * _BIN_S:g} s of it; *before it* shows how long "
+            "silences get without any.",
         ]
         return Section(self._answer(results, systems, faults), tables, [self._plot(results, systems, faults)], notes)
 
@@ -176,20 +181,36 @@ def _smoothed(values: list[float], width: int = 10) -> list[float]:
     return [(sums[high] - sums[low]) / (high - low) for low, high in bounds]
 
 
+def silence_ms(ok: list[int], begun_within: int | None = None) -> float:
+    """The longest time without an answer in a timeline; of those that begin in its first so many bins."""
+    longest = run = 0
+    for index, count in enumerate(ok):
+        if not run and begun_within is not None and index >= begun_within:
+            break
+        run = 0 if count else run + 1
+        longest = max(longest, run)
+    return longest * _BIN_S * 1000
+
+
+def _worst_silences(runs: list[dict[str, Any]]) -> list[str]:
+    """At the fault, and before it."""
+    timelines = [(run["timeline"]["ok"], int(run["fault_s"] / _BIN_S)) for run in runs]
+    return [
+        number(max(silence_ms(ok[first:], _AT_FAULT_BINS) for ok, first in timelines)),
+        number(max(silence_ms(ok[first // 4 : first]) for ok, first in timelines)),
+    ]
+
+
 def _judge(ok: list[int], fault_s: float, undone_s: float) -> dict[str, float]:
     """What a timeline, as long as the load, says about a fault between these moments."""
     first, last = int(fault_s / _BIN_S), int(undone_s / _BIN_S)
     before = ok[first // 4 : first]
-    longest = run = 0
-    for count in ok[first:]:
-        run = 0 if count else run + 1
-        longest = max(longest, run)
     level = sum(before) / max(1, len(before)) / _BIN_S
     during = sum(ok[first:last]) / max(1, last - first) / _BIN_S
     return {
         "fault_s": fault_s,
         "undone_s": undone_s,
         "before_per_s": level,
-        "nobody_ms": longest * _BIN_S * 1000,
+        "nobody_ms": silence_ms(ok[first:]),
         "kept": during / level if level else 0.0,
     }
