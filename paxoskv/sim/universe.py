@@ -38,7 +38,7 @@ _LIFETIMES_MS: Final = (0, 1, 3, 10, 50, 1000)
 _CLIENT_PATIENCE_S: Final = 0.1
 # Bounds on what has to happen once everything is healed, in virtual seconds.
 _PROBE_S_MAX: Final = 5.0
-_PROBES_MAX: Final = 20
+_CATCHING_UP_S_MAX: Final = 100.0
 _PROBE_PAUSE_S: Final = 0.5
 _SETTLED_S_MAX: Final = 60.0
 _LATE_S_MAX: Final = 1.0
@@ -495,9 +495,9 @@ class Universe:
         # Where there are snapshots, one may carry a node past an operation, and it never knows what came of that; and a
         # node that is catching up with the log refuses its clients until it has.
         call = self._wait(ask())
-        tries = 1 if self._mode.leads is None else _PROBES_MAX
-        while call.outcome != OK and tries > 1:
-            tries -= 1
+        # By time, not by tries: who refuses at once needs as long as who lets calls time out.
+        until = self.timeline.now + _CATCHING_UP_S_MAX
+        while call.outcome != OK and self._mode.leads is not None and self.timeline.now < until:
             self.timeline.run(self.timeline.now + _PROBE_PAUSE_S)
             call = self._wait(ask())
         return call

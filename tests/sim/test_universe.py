@@ -45,7 +45,8 @@ UNMENDED = {
 # 109331: no fault of the engine: a node was catching up, an entry in a round trip, and was not given the time.
 # 118407: nor here: a node came to lead in a term that was past already, without what the next one had committed.
 # 460886: nor here: a node that was three entries behind refused a scan, which was not tried again as other calls are.
-RAFT_REGRESSIONS = (17, 122, 500, 2630, 73318, 102221, 109331, 118407, 460886)
+# 1134, 1915: nor here: a node that refused at once while it caught up was given a tenth of the time.
+RAFT_REGRESSIONS = (17, 122, 500, 1134, 1915, 2630, 73318, 102221, 109331, 118407, 460886)
 
 
 @pytest.mark.parametrize("mode", MODES)
