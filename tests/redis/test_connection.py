@@ -546,20 +546,27 @@ async def test_a_command_of_very_many_keys_leaves_the_others_their_turn(door: Do
     keys = [b"%06d" % number for number in range(20_000)]
     most_alive = most_submitted = 0
 
+    def alive() -> int:
+        return sum(type(each) is Operation for each in gc.get_objects())
+
+    gc.collect()
+    of_other_tests = alive()
+
     def judge(operation: Operation) -> None:
         nonlocal most_alive
         if operation.key[-3:] == b"000":
-            most_alive = max(most_alive, sum(type(each) is Operation for each in gc.get_objects()))
+            most_alive = max(most_alive, alive() - of_other_tests)
 
     host.judge = judge
     reader, writer = await door.connect()
-    writer.write(encoded(name, *keys) + encoded(b"PING"))
-    answer = asyncio.ensure_future(reader.readuntil(b"+PONG\r\n"))
+    writer.write(encoded(name, *keys) + encoded(b"QUIT"))
+    answer = asyncio.ensure_future(reader.read())
     before = 0
     while not answer.done():
         await asyncio.sleep(0)
         most_submitted = max(most_submitted, host.submitted - before)
         before = host.submitted
+    assert answer.result().endswith(b"+OK\r\n")
     assert host.submitted == (10_000 if name == b"MSET" else 20_000)
     assert most_submitted <= 1024
     assert most_alive < 3000
