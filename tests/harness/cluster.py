@@ -88,7 +88,7 @@ class Cluster:
         self.now = 0.0
         self.rng = random.Random(seed)
         self.timing = timing
-        self.trace = trace or (lambda line: None)
+        self._trace = trace
         self.cache_bytes = cache_bytes
         self.sweeps = sweeps
         self.capacity = capacity
@@ -101,6 +101,11 @@ class Cluster:
         self.nodes = {number: Node(number) for number in range(1, nodes + 1)}
         for number in self.nodes:
             self.restart(number)
+
+    def trace(self, line: str, *parts: object) -> None:
+        """Put together only if somebody reads it: a part may hold megabytes."""
+        if self._trace is not None:
+            self._trace(line.format(*parts))
 
     def engine(self, number: int) -> PaxosEngine:
         engine = self.nodes[number].engine
@@ -137,7 +142,7 @@ class Cluster:
                 engine.loaded({key: disk.records.get(key) for key in missing}, self.now)
         node.engine = engine
         node.seen = {}
-        self.trace(f"restart {number}")
+        self.trace("restart {}", number)
         for other in self.nodes.values():
             if other.engine is not None and other is not node:
                 engine.peer_up(other.number, other.disk.incarnation, self.now)
@@ -159,7 +164,7 @@ class Cluster:
         node.read.clear()
         node.checkpoint = None
         node.engine = None
-        self.trace(f"crash {number}")
+        self.trace("crash {}", number)
         for other in self.nodes.values():
             if other.engine is not None:
                 other.engine.peer_lost(number, self.now)
@@ -196,26 +201,26 @@ class Cluster:
             for message in effects.sends[target]:
                 for frame in peer.pack_frames(header, [paxos.CODEC.encode(message)], LIMIT * 4):
                     self.packets.append(Packet(number, target, message, frame))
-                    self.trace(f"{number}->{target} {message}")
+                    self.trace("{}->{} {}", number, target, message)
         if effects.journal:
             node.disk.queued.append((effects.sequence, [paxos.CODEC.encode(message) for message in effects.journal]))
         for operation, result in effects.answers:
             assert type(operation.reply) is not Inner, "what the engine asked itself, it answers to itself"
             self.answers.append((operation, result))
-            self.trace(f"{number} answers {operation} {result}")
+            self.trace("{} answers {} {}", number, operation, result)
         assert not node.engine.records.resident.keys() & set(effects.loads), "what is in memory is newer than storage"
         node.loads.extend(effects.loads)
         node.scans.extend(effects.scans)
 
     def scan(self, number: int, operation: ScanOperation) -> None:
         """Submit a scan."""
-        self.trace(f"submit {number} {operation}")
+        self.trace("submit {} {}", number, operation)
         self.engine(number).scan(operation, self.now)
         self.turn(number)
 
     def submit(self, number: int, *operations: Operation) -> None:
         for operation in operations:
-            self.trace(f"submit {number} {operation}")
+            self.trace("submit {} {}", number, operation)
         self.engine(number).submit(operations, self.now)
         self.turn(number)
 
@@ -240,7 +245,7 @@ class Cluster:
             node.seen[header.sender] = header.incarnation
             node.engine.peer_up(header.sender, header.incarnation, self.now)
         node.engine.receive(header.sender, [paxos.CODEC.decode(message) for message in encoded], self.now)
-        self.trace(f"{packet.target} has {packet.source}'s {packet.message}")
+        self.trace("{} has {}'s {}", packet.target, packet.source, packet.message)
         return True
 
     def commit(self, number: int) -> bool:
@@ -249,7 +254,7 @@ class Cluster:
         if node.engine is None or not node.disk.queued:
             return False
         sequence = node.disk.committed = self._commit_row(node)
-        self.trace(f"{number} committed {sequence}")
+        self.trace("{} committed {}", number, sequence)
         node.engine.committed(sequence, self.now)
         self.turn(number)
         return True
@@ -320,7 +325,7 @@ class Cluster:
         if self.watch is not None:
             rows = [[paxos.CODEC.decode(encoded) for encoded in row] for row in disk.rows]
             self.watch.trimmed(node.number, disk.records, rows)
-        self.trace(f"{node.number} ends a checkpoint")
+        self.trace("{} ends a checkpoint", node.number)
 
     def checkpoint(self, number: int) -> None:
         """Fold everything, and forget the journal rows that are committed."""

@@ -175,7 +175,7 @@ class Cluster:
     ) -> None:
         self.now = 0.0
         self.rng = random.Random(seed)
-        self.trace = trace or (lambda line: None)
+        self._trace = trace
         self.scan_records = 3
         self.packets: list[Packet] = []
         self.answers: list[tuple[Operation, Result]] = []
@@ -201,6 +201,11 @@ class Cluster:
         if start:
             for number in self.nodes:
                 self.restart(number)
+
+    def trace(self, line: str, *parts: object) -> None:
+        """Put together only if somebody reads it: a part may hold megabytes."""
+        if self._trace is not None:
+            self._trace(line.format(*parts))
 
     def engine(self, number: int) -> RaftEngine:
         engine = self.nodes[number].engine
@@ -235,7 +240,7 @@ class Cluster:
         node.led = None
         node.view = disk.view.copy()
         node.checked = engine.machine.applied
-        self.trace(f"restart {number}")
+        self.trace("restart {}", number)
         for other in self.nodes.values():
             if other.engine is not None and other is not node:
                 engine.peer_up(other.number, other.disk.incarnation, self.now)
@@ -259,7 +264,7 @@ class Cluster:
         node.scans.clear()
         node.checkpoint = None
         node.engine = None
-        self.trace(f"crash {number}")
+        self.trace("crash {}", number)
         if notice:
             for other in self.nodes.values():
                 if other.engine is not None:
@@ -279,19 +284,19 @@ class Cluster:
             for message in effects.sends[target]:
                 for frame in peer.pack_frames(header, [raft.CODEC.encode(message)], LIMIT * 4):
                     self.packets.append(Packet(number, target, message, frame))
-                    self.trace(f"{number}->{target} {message}")
+                    self.trace("{}->{} {}", number, target, message)
         if effects.journal:
             row = [raft.CODEC.encode(message) for message in effects.journal]
             node.disk.queued.append((effects.sequence, row, effects.journal))
         for operation, result in effects.answers:
             self.answers.append((operation, result))
-            self.trace(f"{number} answers {operation} {result}")
+            self.trace("{} answers {} {}", number, operation, result)
         node.loads.extend(effects.loads)
         node.scans.extend(effects.scans)
 
     def submit(self, number: int, *operations: Operation) -> None:
         for operation in operations:
-            self.trace(f"submit {number} {operation}")
+            self.trace("submit {} {}", number, operation)
         self.engine(number).submit(operations, self.now)
         self.turn(number)
 
@@ -311,7 +316,7 @@ class Cluster:
             node.seen[header.sender] = header.incarnation
             node.engine.peer_up(header.sender, header.incarnation, self.now)
         node.engine.receive(header.sender, [raft.CODEC.decode(message) for message in encoded], self.now)
-        self.trace(f"{packet.target} has {packet.source}'s {type(packet.message).__name__}")
+        self.trace("{} has {}'s {}", packet.target, packet.source, type(packet.message).__name__)
         self.turn(packet.target)
 
     def commit(self, number: int) -> bool:
@@ -320,7 +325,7 @@ class Cluster:
         if node.engine is None or not node.disk.queued:
             return False
         sequence = node.disk.commit_one()
-        self.trace(f"{number} committed {sequence}")
+        self.trace("{} committed {}", number, sequence)
         node.engine.committed(sequence, self.now)
         self.turn(number)
         return True
@@ -359,7 +364,7 @@ class Cluster:
         disk = node.disk
         boundary = disk.trimmed + len(disk.rows)
         engine.begin_checkpoint(0)
-        self.trace(f"{node.number} begins a checkpoint")
+        self.trace("{} begins a checkpoint", node.number)
         yield
         while records := engine.checkpoint_slice(2):
             disk.fold(records)
@@ -367,7 +372,7 @@ class Cluster:
             self.turn(node.number)
             yield
         disk.trim(boundary)
-        self.trace(f"{node.number} ends a checkpoint")
+        self.trace("{} ends a checkpoint", node.number)
 
     def checkpoint(self, number: int) -> None:
         """Fold everything, and forget the journal rows that are committed."""
