@@ -15,6 +15,7 @@ const LABELS = {
   Relay: (m) => (m.operations.length > 1 ? `do ${m.operations.length} for me` : `do: ${shown(m.operations[0], 12)}`),
   Pages: () => "which keys?",
   Page: (m) => plural(m.keys.length, "key"),
+  Evaluated: () => "results",
   RelayAnswer: () => "done",
   MayForget: (m) => `forget ${shown(m.key, 8)}?`,
   Forget: (m) => `forget ${shown(m.key, 8)}`,

@@ -7,7 +7,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos.chain import PREPARING, Chain, Flight
-from paxoskv.paxos.messages import Proposals
+from paxoskv.paxos.messages import Evaluated, Proposals
 from paxoskv.paxos.records import Record
 
 # How a batch and the own acceptor go together.
@@ -87,6 +87,7 @@ class Outbox:
 
     __slots__ = (
         "bytes",
+        "evaluated",
         "flights",
         "group",
         "keys",
@@ -106,6 +107,7 @@ class Outbox:
         self.solo_prepares: SoloPrepares | None = None
         self.flights: list[Flight] = []
         self.solo_steps: SoloSteps | None = None
+        self.evaluated: list[Evaluated] = []
         # All Accepts.
         self.keys: list[bytes] = []
         self.versions: list[int] = []

@@ -130,6 +130,11 @@ class Chain:
         """There is nothing to be done on it."""
         return not (self.waiting or self.flights or self.unresolved or self.relayed)
 
+    def own_operations(self) -> list[Operation]:
+        """Those of this node, wherever they are."""
+        found = [operation for flight in self.flights for operation, _ in flight.answers]
+        return found + self.unresolved + self.waiting
+
     def has_relay(self, origin: int, number: int) -> bool:
         """It has taken that relay, and has not answered it yet."""
         jobs = [job for flight in self.flights for job in flight.jobs] + self.relayed
@@ -232,11 +237,14 @@ def _passed(tail: Register, operation: Operation, last: tuple[int, int], value_b
         if evaluation.effect:  # evaluated by a node with another limit on values
             return unknown
         return Result(evaluation.status, evaluation.result, tail.version, tail.expires_at)
-    if (
+    return Result(operations.OK, None, version) if is_plain_put(operation) else unknown
+
+
+def is_plain_put(operation: Operation) -> bool:
+    """Whether the lineage's version is all of its result."""
+    # With an expiry, the same step may have deleted it again; and which one it kept is gone.
+    return (
         operation.kind == operations.PUT
         and operation.condition is None
         and operation.expiry in (None, operations.NEVER)
-    ):
-        # With an expiry, the same step may have deleted it again; and which one it kept is gone.
-        return Result(operations.OK, None, version)
-    return unknown
+    )

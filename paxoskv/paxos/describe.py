@@ -79,6 +79,17 @@ def message(said: Message) -> list[Description]:
             }
             for item in said.items
         ]
+    if isinstance(said, messages.Evaluations):
+        return [
+            {
+                "kind": "Evaluated",
+                "key": text(told.key),
+                "ballot": show_ballot(told.ballot),
+                "origin": told.origin,
+                "results": [words(str(result.status), result.value) for result in told.results],
+            }
+            for told in said.items
+        ]
     if isinstance(said, messages.Pages):
         return [{"kind": "Pages", "batch": said.number, "start": text(said.start)}]
     if isinstance(said, messages.Page):
@@ -130,7 +141,7 @@ def keys(said: Message) -> Iterator[bytes]:
         yield from said.accept_keys
     elif isinstance(said, messages.Reads | messages.Forgets):
         yield from said.keys
-    elif isinstance(said, messages.Fetches | messages.Relays):
+    elif isinstance(said, messages.Fetches | messages.Relays | messages.Evaluations):
         for item in said.items:
             yield item.key
 

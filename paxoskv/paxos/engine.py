@@ -26,6 +26,7 @@ from paxoskv.paxos.messages import (
     Accepted,
     Copied,
     Copies,
+    Evaluations,
     Fetched,
     Fetches,
     Forgets,
@@ -144,6 +145,7 @@ class PaxosEngine:
             Registers: self._on_registers,
             Relays: self._on_relays,
             RelayAnswers: self._on_relay_answers,
+            Evaluations: self._on_evaluations,
             Pages: self._on_pages,
             Page: self._on_page,
             Forgets: self._on_forgets,
@@ -270,6 +272,7 @@ class PaxosEngine:
         wait = 0
         refusals: list[Refusal] = []
         if message.prepare_keys:
+            self.proposer.witness.prepared(message.prepare_keys)
             accepted, registers, refusals, wait = acceptor.prepare(
                 message.prepare_keys, message.prepare_ballots, message.prepare_known
             )
@@ -350,6 +353,9 @@ class PaxosEngine:
 
     def _on_relay_answers(self, sender: int, message: Any) -> None:
         self.proposer.relaying.on_answers(sender, message)
+
+    def _on_evaluations(self, sender: int, message: Any) -> None:
+        self.proposer.witness.on_evaluations(message)
 
     def _forget(self, message: Forgets) -> None:
         self._on_forgets(self.node, message)

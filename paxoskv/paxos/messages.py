@@ -11,7 +11,7 @@ from msgspec import Meta
 from paxoskv.core.message import Fields, Key, Number
 from paxoskv.core.operations import GET, KIND_NAMES, Argument, Condition, Expiry
 from paxoskv.core.results import Result
-from paxoskv.paxos.ballot import BALLOT_MAX, VERSION_MAX
+from paxoskv.paxos.ballot import BALLOT_MAX, NODE_MAX, VERSION_MAX
 
 Ballot = Annotated[int, Meta(ge=1, le=BALLOT_MAX)]
 BallotOrZero = Annotated[int, Meta(ge=0, le=BALLOT_MAX)]
@@ -165,6 +165,22 @@ class RelayAnswers(Fields, tag=9):
     items: tuple[RelayAnswer, ...]
 
 
+class Evaluated(Fields):
+    """What became of relayed operations, by their numbers, in the chain of `ballot`. Nothing of it need be chosen."""
+
+    key: Key
+    ballot: Ballot
+    origin: Annotated[int, Meta(ge=1, le=NODE_MAX)]
+    numbers: tuple[Number, ...]
+    results: tuple[Result, ...]
+
+
+class Evaluations(Fields, tag=16):
+    """From a holder to all replicas, ahead of its Accepts; or passed on by one of them to the origin (5). No answer."""
+
+    items: tuple[Evaluated, ...]
+
+
 class Pages(Fields, tag=10):
     """Which keys from `start` on, and before `end` (None: all), do you have, as far as a page goes, and no more than
     `limit`? A page goes further if it is `keys_only`, as the asker's own page does then."""
@@ -239,6 +255,7 @@ Message = (
     | Registers
     | Relays
     | RelayAnswers
+    | Evaluations
     | Pages
     | Page
     | Forgets

@@ -54,6 +54,7 @@ from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.relaying import Relaying
 from paxoskv.paxos.relays import RelayMail
 from paxoskv.paxos.solo import SoloOperations
+from paxoskv.paxos.witness import Witness, evaluated
 
 # So long a batch of Prepares is remembered at the most, for what it says of the time that promises take.
 _PROMISES_S_MAX = 10.0
@@ -93,6 +94,7 @@ class Proposer:
         self._batches: dict[int, Batch] = {}
         self.mail = RelayMail(context)
         self.relaying = Relaying(context, self.mail, self, read)
+        self.witness = Witness(context, self.chains)
         self.initial = InitialBallots(context)
         self.solos = SoloOperations(context, self, self._batches, self.relaying.hints, self._open)
         self._full_at = float("-inf")
@@ -671,6 +673,8 @@ class Proposer:
         flight = Flight(chain, version, register, answers, jobs)
         chain.flights.append(flight)
         outbox = self._outbox_of(chain)
+        if jobs:
+            outbox.evaluated += evaluated(chain, jobs)
         outbox.flights.append(flight)
         outbox.keys.append(chain.key)
         outbox.versions.append(version)
@@ -700,6 +704,8 @@ class Proposer:
                 batch.unsent = message
                 self._vote(message)
                 continue
+            if outbox.evaluated:
+                self.witness.tell(outbox.group, outbox.evaluated)
             for node in outbox.group.nodes:
                 if node != context.node:
                     context.send(node, message)
@@ -857,7 +863,7 @@ class Proposer:
         live = False
         for flight in chain.flights:
             live = live or bool(flight.jobs)
-        for operation in _operations_of(chain):
+        for operation in chain.own_operations():
             if operation.done:
                 continue
             if is_alone and not operation.number:
@@ -953,11 +959,6 @@ class Proposer:
             "batches_in_flight": len(self._batches),
             "round_ms": round(self._context.round_s * 1000, 3),
         }
-
-
-def _operations_of(chain: Chain) -> list[Operation]:
-    found = [operation for flight in chain.flights for operation, _ in flight.answers]
-    return found + chain.unresolved + chain.waiting
 
 
 def _unknown(reason: str) -> Result:

@@ -27,6 +27,7 @@ from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.forgetting import Forgetting
 from paxoskv.paxos.messages import (
     Accepted,
+    Evaluations,
     Fetches,
     Forgets,
     Forgotten,
@@ -45,6 +46,7 @@ from paxoskv.paxos.reader import KeyRead, ReadBatch, Reader
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.relaying import Relaying
 from paxoskv.paxos.repair import Repair
+from paxoskv.paxos.witness import Witness
 from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
 from paxoskv.wire import paxos, peer
 
@@ -236,6 +238,8 @@ class _Shape:
             self.answers = frozenset(number for _, number in self.numbers)
 
     def _part(self, message: Message) -> tuple[Any, ...]:
+        if isinstance(message, Evaluations):
+            return (_kind(message), _plain(message.items))
         requester = self.source if isinstance(message, _REQUESTS) else self.target
         if isinstance(message, Fetches | Registers | Relays | RelayAnswers):
             self.numbers += [(requester, item.number) for item in message.items]
@@ -257,7 +261,7 @@ def _shape(source: int, target: int, frame: bytes) -> _Shape:
 
 
 def _kind(message: Message) -> int:
-    return (*_REQUESTS, *_ANSWERS).index(type(message))
+    return (*_REQUESTS, *_ANSWERS, Evaluations).index(type(message))
 
 
 def _plain(value: Any) -> Any:
@@ -372,6 +376,10 @@ def _sent(walk: _Walk, owner: Any, value: Any) -> Any:
     return walk.batches({number: (walk.names[node], *rest) for number, (node, *rest) in value.items()})
 
 
+def _kept(walk: _Walk, owner: Any, value: Any) -> Any:
+    return tuple([_plain(item) for key in sorted(value) for _, item in sorted(value[key].items())])
+
+
 def _round(walk: _Walk, owner: Any, value: Any) -> Any:
     if value is None:
         return None
@@ -384,6 +392,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (Proposer, "_batches"): _batches,
     (Relaying, "_relays"): _batches,
     (Relaying, "_given_up"): _batches,
+    (Witness, "kept"): _kept,
     (Reader, "_batches"): _batches,
     (Reader, "_without_own"): _batches,
     (Reader, "_fetches"): _batches,

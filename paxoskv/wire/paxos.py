@@ -43,8 +43,10 @@ def _relays(message: messages.Relays) -> messages.Relays:
     return message
 
 
-def _relay_answers(message: messages.RelayAnswers) -> messages.RelayAnswers:
+def _results(message: messages.RelayAnswers | messages.Evaluations) -> messages.RelayAnswers | messages.Evaluations:
     for item in message.items:
+        if type(item) is messages.Evaluated and len(item.numbers) != len(item.results):
+            raise ValueError(_UNEQUAL)
         for result in item.results:
             if not (
                 result.status in _STATUSES
@@ -79,7 +81,8 @@ CODEC: Final[Codec[messages.Message]] = make_codec(
         messages.Promised: _promised,
         messages.Registers: _registers,
         messages.Relays: _relays,
-        messages.RelayAnswers: _relay_answers,
+        messages.RelayAnswers: _results,
+        messages.Evaluations: _results,
         messages.Page: _versions_of_keys,
         messages.Forgets: _versions_of_keys,
         messages.Copied: _copied,

@@ -288,7 +288,7 @@ PAXOS = (
         "known = operation.evaluations.get(ballot)\n"
         "    if result.status == UNKNOWN and operation.evaluations:\n"
         "        result = operation.evaluations[max(operation.evaluations)]",
-        also=("paxoskv.paxos.proposer", "paxoskv.paxos.relaying"),
+        also=("paxoskv.paxos.proposer", "paxoskv.paxos.relaying", "paxoskv.paxos.witness"),
     ),
     Canary(
         "a relay's late results are taken for those of any later ballot",
@@ -298,6 +298,13 @@ PAXOS = (
         "remember(operation, ballot, result)\n"
         "        for chain in [self._chains.chains.get(operation.key)]:\n"
         "            remember(operation, chain.ballot if chain else 1, result)",
+    ),
+    Canary(
+        "results are answered as soon as a holder tells them",
+        "B4",
+        "paxoskv.paxos.witness:Witness.on_evaluations",
+        "remember(operation, item.ballot, result)",
+        "self._context.answer(operation, result)",
     ),
     Canary(
         "folds share a version",

@@ -105,7 +105,7 @@ class Holder:
         self.engine.take_effects()
 
     def proposed(self) -> Proposals:
-        [message] = self.engine.take_effects().sends[3]
+        message = self.engine.take_effects().sends[3][-1]
         assert isinstance(message, Proposals)
         return message
 

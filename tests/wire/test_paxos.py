@@ -99,6 +99,19 @@ any_message: st.SearchStrategy[Message] = st.one_of(
             max_size=2,
         ).map(tuple),
     ),
+    st.builds(
+        messages.Evaluations,
+        st.tuples(
+            st.builds(
+                messages.Evaluated,
+                keys,
+                ballots,
+                st.integers(1, 9),
+                st.tuples(numbers),
+                st.tuples(st.builds(Result, statuses, arguments, st.integers(0, 2**60))),
+            )
+        ),
+    ),
     st.builds(messages.Pages, numbers, keys, st.none() | keys, st.none() | st.integers(1, 2**60), st.booleans()),
     st.lists(st.tuples(keys, st.integers(0, 2**60)), max_size=4).flatmap(
         lambda found: st.builds(

@@ -1,0 +1,44 @@
+"""What is told and kept of relayed operations is bounded. What it is good for: test_survivors.py."""
+
+from harness.cluster import Cluster
+
+from paxoskv.core import operations
+from paxoskv.core.operations import Operation
+from paxoskv.core.placement import EveryNode
+from paxoskv.core.results import Result
+from paxoskv.paxos import witness
+from paxoskv.paxos.chain import Chain, RelayJob
+from paxoskv.paxos.messages import Evaluated, Evaluations
+
+
+def told(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:
+    """Which operations of a relay, whose results have these values."""
+    job = RelayJob(2, 1, [Operation(kind, b"k", b"v") for _ in values])
+    for number, operation in enumerate(job.operations):
+        operation.number = number
+    job.results = [Result(operations.OK, value, 1) for value in values]
+    chain = Chain(b"k", EveryNode((1, 2, 3)).replicas(b"k"), None)
+    return [item.numbers for item in witness.evaluated(chain, [job])]
+
+
+def test_large_results_are_left_out_and_keep_no_others_back() -> None:
+    large = bytes(witness.VALUE_BYTES_MAX * 2 // 3)
+    assert told(operations.SWAP, large, large, b"small") == [(0, 2)]
+
+
+def test_the_lineage_tells_enough_of_one_put_and_not_of_two() -> None:
+    assert told(operations.PUT, None) == []
+    assert told(operations.PUT, None, None) == [(0, 1)]
+
+
+def test_the_latest_keys_are_kept_and_passed_on_once() -> None:
+    engine = Cluster().engine(3)
+    keys = [b"%d" % number for number in range(1000)]
+    results = (Result(operations.OK, bytes(10_000), 1),)
+    for key in keys:
+        engine.receive(2, [Evaluations(tuple(Evaluated(each, 258, 1, (1,), results) for each in (b"hot", key)))], 0.0)
+    engine.proposer.witness.prepared([b"hot", *keys, *keys])
+    passed = [message.items[0].key for message in engine.take_effects().sends[1] if type(message) is Evaluations]
+    assert 100 < len(passed) <= witness.KEPT_BYTES_MAX // 10_000
+    assert passed == [b"hot", *keys[1 - len(passed) :]]
+    assert engine.proposer.witness.bytes == 0
