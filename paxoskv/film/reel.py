@@ -284,6 +284,8 @@ class _Packer:
             for key in keys:
                 self._count(key)
             said.append(self._intern(message))
+        # A frame is labelled by its first message, which should be the Accept and not what goes ahead of it.
+        said.sort(key=lambda index: self._reel.messages[index]["kind"] == "Evaluated")
         if len(parts) > _MESSAGES_MAX:
             said.append(self._intern({"kind": "more", "count": len(parts) - _MESSAGES_MAX}))
         if not self._silent and (concerns or (said and self._reel.begin["mode"] != "paxos")):

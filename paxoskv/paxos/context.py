@@ -21,10 +21,8 @@ class Timing:
     tick_s: float = 0.010
     """How often time-outs are looked at while anything is in flight."""
     resend_s: float = 0.100
-    relay_s: float = 0.015
-    """How long a relay is waited for until the holder has to show that it is there;"""
     holder_s: float = 3.000
-    """and how long one that does is waited for. Where disks have become slow, each of its rounds may take a second."""
+    """How long a relay is waited for, at a holder that is there. On slow disks each of its rounds may take a second."""
     load_patience_s: float = 0.030
     """How long a coordinator waits for a record from its own disk, which reads nothing, before it goes on without;"""
     load_s_max: float = 0.200
@@ -33,8 +31,10 @@ class Timing:
     backoff_s_max: float = 0.500
     hint_s: float = 0.200
     """How long after a relay was answered the next operations on the key go the same way; longer where rounds are."""
-    silence_s: float = 0.020
-    """A peer that was not heard of for so long is not relayed to, nor waited for."""
+    question_s: float = 0.005
+    """A peer that is waited for, and was not heard of for so long, is asked whether it is there;"""
+    silence_s: float = 0.015
+    """and if it takes so long to answer, it is not relayed to, nor waited for."""
     own_first_s: float = 0.015
     """How long the own disk may take until a key's first Accept goes to the others."""
     own_first_lag_s: float = 0.004
@@ -123,14 +123,15 @@ class Context(EngineContext[Message]):
         if peer not in self.up:
             return True
         heard = self.heard.get(peer, _NEVER)
-        patience = self.patience(self.timing.silence_s)
-        if self.now - heard <= patience:
+        if self.now - heard <= self.patience(self.timing.question_s):
             return False
-        if (asked := self._asked.get(peer, _NEVER)) > heard:
-            return self.now - asked > patience
-        self._asked[peer] = self.now
-        self.send(peer, Reads(self.next_batch(), ()))
-        return False
+        if self._asked.get(peer, _NEVER) <= heard:
+            self._asked[peer] = self.now
+            self.send(peer, Reads(self.next_batch(), ()))
+        due = self._asked[peer] + self.patience(self.timing.silence_s)
+        if self.now < due:
+            self.wake_by(due)
+        return self.now >= due
 
     def measured(self, sent_at: float) -> None:
         """A quorum has answered what was sent then."""

@@ -106,6 +106,8 @@ class KeyRead:
         "key",
         "reader",
         "register",
+        "source",
+        "source_due",
         "version",
         "wake",
     )
@@ -121,6 +123,10 @@ class KeyRead:
         """Bits by node: who has accepted `version`, or a later step of its ballot."""
         self.asked = 0
         self.fetch = 0
+        self.source = 0
+        """Who was asked for the register;"""
+        self.source_due = 0.0
+        """and from when on it has to show that it is there."""
         self.wake = 0.0
         self.done = False
 
@@ -341,10 +347,13 @@ class Reader:
             self.again(key_read)
             return
         key_read.fetch = context.next_batch()
-        key_read.wake = context.now + context.patience(context.timing.resend_s)
+        # Rounds are measured by writes, and a node far from the others may only read.
+        expected_s = min(3 * (context.now - key_read.batch.sent_at), context.timing.patience_s_max)
+        key_read.source_due = context.now + expected_s
+        key_read.wake = context.now + max(expected_s, context.patience(context.timing.resend_s))
         self._fetches[key_read.fetch] = key_read
         self.counters["fetches"] += 1
-        node = context.rng.choice(holders)
+        node = key_read.source = context.rng.choice(holders)
         self.fetch_items.setdefault(node, []).append(Fetch(key_read.fetch, key_read.key))
 
     def on_registers(self, sender: int, message: Registers) -> None:
@@ -434,6 +443,9 @@ class Reader:
         if self._expired:
             self._forget_expired(now - _EXPIRED_PAUSES * context.timing.backoff_s_max)
         self.loaded()
+        for fetching in list(self._fetches.values()):
+            if fetching.source_due <= now and context.is_silent(fetching.source):
+                self.again(fetching)
         for batch in list(self._batches.values()):
             if batch.deadline <= now:
                 self._expire(batch)

@@ -99,7 +99,7 @@ class Relaying:
         chain.relay_number = number
         chain.relayed_at = context.now
         chain.relay_again = context.now + context.patience(context.timing.resend_s)
-        chain.wake = context.now + context.patience(context.timing.relay_s)
+        chain.wake = context.now + context.patience(context.timing.question_s)
         self._relays[number] = chain
         self._chains.counters["relays_sent"] += 1
         self._mail.relay(peer, number, chain.key, ballot, chain.unresolved)
@@ -162,8 +162,7 @@ class Relaying:
             del self._given_up[answer.number]
 
     def overdue(self, chain: Chain) -> None:
-        """No answer in good time. A holder that is alive is given more of it: taking the key from under it would leave
-        what it is doing for us in doubt."""
+        """A tick, and no answer yet. A holder that is alive is given time: to take its key would begin a duel."""
         context = self._context
         holder = ballots.node_of(chain.relay_ballot)
         if context.is_silent(holder):
@@ -174,7 +173,6 @@ class Relaying:
         if waited_s > context.patience(context.timing.holder_s):
             self._refused(chain, 0)
             return
-        chain.wake = context.now + context.patience(context.timing.relay_s)
         if chain.relay_again <= context.now:
             # It may have been lost. If not, the holder knows it by its number.
             chain.relay_again = context.now + waited_s

@@ -55,16 +55,16 @@ def engine() -> PaxosEngine:
 
 def test_the_next_operation_is_relayed_at_once_to_where_the_last_one_was_done(engine: PaxosEngine) -> None:
     answered_relay(engine, KEY)
-    relays = asked(engine, KEY, 0.01)
+    relays = asked(engine, KEY, 0.001)
     assert isinstance(relays, Relays)
     assert [(item.key, item.ballot) for item in relays.items] == [(KEY, HELD)]
-    assert type(asked(engine, KEYS[1], 0.01)) is Proposals, "that says nothing of other keys"
+    assert type(asked(engine, KEYS[1], 0.001)) is Proposals, "that says nothing of other keys"
 
 
 def test_a_hint_serves_once(engine: PaxosEngine) -> None:
     """Else a holder that does not answer would be asked again and again."""
     answered_relay(engine, KEY)
-    engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.01)
+    engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.001)
     assert type(engine.take_effects().sends[2][0]) is Relays
     engine.receive(2, [], 0.06)  # It is there.
     engine.tick(0.06)
@@ -75,7 +75,7 @@ def test_a_hint_serves_once(engine: PaxosEngine) -> None:
 def test_an_answer_for_which_nobody_waits_any_more_changes_nothing(engine: PaxosEngine) -> None:
     """The chain is closed by then, and the key may have another one."""
     answered_relay(engine, KEY)
-    engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.01)
+    engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.001)
     [relays] = engine.take_effects().sends[2]
     assert isinstance(relays, Relays)
     engine.receive(2, [], 0.06)  # It is there.
@@ -134,7 +134,7 @@ def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engin
     engine.take_effects()
     engine.take_effects()
     assert not engine.records.resident
-    engine.submit([Operation(operations.INCR, KEY, 1)], 0.01)
+    engine.submit([Operation(operations.INCR, KEY, 1)], 0.001)
     assert engine.take_effects().loads == [KEY]
     now = 0.01 + Timing().load_patience_s
     engine.receive(2, [], now)  # It is there.
@@ -148,9 +148,9 @@ def test_a_key_that_was_taken_since_is_looked_for_at_who_took_it(engine: PaxosEn
     """Unless that is this node itself, in a ballot that it has given up."""
     answered_relay(engine, KEY)
     ballot = ballots.make_ballot(9, other)
-    engine.receive(3, [Proposals(1, (KEY,), (ballot,), (0,), (), (), ())], 0.01)
+    engine.receive(3, [Proposals(1, (KEY,), (ballot,), (0,), (), (), ())], 0.001)
     engine.take_effects()
-    engine.submit([Operation(operations.INCR, KEY, 1)], 0.01)
+    engine.submit([Operation(operations.INCR, KEY, 1)], 0.001)
     [message] = engine.take_effects().sends[3]
     assert type(message) is kind
     if isinstance(message, Relays):
@@ -162,5 +162,5 @@ def test_so_many_hints_are_kept_and_the_oldest_is_given_up(
 ) -> None:
     monkeypatch.setattr(relaying, "_HINTS_MAX", 3)
     answered_relay(engine, *KEYS[:5])
-    kinds = [type(asked(engine, key, 0.01)) for key in KEYS[:5]]
+    kinds = [type(asked(engine, key, 0.001)) for key in KEYS[:5]]
     assert kinds == [Proposals, Proposals, Relays, Relays, Relays]
