@@ -6,7 +6,7 @@ from typing import Final, Generic, TypeVar
 from paxoskv.core import errors
 from paxoskv.core.engine import Effects
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import CONDITION_FAILED, GET, Operation, value_bytes
+from paxoskv.core.operations import CONDITION_FAILED, GET, RENEW, Operation, value_bytes
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner
 
@@ -63,11 +63,15 @@ class EngineContext(Generic[MessageT]):
                 self.in_flight_bytes -= value_bytes(None, operation.condition)
             value = result.value
             if type(value) is bytes:
-                if self.owed_bytes < self.capacity.answer_bytes or not _may_ask_again(operation, result):
+                if (
+                    self.owed_bytes < self.capacity.answer_bytes
+                    or len(value) <= _SMALL_BYTES
+                    or not _may_ask_again(operation, result)
+                ):
                     self.owed_bytes += len(value)
                 else:
                     self.overloaded += 1
-                    result = _OWED
+                    result = _RENEWED if operation.kind == RENEW else _OWED
             self.answers.append((operation, result))
 
     def peer_up(self, peer: int) -> None:
@@ -143,14 +147,16 @@ class EngineContext(Generic[MessageT]):
 
 
 def _may_ask_again(operation: Operation, result: Result) -> bool:
-    """It has changed nothing, and its answer goes to a client."""
-    changed_nothing = operation.kind == GET or result.status == CONDITION_FAILED
-    return changed_nothing and type(operation.reply) is not Inner
+    """The value is still there, and the answer goes to a client."""
+    is_there = operation.kind in (GET, RENEW) or result.status == CONDITION_FAILED
+    return is_there and type(operation.reply) is not Inner
 
 
 _UNKNOWN: Final = float("-inf")
 _NEVER: Final = float("inf")
 _ALONE_S: Final = 1.0
+# To refuse so little would save hardly anything.
+_SMALL_BYTES: Final = 1024
 ALONE: Final = Result(
     errors.Unavailable.status,
     b"this node is cut off from the majority; nothing was changed, ask another node",
@@ -165,5 +171,10 @@ _OWED: Final = Result(
     errors.Overloaded.status,
     b"clients have taken too little of what they asked this node for; try again a little later, or ask for fewer large "
     b"values at once",
+    0,
+)
+_RENEWED: Final = Result(
+    errors.OutcomeUnknown.status,
+    b"the expiry may be set, but the value is not sent: clients have taken too little of what they asked this node for",
     0,
 )

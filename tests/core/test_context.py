@@ -41,20 +41,22 @@ def test_one_value_is_taken_however_large() -> None:
 
 def test_clients_are_owed_no_more_values_than_so_much() -> None:
     """Eight thousand gets of a megabyte, all at once from one client, were as many megabytes in the node."""
-    context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(answer_bytes=100), 1)
+    context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(answer_bytes=10_000), 1)
 
-    def status(kind: int = operations.GET, reply: Any = None) -> int:
+    def status(kind: int = operations.GET, reply: Any = None, size: int = 6000) -> int:
         operation = Operation(kind, b"k", reply=reply)
         assert context.admit(operation)
-        context.answer(operation, Result(operations.OK, bytes(60), 1))
+        context.answer(operation, Result(operations.OK, bytes(size), 1))
         return context.answers[-1][1].status
 
     assert [status(), status(), status()] == [operations.OK, operations.OK, errors.Overloaded.status]
     assert status(operations.TAKE) == operations.OK, "it has happened"
+    assert status(operations.RENEW) == errors.OutcomeUnknown.status, "so has this, but one value can be had without end"
+    assert status(size=100) == operations.OK, "who reads small values does not pay for those who read nothing"
     assert status(reply=Inner(lambda *_: None)) == operations.OK, "nobody has to take it"
     context.end_turn(Effects())
     assert status() == operations.OK
-    context.owed_bytes = 100  # What was written in former turns, and is not read yet.
+    context.owed_bytes = 10_000  # What was written in former turns, and is not read yet.
     assert status() == errors.Overloaded.status
 
 
