@@ -60,7 +60,7 @@ class RedisConnection(asyncio.Protocol):
         self._commands: deque[list[bytes]] = deque()
         self._early = bytearray()
         """What came while commands waited, or the client did not read, and is not parsed yet."""
-        self._order = Order(self, self._calls, host.now)
+        self._order = Order(self, self._calls, host)
         self._alone: Call | None = None
         """The command that is about all keys, or very many, while it waits."""
         self._looked_through = 0

@@ -5,18 +5,19 @@ Redis does one after the other. Here that would be a round trip to a majority fo
 - On one key they keep their order, and a client sees its own writes. Unconditional changes go together all the same,
   since an engine makes them in the order in which it is given them; reads that have waited together are one read.
 - A deletion waits for all earlier commands but deletions, since it may release a lock that guards them; unless
-  its key is changed unconditionally next, as no lock is.
+  its key is given a value unconditionally next, as no lock is.
 
 A command of one key that waits is overtaken by those on other keys. Nothing waits for a later command.
 """
 
 from collections import deque
-from collections.abc import Callable
 from typing import Final
 
-from paxoskv.core.operations import GET, Operation
+from paxoskv.core.operations import EXPIRE, EXPIRY_MAX, GET, RENEW, Operation
 from paxoskv.core.results import Result
+from paxoskv.redis.commands.expiry import FIRST_MS
 from paxoskv.redis.commands.table import Call, One
+from paxoskv.redis.host import Host
 
 OPERATION_S_MAX: Final = 3.0
 """An operation that is not decided by then is answered with an error: redis-py takes five seconds of silence
@@ -27,9 +28,9 @@ _UNDER_WAY: Final = Operation(GET, b"")
 
 
 class Order:
-    """Of the `calls` of a `connection`, which is told the results; `now` gives seconds."""
+    """Of the `calls` of a `connection`, which is told the results."""
 
-    def __init__(self, connection: object, calls: deque[Call], now: Callable[[], float]) -> None:
+    def __init__(self, connection: object, calls: deque[Call], host: Host) -> None:
         self.busy: dict[bytes, int] = {}
         """Keys that commands have, and how many unconditional changes these are; or EXCLUSIVE."""
         self.behind: dict[bytes, deque[One]] = {}
@@ -40,12 +41,16 @@ class Order:
         """For the engine."""
         self._connection = connection
         self._calls = calls
-        self._now = now
+        self._host = host
+        self._waiting_since_ms: dict[One, int] = {}
+        """Of those with a time to live, by the wall clock."""
 
     def add(self, call: One, now: float) -> None:
         """Begin the latest of the calls, or have it wait."""
         if call.key in self.behind or not self._take_key(call, now):
             self.behind.setdefault(call.key, deque()).append(call)
+            if call.has_ttl:
+                self._waiting_since_ms[call] = self._host.wall_ms()
 
     def _take_key(self, call: One, now: float) -> bool:
         operation = call.operation
@@ -54,7 +59,8 @@ class Order:
         if is_change and count >= 0:
             self.busy[call.key] = count + 1
         elif count:
-            if is_change and (deletion := self.deletions.pop(call.key, None)) is not None:
+            sets_anew = is_change and operation.kind not in (EXPIRE, RENEW)
+            if sets_anew and (deletion := self.deletions.pop(call.key, None)) is not None:
                 self._begin(deletion, deletion, now)
             return False
         else:
@@ -67,6 +73,10 @@ class Order:
 
     def _begin(self, call: One, waiting: One | list[One], now: float) -> None:
         operation = call.operation
+        if call.has_ttl and call in self._waiting_since_ms:
+            assert operation.expiry is not None
+            waited_ms = self._host.wall_ms() - self._waiting_since_ms.pop(call)
+            operation.expiry = min(max(operation.expiry + waited_ms, FIRST_MS), EXPIRY_MAX)
         operation.deadline = now + OPERATION_S_MAX
         operation.reply = (self._connection, waiting)
         # In a circle, the two would live until the collector comes: a tenth of all work under load.
@@ -87,7 +97,7 @@ class Order:
         if count > 1:
             self.busy[key] = count - 1
         elif key in self.behind:
-            self._go_on(key, self.behind[key], self._now())
+            self._go_on(key, self.behind[key], self._host.now())
 
     def _go_on(self, key: bytes, waiting: deque[One], now: float) -> None:
         reads: list[One] = []
@@ -108,7 +118,7 @@ class Order:
 
     def begin_deletions(self) -> None:
         """Those that have nothing to wait for any more."""
-        now = self._now()
+        now = self._host.now()
         for call in self._calls:
             if not call.deletes and call.reply is None:
                 return

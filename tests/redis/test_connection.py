@@ -136,6 +136,8 @@ class Door:
     async def stop(self) -> None:
         for writer in self._writers:
             writer.close()
+        for connection in self.connections:
+            connection.close()
         assert self._server is not None
         self._server.close()
         await self._server.wait_closed()
@@ -711,6 +713,48 @@ async def test_a_lock_is_not_released_before_what_it_guards_is_done(door: Door, 
     host.release()
     await reader.readuntil(b"+PONG\r\n")
     assert host.values[b"lock"][0] == b"1"
+
+
+@pytest.mark.parametrize("heartbeat", [b"EXPIRE lock 10", b"GETEX lock EX 10"])
+async def test_a_lock_that_is_prolonged_after_its_release_is_still_a_lock(door: Door, heartbeat: bytes) -> None:
+    door.host.held_keys.add(b"data")
+    reader, writer = await door.connect()
+    writer.write(b"SET quick 1\r\nSET data 1\r\nDEL lock\r\n%b\r\n" % heartbeat)
+    assert await reader.readline() == b"+OK\r\n"
+    assert door.host.submitted == 2
+
+
+@pytest.mark.parametrize(
+    ("command", "expires_at"),
+    [
+        (b"SET k v XX PX 1000", 8000),
+        (b"SET k v GET EX 1", 8000),
+        (b"SETEX k 1 v", 8000),
+        (b"PSETEX k 1000 v", 8000),
+        (b"GETEX k PX 1000", 8000),
+        (b"EXPIRE k 1", 8000),
+        (b"PEXPIRE k %d" % (2**63 - 6000), 2**63 - 1),
+        (b"SET k v PXAT 9000", 9000),
+        (b"GETEX k EXAT 9", 9000),
+        (b"PEXPIREAT k 9000", 9000),
+    ],
+)
+async def test_a_time_to_live_does_not_run_while_its_command_waits(
+    door: Door, monkeypatch: pytest.MonkeyPatch, command: bytes, expires_at: int
+) -> None:
+    """At the end of a long pipeline a lock was granted that had expired already."""
+    host = door.host
+    host.values[b"k"] = b"old", 1, 0
+    host.held_keys.add(b"k")
+    wall_ms = 5000
+    monkeypatch.setattr(host, "wall_ms", lambda: wall_ms)
+    reader, writer = await door.connect()
+    writer.write(b"GET k\r\n%b\r\nPING\r\n" % command)
+    await eventually(lambda: bool(host.held))
+    wall_ms = 7000
+    host.release()
+    await reader.readuntil(b"+PONG\r\n")
+    assert host.values[b"k"][2] == expires_at
 
 
 async def test_deletions_go_together_and_hold_up_nothing_else(door: Door) -> None:

@@ -227,3 +227,19 @@ def test_the_counters_of_django_redis_count_as_in_redis(both: tuple[redis.Redis,
         client.set("n", "text")
         with pytest.raises(redis.ResponseError, match="not an integer"):
             client.eval(script, 1, "n", 1)
+
+
+def test_the_lock_of_coredis_is_extended_as_in_redis(both: tuple[redis.Redis, redis.Redis]) -> None:
+    script = """
+        local token = redis.call('get', KEYS[1])
+        if not token or token ~= ARGV[1] then return 0 end
+        local expiration = redis.call('pttl', KEYS[1])
+        if not expiration then expiration = 0 end
+        if expiration < 0 then return 0 end
+        redis.call('pexpire', KEYS[1], expiration + ARGV[2])
+        return 1
+    """
+    for client in both:
+        client.set("lock", "own", ex=1000)
+        assert [client.eval(script, 1, "lock", token, 1_000_000) for token in ("other", "own")] == [0, 1]
+        assert 1500 < client.ttl("lock") <= 2000

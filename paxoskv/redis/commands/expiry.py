@@ -24,7 +24,7 @@ from paxoskv.redis.session import Session
 KEEPTTL: Final = b"KEEPTTL"
 PERSIST: Final = b"PERSIST"
 _UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
-_RELATIVE: Final = frozenset((b"EX", b"PX"))
+RELATIVE: Final = frozenset((b"EX", b"PX"))
 FIRST_MS: Final = 1
 """Long past, as a time that an operation can have."""
 
@@ -42,7 +42,7 @@ def deadline_of(session: Session, unit: bytes, text: bytes, name: str) -> int:
     if number <= 0 or number > INTEGER_MAX // _UNITS_MS[unit]:
         raise Refusal(refusal)
     number *= _UNITS_MS[unit]
-    if unit in _RELATIVE:
+    if unit in RELATIVE:
         number += session.host.wall_ms()
         if number > INTEGER_MAX:
             raise Refusal(refusal)
@@ -90,7 +90,7 @@ def _expire(name: str, unit_ms: int, relative: bool) -> Callable[[Session, Argum
         key, text, *options = arguments
         condition = _condition(options)
         expiry = moment_of(session, text, name, unit_ms, relative)
-        return One(Operation(EXPIRE, key, condition=condition, expiry=expiry), _done)
+        return One(Operation(EXPIRE, key, condition=condition, expiry=expiry), _done, relative)
 
     return handler
 

@@ -54,7 +54,8 @@ def _release(session: Session, key: bytes, values: Arguments) -> One:
 
 
 def _prolong(session: Session, key: bytes, values: Arguments) -> One:
-    return One(Operation(EXPIRE, key, condition=values[0], expiry=moment_of(session, values[1], "pexpire")), _flag)
+    expiry = moment_of(session, values[1], "pexpire")
+    return One(Operation(EXPIRE, key, condition=values[0], expiry=expiry), _flag, has_ttl=True)
 
 
 def _prolong_or_keep(session: Session, key: bytes, values: Arguments) -> One:
@@ -67,11 +68,12 @@ def _prolong_or_keep(session: Session, key: bytes, values: Arguments) -> One:
 
 def _set_anew(session: Session, key: bytes, values: Arguments) -> One:
     expiry = deadline_of(session, b"PX", values[1], "set")
-    return One(Operation(PUT, key, values[0], values[0], expiry=expiry), _flag)
+    return One(Operation(PUT, key, values[0], values[0], expiry=expiry), _flag, has_ttl=True)
 
 
 def _acquire(session: Session, key: bytes, values: Arguments) -> One:
-    return One(Operation(PUT, key, values[0], 0, expiry=deadline_of(session, b"PX", values[1], "set")), _flag)
+    expiry = deadline_of(session, b"PX", values[1], "set")
+    return One(Operation(PUT, key, values[0], 0, expiry=expiry), _flag, has_ttl=True)
 
 
 class _Extension:
@@ -117,6 +119,10 @@ def _extend_or_keep(session: Session, key: bytes, values: Arguments) -> Plan:
     return _Extension(session, key, values, keeps=True).plan()
 
 
+def _add_time(session: Session, key: bytes, values: Arguments) -> Plan:
+    return _extend(session, key, [*values[:2], b"0"])
+
+
 def _increment(session: Session, key: bytes, values: Arguments) -> One:
     return One(Operation(INCR, key, integer(values[0])), answer_sum)
 
@@ -134,9 +140,11 @@ _IF_OWN: Final = b"if redis.call('get', KEYS[1]) == ARGV[1] then return redis.ca
 _UNLESS_OWN: Final = (
     b"local token = redis.call('get', KEYS[1]) if not token or token ~= ARGV[1] then return 0 end %b return 1"
 )
-_ADD: Final = (
+_TIME_LEFT: Final = (
     b"local expiration = redis.call('pttl', KEYS[1]) if not expiration then expiration = 0 end "
     b"if expiration < 0 then return 0 end "
+)
+_ADD: Final = _TIME_LEFT + (
     b"local newttl = ARGV[2] if ARGV[3] == '0' then newttl = ARGV[2] + expiration end %b"
     b"redis.call('pexpire', KEYS[1], newttl)"
 )
@@ -158,6 +166,8 @@ _KNOWN: Final[dict[bytes, tuple[Script, int]]] = {
         ),
         (_UNLESS_OWN % (_ADD % b""), _extend, 3),
         (_UNLESS_OWN % (_ADD % b"if tonumber(newttl) <= 0 then return 1 end "), _extend_or_keep, 3),
+        # coredis.
+        (_UNLESS_OWN % (_TIME_LEFT + b"redis.call('pexpire', KEYS[1], expiration + ARGV[2])"), _add_time, 2),
         # redlock for Node.js, which may have several keys; here it has one.
         (_EACH % b"if redis.call('exists', key) == 1 then return 0 end" + _SET_EACH, _acquire, 2),
         (_EACH % b"if redis.call('get', key) ~= ARGV[1] then return 0 end" + _SET_EACH, _set_anew, 2),

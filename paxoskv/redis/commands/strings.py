@@ -21,7 +21,7 @@ from paxoskv.core.operations import (
 )
 from paxoskv.core.results import Result
 from paxoskv.redis import replies
-from paxoskv.redis.commands.expiry import KEEPTTL, PERSIST, deadline_of, lifetime_option
+from paxoskv.redis.commands.expiry import KEEPTTL, PERSIST, RELATIVE, deadline_of, lifetime_option
 from paxoskv.redis.commands.table import (
     ALL_KEYS,
     ANSWER_BYTES_MAX,
@@ -120,9 +120,10 @@ def set_(session: Session, arguments: Arguments) -> One:
         at += 1
     if lifetime is not None:
         expiry = deadline_of(session, *lifetime, "set")
+    has_ttl = lifetime is not None and lifetime[0] in RELATIVE
     if returns:
-        return One(Operation(SWAP, key, value, condition, expiry=expiry), answer_value)
-    return One(Operation(PUT, key, value, condition, expiry=expiry), _ok_or_null)
+        return One(Operation(SWAP, key, value, condition, expiry=expiry), answer_value, has_ttl)
+    return One(Operation(PUT, key, value, condition, expiry=expiry), _ok_or_null, has_ttl)
 
 
 @command("setnx", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Sets a key if it does not exist.", "key value")
@@ -142,7 +143,8 @@ def setnx(session: Session, arguments: Arguments) -> One:
 )
 def setex(session: Session, arguments: Arguments) -> One:
     key, lifetime, value = arguments
-    return One(Operation(PUT, key, value, expiry=deadline_of(session, b"EX", lifetime, "setex")), answer_ok)
+    expiry = deadline_of(session, b"EX", lifetime, "setex")
+    return One(Operation(PUT, key, value, expiry=expiry), answer_ok, has_ttl=True)
 
 
 @command(
@@ -157,7 +159,8 @@ def setex(session: Session, arguments: Arguments) -> One:
 )
 def psetex(session: Session, arguments: Arguments) -> One:
     key, lifetime, value = arguments
-    return One(Operation(PUT, key, value, expiry=deadline_of(session, b"PX", lifetime, "psetex")), answer_ok)
+    expiry = deadline_of(session, b"PX", lifetime, "psetex")
+    return One(Operation(PUT, key, value, expiry=expiry), answer_ok, has_ttl=True)
 
 
 @command(
@@ -201,7 +204,7 @@ def getex(session: Session, arguments: Arguments) -> One:
             Operation(GET, key),
             lambda result, protocol: replies.null(protocol) if result.value is None else replies.error(text),
         )
-    return One(Operation(RENEW, key, expiry=expiry), answer_value)
+    return One(Operation(RENEW, key, expiry=expiry), answer_value, lifetime[0] in RELATIVE)
 
 
 @command("mget", -2, "readonly fast", ALL_KEYS, "string", "1.0.0", "Returns the values of several keys.", "key...")

@@ -53,11 +53,13 @@ class Call:
 
 @final
 class One(Call):
-    """A command that is one operation. `finish` makes the reply of a result that is no error."""
+    """A command that is one operation. `finish` makes the reply of a result that is no error. `has_ttl`:
+    its expiry was counted from now, and moves on for as long as the command waits."""
 
-    __slots__ = ("finish", "key", "operation")
+    __slots__ = ("finish", "has_ttl", "key", "operation")
 
-    def __init__(self, operation: Operation, finish: Callable[[Result, int], bytes]) -> None:
+    def __init__(self, operation: Operation, finish: Callable[[Result, int], bytes], has_ttl: bool = False) -> None:
+        self.has_ttl = has_ttl
         self.reply = None
         self.silent = False
         self.deletes = operation.kind in _DELETIONS
