@@ -8,13 +8,15 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import relays
-from paxoskv.paxos.chain import IDLE, RELAYING, Chain, RelayJob
+from paxoskv.paxos.chain import BACKING_OFF, IDLE, RELAYING, Chain, RelayJob
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.evaluations import remember
 from paxoskv.paxos.messages import RelayAnswer, RelayAnswers
 from paxoskv.paxos.relays import RelayMail
 
 _HINTS_MAX: Final = 10_000
+# Among equals a relay takes two rounds, or three.
+_SLOW_ROUNDS: Final = 8
 
 
 class Chains(Protocol):
@@ -78,13 +80,9 @@ class Relaying:
         if not pending and not chain.unresolved:
             self._chains.close(chain)
             return
-        is_too_much = relays.is_too_much(chain.unresolved, context.value_bytes_max)
-        if is_too_much or context.is_silent(peer):
+        if relays.is_too_much(chain.unresolved, context.value_bytes_max) or context.is_silent(peer):
             chain.waiting = pending
-            if is_too_much:
-                # A duel, then. Who has lost waits, or the other would never get through.
-                chain.attempt = max(chain.attempt, 1)
-            self._chains.back_off(chain)
+            self._take_turns(chain)
             return
         # All that is in doubt goes; of what is new, as much as a frame holds. It waits for its own relay.
         taken = relays.fitting(chain.unresolved, pending)
@@ -103,6 +101,16 @@ class Relaying:
         self._relays[number] = chain
         self._chains.counters["relays_sent"] += 1
         self._mail.relay(peer, number, chain.key, ballot, chain.unresolved)
+
+    def _take_turns(self, chain: Chain) -> None:
+        """A duel, then. The winner is left the two rounds that it needs: a refusal waits for no disk, and a promise
+        does, so who took the key back at once would always be in time to undo the other's Accept."""
+        context = self._context
+        timing = context.timing
+        ceiling = min((4 + chain.attempt) * max(timing.backoff_s_min, context.round_s), timing.backoff_s_max)
+        chain.phase = BACKING_OFF
+        chain.wake = context.now + context.rng.uniform(ceiling / 2, ceiling)
+        context.wake_by(chain.wake)
 
     def on_answers(self, sender: int, message: RelayAnswers) -> None:
         """Results of relayed operations, or NotHolder."""
@@ -130,10 +138,19 @@ class Relaying:
         chain.unresolved = [operation for operation in chain.unresolved if not operation.done]
         chain.phase = IDLE
         chain.attempt = 0
-        if len(self.hints) >= _HINTS_MAX:
-            self.hints.pop(next(iter(self.hints)))
-        self.hints[chain.key] = self._context.now + self._context.patience(self._context.timing.hint_s)
+        if not self._was_slow(chain):
+            if len(self.hints) >= _HINTS_MAX:
+                self.hints.pop(next(iter(self.hints)))
+            self.hints[chain.key] = self._context.now + self._context.patience(self._context.timing.hint_s)
         self._chains.go_on(chain)
+
+    def _was_slow(self, chain: Chain) -> bool:
+        """The holder took many times as long as this node would have. Then the key had better be here: else a slow or
+        distant node would keep it, and set the pace of all who want it."""
+        context = self._context
+        if not context.round_s or context.was_paused_since(chain.relayed_at):
+            return False
+        return context.now - chain.relayed_at > max(context.timing.silence_s, _SLOW_ROUNDS * context.round_s)
 
     def _refused(self, chain: Chain, promised: int) -> None:
         """No answer, or NotHolder: not definite, so the operations stay in doubt."""

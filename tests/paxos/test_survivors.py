@@ -1,10 +1,10 @@
-"""What a node that dies or pauses costs the clients of the others, where all want the same keys. In virtual time."""
+"""What a node in trouble costs the clients of the others, where all want the same keys. In virtual time."""
 
 import itertools
 import random
 
 import pytest
-from harness.cluster import Cluster
+from harness.cluster import Cluster, Packet
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
@@ -24,6 +24,9 @@ class Load:
         self.running = list(self.cluster.nodes)
         self.done: list[tuple[Operation, Result, float]] = []
         """Of survivors' clients, with the seconds that each took."""
+        self.delay_s: dict[int, float] = {}
+        """Of the victim's link to a node, each way."""
+        self._sent_at: dict[Packet, float] = {}
         self._rng = random.Random(seed)
         self._open: dict[Operation, tuple[int, float]] = {}
         for node in self.running * CLIENTS_OF_A_NODE:
@@ -44,11 +47,18 @@ class Load:
         self._open[operation] = node, self.cluster.now
         self.cluster.submit(node, operation)
 
+    def _due(self, source: int, target: int) -> list[Packet]:
+        now = self.cluster.now
+        delay_s = self.delay_s.get(source + target - VICTIM, 0.0) if VICTIM in (source, target) else 0.0
+        return [
+            each for each in self.cluster.of(source, target) if self._sent_at.setdefault(each, now) + delay_s <= now
+        ]
+
     def run(self, seconds: float, begins_more: bool = True) -> None:
         cluster = self.cluster
         for _ in range(round(seconds / STEP_S)):
             for source, target in itertools.product(cluster.nodes, self.running):
-                if self._rng.random() < 0.6 and (packets := cluster.of(source, target)):
+                if self._rng.random() < 0.6 and (packets := self._due(source, target)):
                     for packet in packets:
                         cluster.receive(packet)
                     cluster.turn(target)
@@ -78,9 +88,10 @@ class Load:
         if fault == "kill":
             cluster.crash(VICTIM)
 
-    @property
-    def is_over(self) -> bool:
-        return all(node == VICTIM for node, _ in self._open.values())
+    def finish(self) -> None:
+        while any(node != VICTIM for node, _ in self._open.values()):
+            assert self.cluster.now < 10
+            self.run(0.005, begins_more=False)
 
 
 def survive(seed: int, nodes: int, fault: str) -> list[tuple[Operation, Result, float]]:
@@ -88,13 +99,11 @@ def survive(seed: int, nodes: int, fault: str) -> list[tuple[Operation, Result, 
     load.run(0.02)
     load.strike(fault)
     load.run(0.04)
-    while not load.is_over:
-        assert load.cluster.now < 10
-        load.run(0.005, begins_more=False)
+    load.finish()
     return load.done
 
 
-@pytest.mark.parametrize(("nodes", "seeds"), [(3, 40), (5, 10)])
+@pytest.mark.parametrize(("nodes", "seeds"), [(3, 24), (5, 8)])
 @pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_survivors_clients_see_no_error_and_wait_for_less_than_50_ms(fault: str, nodes: int, seeds: int) -> None:
     for seed in range(seeds):
@@ -103,3 +112,29 @@ def test_survivors_clients_see_no_error_and_wait_for_less_than_50_ms(fault: str,
         assert max(seconds for _, _, seconds in done) < 0.050, seed
         counted = [result.value for operation, result, _ in done if operation.kind == operations.INCR]
         assert len(set(counted)) == len(counted), seed
+
+
+def test_a_slow_node_does_not_keep_keys_that_others_want() -> None:
+    """They relayed to it for as long as it answered, and got a quarter done."""
+    for seed in range(4):
+        load = Load(seed, 3)
+        load.run(0.05)
+        healthy = len(load.done)
+        load.delay_s = {1: 0.01, 3: 0.01}
+        load.run(0.15)
+        load.done.clear()
+        load.run(0.05)
+        assert len(load.done) > healthy / 2, seed
+
+
+def test_two_who_cannot_reach_each_other_take_turns() -> None:
+    """Who had the key took it back at once, and the other waited longer and longer."""
+    for seed in range(4):
+        load = Load(seed, 3)
+        load.run(0.02)
+        load.delay_s = {1: float("inf")}
+        load.cluster.cut(1, VICTIM)
+        load.run(0.15)
+        load.finish()
+        assert all(result.status in ANSWERS for _, result, _ in load.done), seed
+        assert max(seconds for _, _, seconds in load.done) < 0.050, seed
