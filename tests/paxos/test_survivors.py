@@ -138,3 +138,20 @@ def test_two_who_cannot_reach_each_other_take_turns() -> None:
         load.finish()
         assert all(result.status in ANSWERS for _, result, _ in load.done), seed
         assert max(seconds for _, _, seconds in load.done) < 0.050, seed
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_what_a_link_lost_for_long_is_asked_for_within_a_second_after_it_has_healed(is_held: bool) -> None:
+    """Nothing says that it has: no connection broke. Waits that doubled without end had come to half a minute."""
+    cluster = Cluster()
+    cluster.run(1, Operation(operations.PUT, b"k", b"before"))
+    node = 1 if is_held else 2
+    asked = [Operation(operations.PUT, b"k", b"v"), Operation(operations.GET, b"other")]
+    cluster.submit(node, *asked)
+    for _ in range(3000):
+        cluster.exchange(node)
+        cluster.tick(0.01)
+    cluster.exchange(node)
+    assert not any(operation.done for operation in asked)
+    cluster.settle(1.1)
+    assert all(operation.done for operation in asked)

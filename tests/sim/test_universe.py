@@ -16,7 +16,7 @@ from paxoskv.sim.universe import Universe
 MODES = ("paxos", "raft")
 
 # Universes in which the engine once failed, or does when what mended it is undone (`UNMENDED`).
-REGRESSIONS = (8, 92, 94, 183, 305, 318, 380, 512, 1484, 2140, 2293)
+REGRESSIONS = (8, 92, 94, 183, 305, 318, 380, 512, 710, 1484, 2140, 2293)
 
 # What once was wrong, and the universes that find it still.
 UNMENDED = {
@@ -27,13 +27,6 @@ UNMENDED = {
         "self._acceptor.records.has((key_read.key,))",
         "True",
     ): (8,),
-    Canary(
-        "a wait doubles without end",
-        "liveness",
-        "paxoskv.paxos.context:Context.patience",
-        "return min(least * 2.0 ** min(attempt, 6), max(least, self.timing.patience_s_max))",
-        "return least * 2.0 ** min(attempt, 10)",
-    ): (94,),
 }
 
 
