@@ -36,8 +36,6 @@ _PLANS_MAX: Final = 16
 """Those of several keys among them, each of which may have an answer of 64 MiB."""
 _IDLE_S: Final = 1.0
 """Who has asked for nothing for so long has nothing on its way, either."""
-_COMMANDS_AT_ONCE: Final = 256
-"""Past so many the node does something else in between."""
 _LONG: Final = 8192
 """Elements of a command that are looked at without a pause."""
 
@@ -162,37 +160,49 @@ class RedisConnection(asyncio.Protocol):
     def _takes_early(self) -> bool:
         return bool(self._early) and self._writable and not self._commands and not self._ended
 
-    def _proceed(self) -> None:
-        """Take on as many commands as may be in flight, and answer what is done, until there is nothing to do, or
-        others have waited long enough."""
+    def take_turn(self) -> None:
+        """It has waited in line."""
+        self._proceed(has_turn=True)
+
+    def _proceed(self, has_turn: bool = False) -> None:
+        """Answer what is done, and take on as many commands as may be in flight, until there is nothing to do, or
+        others have their turn."""
         commands, calls, order = self._commands, self._calls, self._order
-        session = self._session
-        assert session is not None
-        at_first = self._sessions.commands_processed
+        line = self._sessions.line
         while True:
             # Mostly there is nothing to answer: a command has just come, or has just gone to the engine.
             if calls[0].reply is not None if calls else self._ended or self._half_closed:
                 self._answer()
-            before = len(commands)
-            if before:
-                now = session.last_command_at = self._host.now()
-                while commands and len(calls) < self._calls_max and self._writable and not self._ended:
-                    if not self._take(session, commands[0], now):
-                        break
-                    commands.popleft()
-                self._sessions.commands_processed += before - len(commands)
+            begun = 0
+            if len(commands) == 1:
+                begun = self._take_some()
+            elif commands and (has_turn or line.admits(self)):
+                begun = self._take_some()
+                line.count(begun)
+                has_turn = False
             if order.deletions:
                 order.begin_deletions()
             if order.begun:
                 operations, order.begun = order.begun, []
                 self._host.submit(operations)
-            if len(commands) == before or (not commands and calls[0].reply is None):
-                break
-            if commands and self._sessions.commands_processed - at_first >= _COMMANDS_AT_ONCE:
-                self._resume_soon()
+            if not begun or (not commands and calls[0].reply is None):
                 break
         if self._early or not self._reading:
             self._throttle()
+
+    def _take_some(self) -> int:
+        """Begin commands until one has to wait; answers how many."""
+        commands, calls, session = self._commands, self._calls, self._session
+        assert session is not None
+        now = session.last_command_at = self._host.now()
+        begun = 0
+        while commands and len(calls) < self._calls_max and self._writable and not self._ended:
+            if not self._take(session, commands[0], now):
+                break
+            commands.popleft()
+            begun += 1
+        self._sessions.commands_processed += begun
+        return begun
 
     def _take(self, session: Session, command: list[bytes], now: float) -> bool:
         """Begin a command. False if it has to wait for a key, or for all that came before."""
@@ -434,6 +444,8 @@ class RedisConnection(asyncio.Protocol):
 
     def leave(self) -> "asyncio.Future[None]":
         """Take no more commands, and close when the client has its answers; done when that is over."""
+        while self._commands and not self._calls and self._writable and not self._ended:
+            self.take_turn()  # They are refused, which says more than silence.
         transport, session = self._transport, self._session
         farewell = _Farewell()
         if transport is None or transport.is_closing() or session is None or self._calls:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from paxoskv.redis.host import Host
+from paxoskv.redis.line import Line
 
 ON: Final = "on"
 OFF: Final = "off"
@@ -95,6 +96,7 @@ class Sessions:
         """Each command of a connection begins when the one before it is done."""
         self.open: dict[int, Session] = {}
         self.connections: set[Closable] = set()
+        self.line = Line()
         self.commands_processed = 0
         self.error_replies = 0
         self.early_bytes = 0

@@ -831,3 +831,40 @@ async def test_whatever_the_engine_does_first_the_answers_are_those_of_one_comma
             await asyncio.sleep(0)
     assert answers.result() == expected
     assert (most == 2) == serial, "one command has two keys at the most"
+
+
+async def crowd(door: Door, clients: int) -> list[asyncio.StreamReader]:
+    """So many whose pipelines of a hundred commands arrive in one round of the loop."""
+    readers = [(await door.connect()) for _ in range(clients)]
+    await eventually(lambda: len(door.sessions.connections) == clients)
+    for number, connection in enumerate(door.connections):
+        connection.data_received(b"".join(b"SET %d/%d v\r\n" % (number, each) for each in range(100)))
+    return [reader for reader, _ in readers]
+
+
+async def test_a_crowd_of_pipelines_is_begun_in_parts_and_a_single_command_does_not_wait_for_them(door: Door) -> None:
+    """All in one turn, they kept everybody waiting for 60 ms."""
+    readers = await crowd(door, 40)
+    assert door.host.submitted == 600
+    for reader in readers:
+        assert await reader.readexactly(500) == b"+OK\r\n" * 100
+    *pipelines, single = door.connections
+    for connection in pipelines:
+        connection.data_received(b"PING\r\n" * 100)
+    single.data_received(b"GET k\r\n")
+    assert door.sessions.commands_processed < 5000
+    assert door.host.submitted == 4001
+
+
+async def test_pipelines_take_turns_whether_or_not_anything_is_answered(door: Door) -> None:
+    door.host.held_keys |= {b"%d/%d" % (number, each) for number in range(20) for each in range(100)}
+    await crowd(door, 20)
+    await eventually(lambda: len(door.host.held) == 2000)
+    assert [int(operation.key.partition(b"/")[0]) for operation in door.host.held[::100]] == list(range(20))
+
+
+async def test_who_waits_in_line_when_the_node_stops_is_told_that_nothing_was_done(door: Door) -> None:
+    readers = await crowd(door, 8)
+    door.host.stopping = True
+    door.connections[-1].leave()
+    assert (await readers[-1].read()).count(b"-TRYAGAIN") == 100

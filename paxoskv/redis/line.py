@@ -1,0 +1,55 @@
+"""Pipelines take turns: in one round of the event loop a node begins some hundreds of their commands, not all.
+
+Whatever is begun together is one turn of the engine, and everybody waits for its end. Thousands at once also meet each
+other on their keys, and have left the processor's caches before they are sent. This is no window: the next round does
+not wait for answers, so distant peers get as much as near ones.
+"""
+
+import asyncio
+from collections import OrderedDict
+from typing import Final, Protocol
+
+COMMANDS_A_ROUND: Final = 512
+"""Past so many no further pipeline begins any."""
+
+
+class Pipeline(Protocol):
+    """A connection with several commands to begin."""
+
+    def take_turn(self) -> None:
+        """Begin some."""
+
+
+class Line:
+    """Those of one node that wait, in the order in which they came."""
+
+    def __init__(self) -> None:
+        self._waiting: OrderedDict[Pipeline, None] = OrderedDict()
+        self._room = COMMANDS_A_ROUND
+        self._is_due = False
+
+    def admits(self, pipeline: Pipeline) -> bool:
+        """Whether it may begin commands now. If not, it is given its turn later."""
+        if self._room > 0 and not self._waiting:
+            return True
+        self._waiting[pipeline] = None
+        return False
+
+    def count(self, commands: int) -> None:
+        """So many were begun."""
+        self._room -= commands
+        self._serve_soon()
+
+    def _serve_soon(self) -> None:
+        if not self._is_due:
+            self._is_due = True
+            asyncio.get_running_loop().call_soon(self._serve)
+
+    def _serve(self) -> None:
+        self._is_due = False
+        self._room = COMMANDS_A_ROUND
+        if self._waiting:
+            # First, so that what one of them raises does not leave the others waiting.
+            self._serve_soon()
+        while self._room > 0 and self._waiting:
+            self._waiting.popitem(last=False)[0].take_turn()
