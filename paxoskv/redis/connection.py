@@ -6,16 +6,17 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, cast
 
-from paxoskv.core.operations import ERROR_STATUS_MIN, SETRANGE, Operation
+from paxoskv.core.operations import ERROR_STATUS_MIN, GET, PUT, SETRANGE, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.net.unread import Unread
 from paxoskv.redis import replies
 from paxoskv.redis.commands import find
+from paxoskv.redis.commands.strings import answer_ok, answer_value
 from paxoskv.redis.commands.table import Call, Command, One, Plan, Refusal, failure, too_large, wrong_number
 from paxoskv.redis.commands.transactions import HEARD, NOT_CARRIED_OUT
 from paxoskv.redis.host import Host
-from paxoskv.redis.order import EXCLUSIVE, OPERATION_S_MAX, Order
+from paxoskv.redis.order import EXCLUSIVE, OPERATION_S_MAX, UNDER_WAY, Order
 from paxoskv.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
 from paxoskv.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session, Sessions
 
@@ -39,6 +40,8 @@ _IDLE_S: Final = 1.0
 _LONG: Final = 8192
 """Elements of a command that are looked at without a pause."""
 
+_GET: Final = (b"GET", b"get")
+_SET: Final = (b"SET", b"set")
 _HTTP: Final = frozenset((b"post", b"host:"))
 
 
@@ -128,7 +131,14 @@ class RedisConnection(asyncio.Protocol):
             self._throttle()
             return
         self._parse(data)
-        self._proceed()
+        commands = self._commands
+        if len(commands) == 1 and not self._calls and self._take_plain(commands[0], self._host.now()):
+            # A client that does not pipeline: there is nothing else to look at.
+            commands.clear()
+            self._sessions.commands_processed += 1
+            self._submit()
+        else:
+            self._proceed()
 
     def _parse(self, data: bytes) -> None:
         try:
@@ -183,12 +193,16 @@ class RedisConnection(asyncio.Protocol):
             if order.deletions:
                 order.begin_deletions()
             if order.begun:
-                operations, order.begun = order.begun, []
-                self._host.submit(operations)
+                self._submit()
             if not begun or (not commands and calls[0].reply is None):
                 break
         if self._early or not self._reading:
             self._throttle()
+
+    def _submit(self) -> None:
+        order = self._order
+        operations, order.begun = order.begun, []
+        self._host.submit(operations)
 
     def _take_some(self) -> int:
         """Begin commands until one has to wait; answers how many."""
@@ -197,12 +211,45 @@ class RedisConnection(asyncio.Protocol):
         now = session.last_command_at = self._host.now()
         begun = 0
         while commands and len(calls) < self._calls_max and self._writable and not self._ended:
-            if not self._take(session, commands[0], now):
+            command = commands[0]
+            if not (self._take_plain(command, now) or self._take(session, command, now)):
                 break
             commands.popleft()
             begun += 1
         self._sessions.commands_processed += begun
         return begun
+
+    def _take_plain(self, command: list[bytes], now: float) -> bool:
+        """Begin `GET key` or `SET key value` as `_take` would, with a third of its work. False if it is another
+        command, or anything is special about it."""
+        session, order = self._session, self._order
+        assert session is not None
+        words = len(command)
+        if words == 2 and command[0] in _GET:
+            kind, value, finish, mark, name = GET, None, answer_value, EXCLUSIVE, "get"
+        elif words == 3 and command[0] in _SET and len(command[2]) <= self._value_bytes_max:
+            kind, value, finish, mark, name = PUT, command[2], answer_ok, 1, "set"
+        else:
+            return False
+        key = command[1]
+        if (
+            key in order.busy
+            or not 0 < len(key) <= self._key_bytes_max
+            or session.replies != ON
+            or session.in_transaction
+            or self._plans
+            or self._sessions.serial
+            or self._host.stopping
+        ):
+            return False
+        session.last_command, session.last_command_at = name, now
+        call = One(UNDER_WAY, finish)
+        call.key = key
+        call.protocol = session.protocol
+        self._calls.append(call)
+        order.busy[key] = mark
+        order.begun.append(Operation(kind, key, value, None, now + OPERATION_S_MAX, (self, call)))
+        return True
 
     def _take(self, session: Session, command: list[bytes], now: float) -> bool:
         """Begin a command. False if it has to wait for a key, or for all that came before."""

@@ -24,7 +24,8 @@ OPERATION_S_MAX: Final = 3.0
 for a reason to send it again."""
 EXCLUSIVE: Final = -1
 _SHARED_BYTES: Final = 1024 * 1024
-_UNDER_WAY: Final = Operation(GET, b"")
+UNDER_WAY: Final = Operation(GET, b"")
+"""What a call has in place of an operation that is begun."""
 
 
 class Order:
@@ -80,7 +81,7 @@ class Order:
         operation.deadline = now + OPERATION_S_MAX
         operation.reply = (self._connection, waiting)
         # In a circle, the two would live until the collector comes: a tenth of all work under load.
-        call.operation = _UNDER_WAY
+        call.operation = UNDER_WAY
         self.begun.append(operation)
 
     def share(self, reads: list[One], result: Result) -> list[One]:

@@ -868,3 +868,64 @@ async def test_who_waits_in_line_when_the_node_stops_is_told_that_nothing_was_do
     door.host.stopping = True
     door.connections[-1].leave()
     assert (await readers[-1].read()).count(b"-TRYAGAIN") == 100
+
+
+def resp(*words: bytes) -> bytes:
+    return b"*%d\r\n%b" % (len(words), b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_the_short_way_of_get_and_set_is_as_the_long_one(door: Door, seed: int) -> None:
+    """Which they take when their names are spelled in mixed case. The same operations at the same moments, and the
+    same answers."""
+    host = door.host
+    host.key_bytes_max, host.value_bytes_max = 2, 2
+    door.sessions.serial = seed % 4 == 3
+    others = ("INCR a", "DEL b", "MGET a b", "DBSIZE", "MULTI", "DISCARD", "RESET", "CLIENT REPLY SKIP", "HELLO 9")
+
+    async def course(spelled: Callable[[bytes], bytes]) -> list[object]:
+        rng = random.Random(seed)
+        host.values.clear()
+        host.held_keys |= {b"a", b"b", b"c", b"d", b""}  # The last is where a scan begins.
+        host.stopping = False
+        reader, writer = await door.connect()
+        writer.write(b"PING\r\n")
+        await reader.readline()
+        connection = door.connections[-1]
+        assert connection._session is not None
+        connection._session.protocol = 2 + seed % 2
+        seen: list[object] = []
+        for step in range(150):
+            host.stopping = step > 140
+            data = b""
+            for _ in range(rng.choice((1, 1, 4))):
+                key = rng.choice((b"a", b"b", b"c", b"d", b"a", b"b", b"", b"long"))
+                get, set_ = (spelled(b"GET"), key), (spelled(b"SET"), key, rng.choice((b"1", b"2", b"333")))
+                data += resp(*rng.choice((get, get, set_, set_, rng.choice(others).encode().split())))
+            connection.data_received(data)
+            for _ in range(rng.randrange(3)):
+                await until_quiet()
+                seen.append([(each.kind, each.key, each.argument) for each in host.held])
+                held, host.held = host.held, []
+                host.answer(held)
+            await until_quiet()
+            seen.append(connection._session.last_command)
+        host.release()
+        writer.write_eof()
+        return [*seen, await reader.read()]
+
+    assert await course(bytes.upper) == await course(bytes.title)
+
+
+async def test_no_more_commands_are_under_way_for_coming_one_by_one(door: Door) -> None:
+    await door.connect()
+    await eventually(lambda: bool(door.connections))
+    for number in range(300):
+        door.connections[0].data_received(resp(b"GET", b"%d" % number))
+    assert door.host.submitted == 256
+
+
+async def until_quiet() -> None:
+    """So many rounds of the loop that all is done which waits for nothing else."""
+    for _ in range(30):
+        await asyncio.sleep(0)

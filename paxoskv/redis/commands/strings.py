@@ -52,7 +52,8 @@ _SET_CONDITIONS: Final = {b"NX": 0, b"XX": EXISTS}
 
 def answer_value(result: Result, protocol: int) -> bytes:
     """The value, or null."""
-    return replies.bulk_or_null(value_of(result), protocol)
+    value = result.value
+    return replies.bulk(value) if type(value) is bytes else replies.null(protocol)
 
 
 def answer_ok(result: Result, protocol: int) -> bytes:
