@@ -1,6 +1,7 @@
 """What the parts of any engine share: the time, who can be reached, and the turn's outgoing words."""
 
 import random
+from collections.abc import Sequence
 from typing import Final, Generic, TypeVar
 
 from paxoskv.core import errors
@@ -91,6 +92,22 @@ class EngineContext(Generic[MessageT]):
         """No majority could be reached for a while."""
         return _UNKNOWN < self._alone_since < self.now - _ALONE_S
 
+    def admit_all(self, operations: Sequence[Operation]) -> Sequence[Operation]:
+        """Those that `admit` takes on; mostly there is room for all, and none has to be judged by itself."""
+        size = self.in_flight_bytes
+        for operation in operations:
+            # As `value_bytes` has it, without a call for what is mostly asked.
+            argument = operation.argument
+            if type(argument) is bytes:
+                size += len(argument)
+            if operation.condition is not None:
+                size += value_bytes(None, operation.condition)
+        count = self.in_flight + len(operations)
+        if count > self.capacity.operations or size >= self.capacity.operation_bytes or self._alone_since != _NEVER:
+            return [operation for operation in operations if self.admit(operation)]
+        self.in_flight, self.in_flight_bytes = count, size
+        return operations
+
     def admit(self, operation: Operation) -> bool:
         """Take on an operation of a client, or refuse it: where there is as much in flight as there may be, or no
         majority could be reached for a while. Clients that waited here in vain would soon all do so."""
@@ -109,12 +126,7 @@ class EngineContext(Generic[MessageT]):
             self.answers.append((operation, refusal))
             return False
         self.in_flight += 1
-        # As `value_bytes` has it, without a call for what is mostly asked.
-        argument = operation.argument
-        if type(argument) is bytes:
-            self.in_flight_bytes += len(argument)
-        if operation.condition is not None:
-            self.in_flight_bytes += value_bytes(None, operation.condition)
+        self.in_flight_bytes += value_bytes(operation.argument, operation.condition)
         return True
 
     def begin_inner(self) -> None:

@@ -74,7 +74,7 @@ class Engine(Protocol[MessageT]):
     one, since records can be all there is. Then it ends a turn, from which it learns the first deadline.
     """
 
-    def submit(self, operations: Iterable[Operation], now: float) -> None:
+    def submit(self, operations: Sequence[Operation], now: float) -> None:
         """Take operations of clients. Each is answered exactly once, in some turn's `answers`."""
 
     def receive(self, sender: int, messages: Sequence[MessageT], now: float) -> None:

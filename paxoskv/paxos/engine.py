@@ -157,9 +157,10 @@ class PaxosEngine:
 
     # What clients ask.
 
-    def submit(self, operations_: Iterable[Operation], now: float) -> None:
+    def submit(self, operations_: Sequence[Operation], now: float) -> None:
         self.context.advance(now)
-        self.counters["operations"] += self.intake.submit(operations_)
+        self.counters["operations"] += len(operations_)
+        self.intake.submit(self.context.admit_all(operations_))
 
     def scan(self, operation: ScanOperation, now: float) -> None:
         context = self.context

@@ -51,30 +51,29 @@ class Intake:
         self._unread_since = _NEVER
         """When an operation first went on without its record, if storage has brought none since."""
 
-    def submit(self, operations: Iterable[Operation]) -> int:
-        """Take clients' operations; answers how many they were."""
-        context = self._context
-        records = self._records
+    def submit(self, operations: Iterable[Operation]) -> None:
+        """Take clients' operations that were admitted."""
+        records, proposer = self._records, self._proposer
         resident = records.resident
-        count = 0
+        gets: list[Operation] = []
         for operation in operations:
-            count += 1
-            if not context.admit(operation):
-                continue
             key = operation.key
             record = resident.get(key)
             if operation.kind == GET:
-                if record is not None or records.complete or records.get(key) is not None:
-                    if not self._proposer.joins(operation, record):
-                        self._reader.submit(operation, True)
+                if record is not None and not record.busy:
+                    gets.append(operation)
+                elif record is not None or records.complete or records.get(key) is not None:
+                    if not proposer.joins(operation, record):
+                        gets.append(operation)
                 elif not self.read_window.takes(operation, records.stored_bytes_of(key)):
                     self._park(operation)
             elif record is not None or (record := records.get(key)) is not None:
                 if not self.write_window.takes(operation, len(record.register)):
-                    self._proposer.write(operation, record)
+                    proposer.write(operation, record)
             elif not self.write_window.takes(operation, records.stored_bytes_of(key)):
                 self._park(operation)
-        return count
+        if gets:
+            self._reader.submit_all(gets, True)
 
     def read(self, operation: Operation) -> None:
         """Begin a get, as soon as its record is here."""

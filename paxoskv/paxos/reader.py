@@ -25,30 +25,26 @@ _ATTEMPTS_MAX = 3
 _EXPIRED_PAUSES = 4
 _NEVER = (0, True, 0.0, 0)
 _BATCH_BYTES_MAX = 256 * 1024
+# What a key takes of a message besides its own bytes, about.
+_KEY_BYTES = 16
 
 
 def _fetch_size(item: Fetch) -> int:
-    return 16 + len(item.key)
-
-
-class _Wanted:
-    """The gets of one key that share a read, and how often it was tried already."""
-
-    __slots__ = ("attempt", "operations")
-
-    def __init__(self) -> None:
-        self.operations: list[Operation] = []
-        self.attempt = 0
+    return _KEY_BYTES + len(item.key)
 
 
 class _Pending:
     """Keys to be read at the end of this turn, from one set of replicas."""
 
-    __slots__ = ("bytes", "wanted")
+    __slots__ = ("attempts", "bytes", "deadline", "wanted")
 
     def __init__(self) -> None:
-        self.wanted: dict[bytes, _Wanted] = {}
+        self.wanted: dict[bytes, list[Operation]] = {}
+        """The gets of each key, which share a read."""
+        self.attempts: dict[bytes, int] = {}
+        """How often a key was tried already, if it was."""
         self.bytes = 0
+        self.deadline = float("inf")
 
 
 class ReadBatch:
@@ -57,6 +53,7 @@ class ReadBatch:
     __slots__ = (
         "answers",
         "attempt",
+        "attempts",
         "deadline",
         "floor",
         "found",
@@ -70,11 +67,12 @@ class ReadBatch:
         "wanted",
     )
 
-    def __init__(self, number: int, group: ReplicaSet, wanted: dict[bytes, _Wanted], now: float) -> None:
+    def __init__(self, number: int, group: ReplicaSet, pending: _Pending, now: float) -> None:
         self.number = number
         self.group = group
-        self.keys = tuple(wanted)
-        self.wanted = list(wanted.values())
+        self.keys = tuple(pending.wanted)
+        self.wanted = list(pending.wanted.values())
+        self.attempts = pending.attempts
         self.answers: dict[int, tuple[int, ...]] = {}
         self.own: list[bytes] = []
         """The own acceptor's registers, of the versions that it answered."""
@@ -87,10 +85,7 @@ class ReadBatch:
         self.sent_at = now
         self.wake = 0.0
         self.attempt = 0
-        self.deadline = min(
-            [operation.deadline for entry in self.wanted for operation in entry.operations],
-            default=float("inf"),
-        )
+        self.deadline = pending.deadline
 
 
 class KeyRead:
@@ -177,20 +172,29 @@ class Reader:
 
     def submit(self, operation: Operation, local: bool, attempt: int = 0) -> None:
         """Take a get. `local`: the own acceptor has the key's record in memory."""
-        group = self._context.placement.replicas(operation.key)
-        pending = self.pending.get((group, local))
-        if pending is None:
-            pending = self.pending[(group, local)] = _Pending()
-        wanted = pending.wanted.get(operation.key)
-        if wanted is None:
-            wanted = pending.wanted[operation.key] = _Wanted()
-            pending.bytes += len(operation.key) + 16
-        wanted.operations.append(operation)
-        if attempt > wanted.attempt:
-            wanted.attempt = attempt
-        if pending.bytes > _BATCH_BYTES_MAX:
-            del self.pending[(group, local)]
-            self._send(group, local, pending)
+        self.submit_all((operation,), local, attempt)
+
+    def submit_all(self, gets: Sequence[Operation], local: bool, attempt: int = 0) -> None:
+        """The same of several."""
+        placement = self._context.placement
+        group: ReplicaSet | None = None
+        for operation in gets:
+            key = operation.key
+            if (replicas := placement.replicas(key)) is not group:
+                group = replicas
+                pending = self.pending.setdefault((group, local), _Pending())
+            if key in pending.wanted:
+                pending.wanted[key].append(operation)
+            else:
+                pending.wanted[key] = [operation]
+                pending.bytes += len(key) + _KEY_BYTES
+            if operation.deadline < pending.deadline:
+                pending.deadline = operation.deadline
+            if attempt:
+                pending.attempts[key] = max(attempt, pending.attempts.get(key, 0))
+            if pending.bytes > _BATCH_BYTES_MAX:
+                group = None
+                self._send(replicas, local, self.pending.pop((replicas, local)))
 
     @property
     def busy(self) -> bool:
@@ -212,7 +216,7 @@ class Reader:
 
     def _send(self, group: ReplicaSet, local: bool, pending: _Pending) -> None:
         context = self._context
-        batch = ReadBatch(context.next_batch(), group, pending.wanted, context.now)
+        batch = ReadBatch(context.next_batch(), group, pending, context.now)
         batch.wake = context.now + context.patience(context.timing.resend_s)
         self._batches[batch.number] = batch
         self.counters["reads"] += len(batch.keys)
@@ -270,12 +274,11 @@ class Reader:
             return
         own = answers.get(self._context.node)
         if batch.partial is None:
-            if own is not None and all(other == own for other in answers.values()):
-                del self._batches[batch.number]
-                for wanted, register in zip(batch.wanted, batch.own, strict=True):
-                    self._answer(wanted, register)
+            if own is None:
+                batch.partial = dict.fromkeys(range(len(batch.keys)))
+            elif not self._answer_agreed(batch, own):
                 return
-            batch.partial = dict.fromkeys(range(len(batch.keys)))
+        assert batch.partial is not None
         for index, key_read in list(batch.partial.items()):
             if key_read is not None:
                 # It is being finished already, and this answer may help.
@@ -310,6 +313,23 @@ class Reader:
             else:
                 self.proceed(key_read)
         self._close_if_done(batch)
+
+    def _answer_agreed(self, batch: ReadBatch, own: tuple[int, ...]) -> bool:
+        """Answer the keys of which the whole quorum reports the own version. False if none is left."""
+        others = [versions for versions in batch.answers.values() if versions != own]
+        left: dict[int, KeyRead | None] = {}
+        if others:
+            # Under writes there is one in nearly every large batch, and the other keys need not pay for it.
+            differing = [
+                index for versions in others for index, version in enumerate(versions) if version != own[index]
+            ]
+            left = batch.partial = dict.fromkeys(sorted(differing))
+        else:
+            del self._batches[batch.number]
+        for index, register in enumerate(batch.own):
+            if index not in left:
+                self._answer(batch.wanted[index], register)
+        return bool(left)
 
     def _close_if_done(self, batch: ReadBatch) -> None:
         if batch.partial is not None and not batch.partial:
@@ -379,8 +399,8 @@ class Reader:
         self._finish(key_read)
         batch = key_read.batch
         wanted = batch.wanted[key_read.index]
-        attempt = _ATTEMPTS_MAX if take else wanted.attempt + 1
-        for operation in wanted.operations:
+        attempt = _ATTEMPTS_MAX if take else batch.attempts.get(key_read.key, 0) + 1
+        for operation in wanted:
             if operation.done:
                 continue
             if attempt < _ATTEMPTS_MAX:
@@ -397,16 +417,16 @@ class Reader:
         assert key_read.batch.partial is not None
         key_read.batch.partial.pop(key_read.index, None)
 
-    def _answer(self, wanted: _Wanted, register: bytes) -> None:
+    def _answer(self, wanted: list[Operation], register: bytes) -> None:
         value, version, expires_at = registers.user_view(register)
         if expires_at and expires_at <= self._context.wall_ms:
             # Its time has passed, by this node's clock. That it is gone, a step has to say, or another node would
             # still show it.
             self.counters["expired_reads"] += 1
-            self._settle_expired([operation for operation in wanted.operations if not operation.done], version)
+            self._settle_expired([operation for operation in wanted if not operation.done], version)
             return
         result = Result(operations.OK, value, version, expires_at)
-        for operation in wanted.operations:
+        for operation in wanted:
             self._context.answer(operation, result)
 
     def _settle_expired(self, operations_: list[Operation], version: int) -> None:
@@ -508,7 +528,7 @@ class Reader:
         earliest = float("inf")
         live = False
         for wanted in batch.wanted:
-            for operation in wanted.operations:
+            for operation in wanted:
                 if operation.done:
                     continue
                 if operation.deadline <= now:

@@ -133,6 +133,8 @@ class Records(RecordCache[Record]):
         """Which of the keys must be loaded before their records can be used. Records that are known not to exist are
         created."""
         resident = self.resident
+        if all(map(resident.__contains__, keys)):
+            return []
         missing: dict[bytes, None] = {}
         for key in keys:
             if key in resident:

@@ -145,14 +145,12 @@ class RaftEngine:
 
     # What clients ask.
 
-    def submit(self, operations_: Iterable[Operation], now: float) -> None:
-        context = self.context
-        context.advance(now)
+    def submit(self, operations_: Sequence[Operation], now: float) -> None:
+        self.context.advance(now)
+        self._counters["operations"] += len(operations_)
         submit = self.origin.submit
-        for operation in operations_:
-            self._counters["operations"] += 1
-            if context.admit(operation):
-                submit(operation)
+        for operation in self.context.admit_all(operations_):
+            submit(operation)
 
     def scan(self, operation: ScanOperation, now: float) -> None:
         self.submit([operation], now)

@@ -34,6 +34,23 @@ def test_large_values_are_bounded_by_their_bytes(large: Any) -> None:
     assert context.admit(large())
 
 
+@pytest.mark.parametrize("is_alone", [False, True])
+def test_of_many_at_once_the_same_are_taken_as_one_by_one(is_alone: bool) -> None:
+    for seed in range(300):
+        rng = random.Random(seed)
+        capacity = Capacity(operations=rng.randint(1, 12), operation_bytes=rng.randint(1, 24))
+        together, singly = [EngineContext[Any](1, rng, capacity, 2 if is_alone else 1) for _ in range(2)]
+        for now in range(3):
+            together.now = singly.now = now
+            asked = [
+                Operation(operations.CAS, b"k", bytes(rng.randrange(4)), rng.choice((None, b"", b"old")))
+                for _ in range(rng.randrange(5))
+            ]
+            assert together.admit_all(asked) == [operation for operation in asked if singly.admit(operation)]
+            assert (together.in_flight, together.in_flight_bytes) == (singly.in_flight, singly.in_flight_bytes)
+            assert together.answers == singly.answers
+
+
 def test_one_value_is_taken_however_large() -> None:
     context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(operation_bytes=100), 1)
     assert context.admit(Operation(operations.PUT, b"k", bytes(1000)))

@@ -173,14 +173,12 @@ PAXOS = (
         "read answered from the holder's memory",
         "section 4",
         "paxoskv.paxos.intake:Intake.submit",
-        "if not self._proposer.joins(operation, record):",
-        "from paxoskv.core.operations import OK\n"
+        "if record is not None and not record.busy:",
+        "if record is not None and record.held:\n"
         "                from paxoskv.core.results import Result\n"
-        "                from paxoskv.paxos.register import decode\n"
-        "                tail = decode(record.register) if record is not None and record.held else None\n"
-        "                if tail is not None:\n"
-        "                    context.answer(operation, Result(OK, tail.value, tail.version, 0))\n"
-        "                elif not self._proposer.joins(operation, record):",
+        "                from paxoskv.paxos.register import user_view\n"
+        "                self._context.answer(operation, Result(0, *user_view(record.register)))\n"
+        "            elif record is not None and not record.busy:",
     ),
     Canary(
         "a solo operation keeps a key that is another's by now",

@@ -114,3 +114,30 @@ def test_an_answer_to_other_keys_is_none(engine: PaxosEngine) -> None:
         assert engine.take_effects().answers == []
     engine.receive(2, [Versions(number, (0,), 0)], 0.0)
     assert len(engine.take_effects().answers) == 1
+
+
+def test_keys_on_which_a_quorum_agrees_do_not_wait_for_those_of_their_batch_on_which_it_does_not() -> None:
+    cluster = Cluster(5, watched=True)
+    keys = (b"a", b"b", b"c")
+    for key in keys:
+        cluster.run(4, Operation(operations.PUT, key, b"old"))
+    for peer, key in ((2, b"b"), (3, b"c")):
+        cluster.submit(4, Operation(operations.PUT, key, b"new"))
+        cluster.deliver(cluster.of(4, peer)[-1])
+        cluster.commit(peer)
+    cluster.crash(4)
+    cluster.packets.clear()
+    gets = [Operation(operations.GET, key) for key in (*keys, b"never written")]
+    cluster.submit(1, *gets)
+    for peer in (2, 3):
+        cluster.deliver(*cluster.of(1, peer))
+        cluster.deliver(*cluster.of(peer, 1))
+    assert [get.done for get in gets] == [True, False, False, True]
+    cluster.settle(1.0)
+    assert [result and result.value for result in map(cluster.result, gets)] == [b"old", b"new", b"new", None]
+
+
+def test_a_key_whose_write_cannot_be_finished_three_times_is_taken(engine: PaxosEngine) -> None:
+    for settled in (0, 0, 1):
+        engine.receive(2, [Registers((Fetched(fetched(engine), 0, b""),))], 0.0)
+        assert engine.reader.counters["settled_reads"] == settled
