@@ -66,7 +66,7 @@ class EngineContext(Generic[MessageT]):
             if type(value) is bytes:
                 if (
                     self.owed_bytes < self.capacity.answer_bytes
-                    or len(value) <= _SMALL_BYTES
+                    or (len(value) <= _SMALL_BYTES and self.owed_bytes < 2 * self.capacity.answer_bytes)
                     or not _may_ask_again(operation, result)
                 ):
                     self.owed_bytes += len(value)
@@ -167,7 +167,7 @@ def _may_ask_again(operation: Operation, result: Result) -> bool:
 _UNKNOWN: Final = float("-inf")
 _NEVER: Final = float("inf")
 _ALONE_S: Final = 1.0
-# To refuse so little would save hardly anything.
+# To refuse so little saves hardly anything, until there are very many.
 _SMALL_BYTES: Final = 1024
 ALONE: Final = Result(
     errors.Unavailable.status,

@@ -67,10 +67,11 @@ def test_clients_are_owed_no_more_values_than_so_much() -> None:
         return context.answers[-1][1].status
 
     assert [status(), status(), status()] == [operations.OK, operations.OK, errors.Overloaded.status]
+    assert status(size=100) == operations.OK, "who reads small values does not pay for those who read nothing"
     assert status(operations.TAKE) == operations.OK, "it has happened"
     assert status(operations.RENEW) == errors.OutcomeUnknown.status, "so has this, but one value can be had without end"
-    assert status(size=100) == operations.OK, "who reads small values does not pay for those who read nothing"
     assert status(reply=Inner(lambda *_: None)) == operations.OK, "nobody has to take it"
+    assert errors.Overloaded.status in [status(size=100) for _ in range(100)], "but MGET asks for any number of those"
     context.end_turn(Effects())
     assert status() == operations.OK
     context.owed_bytes = 10_000  # What was written in former turns, and is not read yet.
