@@ -929,3 +929,16 @@ async def until_quiet() -> None:
     """So many rounds of the loop that all is done which waits for nothing else."""
     for _ in range(30):
         await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("release", [b"PEXPIRE lock 0", b"EXPIRE lock -1", b"EXPIREAT lock 1"])
+async def test_a_lock_that_is_released_by_an_expiry_in_the_past_waits_as_for_a_deletion(
+    door: Door, release: bytes
+) -> None:
+    door.host.held_keys.add(b"data")
+    reader, writer = await door.connect()
+    writer.write(b"SET quick 1\r\nSET data 1\r\n%b\r\nEXPIRE other 10\r\n" % release)
+    assert await reader.readline() == b"+OK\r\n"
+    assert door.host.submitted == 3
+    door.host.release()
+    assert await reader.readexactly(13) == b"+OK\r\n:0\r\n:0\r\n"
