@@ -464,7 +464,7 @@ class Reader:
             self._forget_expired(now - _EXPIRED_PAUSES * context.timing.backoff_s_max)
         self.loaded()
         for fetching in list(self._fetches.values()):
-            if fetching.source_due <= now and context.is_silent(fetching.source):
+            if fetching.source not in context.up or (fetching.source_due <= now and context.is_silent(fetching.source)):
                 self.again(fetching)
         for batch in list(self._batches.values()):
             if batch.deadline <= now:

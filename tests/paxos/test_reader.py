@@ -141,3 +141,11 @@ def test_a_key_whose_write_cannot_be_finished_three_times_is_taken(engine: Paxos
     for settled in (0, 0, 1):
         engine.receive(2, [Registers((Fetched(fetched(engine), 0, b""),))], 0.0)
         assert engine.reader.counters["settled_reads"] == settled
+
+
+def test_a_source_that_is_known_to_be_gone_is_not_waited_for_however_late_it_had_answered(engine: PaxosEngine) -> None:
+    engine.receive(2, [Versions(asked(engine).number, (SEEN,), 0)], 0.35)
+    assert isinstance(engine.take_effects().sends[2][0], Fetches)
+    engine.peer_lost(2, 0.35)
+    engine.tick(0.36)
+    assert [message.keys for message in engine.take_effects().sends[3] if isinstance(message, Reads)] == [(b"k",)]
