@@ -1,12 +1,13 @@
 """Operations that are at another node, which holds their key; protocol.md section 3, "Relays, instead of duels"."""
 
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos import register as registers
 from paxoskv.paxos import relays
 from paxoskv.paxos.chain import BACKING_OFF, IDLE, RELAYING, Chain, RelayJob
 from paxoskv.paxos.context import Context
@@ -17,6 +18,18 @@ from paxoskv.paxos.relays import RelayMail
 _HINTS_MAX: Final = 10_000
 # Among equals a relay takes two rounds, or three.
 _SLOW_ROUNDS: Final = 8
+# By so much the pause of a duel shrinks each time that it was long enough.
+_SHORTER: Final = 0.9
+
+
+class _Duel(NamedTuple):
+    """The last time that a key was lost to a node which could not be relayed to."""
+
+    ballot: int
+    ceiling_s: float
+    """Of the pause that it was left."""
+    until: float
+    """After that the key's next loss is another matter."""
 
 
 class Chains(Protocol):
@@ -50,6 +63,7 @@ class Relaying:
         """Relays that are waited for no more, as far as their operations are unanswered: the ballot and the list."""
         self.hints: dict[bytes, float] = {}
         """Keys of which a relay was answered, and until when the next operations had better go the same way."""
+        self._duels: dict[bytes, _Duel] = {}
 
     @property
     def numbers(self) -> list[int]:
@@ -82,7 +96,7 @@ class Relaying:
             return
         if relays.is_too_much(chain.unresolved, context.value_bytes_max) or context.is_silent(peer):
             chain.waiting = pending
-            self._take_turns(chain)
+            self._take_turns(chain, ballot)
             return
         # All that is in doubt goes; of what is new, as much as a frame holds. It waits for its own relay.
         taken = relays.fitting(chain.unresolved, pending)
@@ -102,15 +116,31 @@ class Relaying:
         self._chains.counters["relays_sent"] += 1
         self._mail.relay(peer, number, chain.key, ballot, chain.unresolved)
 
-    def _take_turns(self, chain: Chain) -> None:
-        """A duel, then. The winner is left the two rounds that it needs: a refusal waits for no disk, and a promise
-        does, so who took the key back at once would always be in time to undo the other's Accept."""
+    def _take_turns(self, chain: Chain, ballot: int) -> None:
+        """A duel, then, with the node of `ballot`. It is left the two rounds that it needs: a refusal waits for no
+        disk, and a promise does, so who took the key back at once would always be in time to undo the other's Accept.
+        How long its rounds take nobody knows here, so it is left twice as long after each time that was too short."""
         context = self._context
         timing = context.timing
-        ceiling = min((4 + chain.attempt) * max(timing.backoff_s_min, context.round_s), timing.backoff_s_max)
+        ceiling = (4 + chain.attempt) * max(timing.backoff_s_min, context.round_s)
+        last = self._duels.pop(chain.key, None)
+        if last is not None and context.now < last.until:
+            ceiling = max(ceiling, last.ceiling_s * (2 if self._has_undone(chain, last.ballot) else _SHORTER))
+        ceiling = min(ceiling, timing.backoff_s_max)
         chain.phase = BACKING_OFF
         chain.wake = context.now + context.rng.uniform(ceiling / 2, ceiling)
         context.wake_by(chain.wake)
+        if len(self._duels) >= _HINTS_MAX:
+            self._duels.pop(next(iter(self._duels)))
+        self._duels[chain.key] = _Duel(ballot, ceiling, chain.wake + timing.patience_s_max)
+
+    def _has_undone(self, chain: Chain, ballot: int) -> bool:
+        """This node has written the key since it lost it to that ballot, on which nothing was done."""
+        if chain.record is None:
+            return False
+        lineage = registers.decode(chain.record.register).lineage
+        theirs, own = [lineage.get(node, (0, 0))[1] for node in (ballots.node_of(ballot), self._context.node)]
+        return ballots.ballot_of(theirs) < ballot < ballots.ballot_of(own)
 
     def on_answers(self, sender: int, message: RelayAnswers) -> None:
         """Results of relayed operations, or NotHolder."""
@@ -150,6 +180,8 @@ class Relaying:
         context = self._context
         if not context.round_s or context.was_paused_since(chain.relayed_at):
             return False
+        if relays.is_too_much(chain.waiting, context.value_bytes_max):
+            return False  # Once in doubt, these could not be relayed any more.
         return context.now - chain.relayed_at > max(context.timing.silence_s, _SLOW_ROUNDS * context.round_s)
 
     def _refused(self, chain: Chain, promised: int) -> None:

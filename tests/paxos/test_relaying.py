@@ -164,3 +164,19 @@ def test_so_many_hints_are_kept_and_the_oldest_is_given_up(
     answered_relay(engine, *KEYS[:5])
     kinds = [type(asked(engine, key, 0.001)) for key in KEYS[:5]]
     assert kinds == [Proposals, Proposals, Relays, Relays, Relays]
+
+
+@pytest.mark.parametrize(("size", "kind"), [(1, Proposals), (1 << 20, Relays)])
+def test_a_key_is_taken_from_a_slow_holder_unless_more_waits_than_could_be_relayed_again(
+    engine: PaxosEngine, size: int, kind: type
+) -> None:
+    """Large values make a relay slow by themselves. Preempted with them all in doubt, their origin starved."""
+    engine.context.round_s = 0.001
+    answered_relay(engine, KEY)
+    relays = asked(engine, KEY, 0.001)
+    assert isinstance(relays, Relays)
+    engine.submit([Operation(operations.PUT, KEY, bytes(size)) for _ in range(4)], 0.002)
+    engine.take_effects()
+    done = RelayAnswer(relays.items[0].number, 0, 0, (Result(operations.OK, 2, HELD << ballots.STEP_BITS | 2, 0),))
+    engine.receive(2, [RelayAnswers((done,))], 0.05)
+    assert [type(message) for message in engine.take_effects().sends[2]] == [kind]

@@ -24,6 +24,7 @@ class Load:
         self.running = list(self.cluster.nodes)
         self.done: list[tuple[Operation, Result, float]] = []
         """Of survivors' clients, with the seconds that each took."""
+        self.victims_done: list[tuple[Operation, Result, float]] = []
         self.delay_s: dict[int, float] = {}
         """Of the victim's link to a node, each way."""
         self._sent_at: dict[Packet, float] = {}
@@ -71,8 +72,7 @@ class Load:
             answers, cluster.answers = cluster.answers, []
             for operation, result in answers:
                 node, began = self._open.pop(operation)
-                if node != VICTIM:
-                    self.done.append((operation, result, cluster.now - began))
+                (self.victims_done if node == VICTIM else self.done).append((operation, result, cluster.now - began))
                 if begins_more and node in self.running:
                     self._begin(node)
 
@@ -138,6 +138,17 @@ def test_two_who_cannot_reach_each_other_take_turns() -> None:
         load.finish()
         assert all(result.status in ANSWERS for _, result, _ in load.done), seed
         assert max(seconds for _, _, seconds in load.done) < 0.050, seed
+
+
+def test_the_slower_of_two_who_cannot_reach_each_other_gets_its_turns() -> None:
+    """It was left as long as the quick one's rounds take, and got nothing done."""
+    for seed in range(2):
+        load = Load(seed, 3)
+        load.delay_s = {1: float("inf"), 3: 0.005}
+        load.cluster.cut(1, VICTIM)
+        load.run(0.7)
+        assert any(operation.kind == operations.INCR for operation, _, _ in load.victims_done), seed
+        assert max(seconds for _, _, seconds in load.done) < 0.2, seed
 
 
 @pytest.mark.parametrize("is_held", [False, True])
