@@ -66,10 +66,18 @@ class _ValueCommand(click.Command):
 
     ignore_unknown_options = True
 
+    def get_help_option_names(self, ctx: click.Context) -> list[str]:
+        # With -h, a value that has a dash and an h in it would be taken for short options: help, and exit code 0.
+        return ["--help"]
+
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args == ["-h"]:
+            args = ["--help"]
         known = [name for parameter in self.get_params(ctx) for name in parameter.opts]
         for argument in itertools.takewhile(lambda argument: argument != "--", args):
             name = argument.partition("=")[0]
+            if argument == "-h":
+                raise click.UsageError("For help say --help. The value -h goes behind all options and a --.", ctx)
             if name.startswith("--") and name not in known:
                 hint = "".join(f" Did you mean {other}?" for other in difflib.get_close_matches(name, known, 1))
                 raise click.UsageError(

@@ -281,6 +281,17 @@ def test_values_that_begin_with_a_dash(paxoskv: Call, value: str) -> None:
     assert paxoskv("get", "dash").stdout == value
 
 
+@pytest.mark.parametrize("value", ["-hi", "- buy the milk", "-Zx9hQ"])
+def test_a_value_with_a_dash_and_an_h_is_no_cry_for_help(paxoskv: Call, value: str) -> None:
+    """The help was printed, nothing was written, and the exit code was 0."""
+    assert "Usage:" in paxoskv("put", "-h").stdout
+    assert paxoskv("put", "dash", value).exit_code == DONE
+    assert paxoskv("get", "dash").stdout == value
+    assert paxoskv("cas", "dash", "other", value).exit_code == 1
+    assert paxoskv("put", "dash", "-h").exit_code == 2
+    assert "Usage:" in paxoskv("put", "-h").stdout
+
+
 def test_a_person_at_a_terminal_gets_a_newline_and_a_program_does_not(environment: dict[str, str]) -> None:
     program("put", "for-people", "hello", env=environment)
     ours, theirs = pty.openpty()
