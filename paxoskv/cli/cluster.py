@@ -13,7 +13,7 @@ from paxoskv.cli import how_to_call, json_option
 from paxoskv.cli.serve import Size
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server import launcher
+from paxoskv.server import config, launcher
 
 _POLL_S = 0.1
 
@@ -88,6 +88,7 @@ def cluster(
         _make(trace)
         options += ["--trace", str(trace)]
     if replace is not None:
+        launcher.check_is_as_asked(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode)
         new = launcher.replace(folder, replace)
         _say(
             as_json,
@@ -175,7 +176,8 @@ def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
 
 def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int) -> None:
     if code < 0:
-        how = f"was killed by {signal.Signals(-code).name}"
+        # Real-time signals have no names.
+        how = "was killed by " + {each.value: each.name for each in signal.Signals}.get(-code, f"signal {-code}")
     else:
         how = f"ended with exit code {code} ({local.nodes[number].last_words})"
     # Not by their processes: one that was started again in another shell is none of ours.

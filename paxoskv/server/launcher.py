@@ -64,6 +64,22 @@ def prepare(folder: Path, nodes: int | None, base_port: int | None, mode: str | 
             f"{folder} cannot be used: {error.strerror}; give a --dir that can be written to"
         ) from None
     found = config.load(path)
+    check_is_as_asked(found, nodes, base_port, mode)
+    missing = _without_data(found)
+    # One that takes another's place may not have been started yet.
+    lost = [number for number in missing if found.epoch == 1 or _log_path(found, number).exists()]
+    if lost and len(missing) < len(found.nodes):
+        raise ConfigurationError(
+            f"the data of node {' and '.join(map(str, lost))} is gone from {folder}, and an empty disk under an old id "
+            f"would break the promises that it made; bring the folder back, or give --replace {lost[0]}, which puts a "
+            "new node in its place"
+        )
+    return found
+
+
+def check_is_as_asked(found: ClusterConfig, nodes: int | None, base_port: int | None, mode: str | None) -> None:
+    """Raise ConfigurationError if it is another cluster than was asked for; None for what was not."""
+    folder = found.path.parent
     if nodes is not None and nodes != len(found.nodes):
         raise ConfigurationError(
             f"{folder} holds a cluster of {len(found.nodes)} nodes, not {nodes}; leave --nodes out, or give another "
@@ -77,16 +93,6 @@ def prepare(folder: Path, nodes: int | None, base_port: int | None, mode: str | 
         )
     if mode is not None and mode != found.mode:
         raise ConfigurationError(f"{folder} holds a cluster in {found.mode} mode, not {mode}; give another --dir")
-    missing = _without_data(found)
-    # One that takes another's place may not have been started yet.
-    lost = [number for number in missing if found.epoch == 1 or _log_path(found, number).exists()]
-    if lost and len(missing) < len(found.nodes):
-        raise ConfigurationError(
-            f"the data of node {' and '.join(map(str, lost))} is gone from {folder}, and an empty disk under an old id "
-            f"would break the promises that it made; bring the folder back, or give --replace {lost[0]}, which puts a "
-            "new node in its place"
-        )
-    return found
 
 
 def replace(folder: Path, number: int) -> int:

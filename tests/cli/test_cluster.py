@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 from cli.conftest import PROGRAM, program
-from harness.processes import started
+from harness.processes import running_cluster, started
 
 import paxoskv.sync
 from paxoskv.server import config
@@ -92,6 +92,26 @@ def test_it_says_who_is_ready_and_the_line_to_paste_next_works(tmp_path: Path) -
         code, output, errors = cluster.end(signal.SIGTERM)
         assert (code, errors) == (0, "")
         assert [json.loads(line)["event"] for line in output.splitlines()] == ["stopping", "stopped"]
+
+
+@pytest.mark.skipif(not hasattr(signal, "SIGRTMIN"), reason="this system has no signals without a name")
+def test_a_signal_without_a_name_ends_one_node_and_not_all(tmp_path: Path) -> None:
+    with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
+        pid = int(cluster.until("node 2 ready").rsplit(" ", 1)[1])
+        cluster.until("all 3 nodes ready")
+        os.kill(pid, signal.SIGRTMIN + 1)
+        assert f"killed by signal {signal.SIGRTMIN + 1}; the others go on" in cluster.until("node 2 was")
+        assert cluster.end()[0] == 0
+
+
+def test_a_replacement_with_a_wrong_option_changes_nothing(tmp_path: Path) -> None:
+    with running_cluster(tmp_path):
+        pass
+    shutil.rmtree(tmp_path / "node-3")
+    before = (tmp_path / "cluster.toml").read_text()
+    refused = program("cluster", "--dir", str(tmp_path), "--replace", "3", "--mode", "raft")
+    assert (refused.returncode, b"in paxos mode, not raft" in refused.stderr) == (2, True)
+    assert (tmp_path / "cluster.toml").read_text() == before
 
 
 def test_a_node_that_dies_is_told_with_the_command_that_brings_it_back(tmp_path: Path) -> None:
