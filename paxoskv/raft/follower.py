@@ -235,13 +235,11 @@ class Follower:
         self._lag.observe(self._leader_committed, self._machine.applied, context.now)
         if origin.is_idle:
             pass
-        elif self._leader_committed > self._machine.applied + context.capacity.lag:
-            origin.refuse(BEHIND)
         elif self._leader_committed > self._log.last_index and self._journal.hangs:
             # It is sent few entries beyond those that it acknowledges, so what it would answer comes to it no more.
             origin.refuse(HANGING)
-        elif self._lag.is_late(context.now):
-            origin.refuse(BEHIND)
+        elif self._leader_committed > self._machine.applied + context.capacity.lag or self._lag.is_late(context.now):
+            origin.refuse(HANGING if self._journal.hangs else BEHIND)
         else:
             origin.request(self._request_read)
             if self._verified and self._lag.keeps_up(context.now):

@@ -338,7 +338,7 @@ class Origin:
         for request in self._requests.values():
             request.operations = expire(request.operations, _UNAVAILABLE)
         self._ready = deque([(index, expire(reads, _UNAVAILABLE)) for index, reads in self._ready])
-        parked = {key: expire(reads, _UNAVAILABLE) for key, reads in self._parked.items()}
+        parked = {key: expire(reads, _UNREAD) for key, reads in self._parked.items()}
         self._parked = {key: reads for key, reads in parked.items() if reads}
         before = self.counters["timeouts"]
         for pending in self._pending:
@@ -366,6 +366,11 @@ BEHIND: Final = Result(
 )
 HANGING: Final = Result(
     errors.Unavailable.status, b"this node's disk hangs, or is full; nothing was changed, ask another node", 0
+)
+_UNREAD: Final = Result(
+    errors.Unavailable.status,
+    b"this node's disk has not read the key yet; nothing was changed, ask another node",
+    0,
 )
 _UNAVAILABLE: Final = Result(
     errors.Unavailable.status,

@@ -66,6 +66,26 @@ def test_a_follower_whose_disk_hangs_sends_its_clients_to_other_nodes() -> None:
     assert cluster.run(3, Operation(operations.PUT, b"k", b"v")).status == operations.OK
 
 
+def test_a_read_that_the_own_disk_does_not_serve_blames_no_leader() -> None:
+    cluster = Cluster(3, cache_bytes=1)
+    cluster.elect(1)
+    cluster.run(1, Operation(operations.PUT, b"k", b"v"))
+    cluster.settle(0.5)
+    cluster.checkpoint(3)
+    cluster.settle(0.5)
+    get = Operation(operations.GET, b"k", deadline=cluster.now + 0.1)
+    cluster.submit(3, get)
+    while not get.done:
+        cluster.nodes[3].loads.clear()
+        if cluster.packets:
+            cluster.deliver(cluster.packets[0])
+        else:
+            cluster.tick(0.01)
+    result = cluster.result(get)
+    assert result is not None
+    assert b"this node's disk has not read" in (result.value or b"")  # type: ignore[operator]
+
+
 def test_a_term_far_ahead_of_all_is_not_followed() -> None:
     """One such message spread, and nobody could be elected any more: there was no term left."""
     cluster = Cluster(3)
