@@ -26,6 +26,7 @@ from paxoskv.redis.connection import RedisConnection
 from paxoskv.redis.session import Sessions
 from paxoskv.server.acquaintances import Acquaintances, listed
 from paxoskv.server.clients import ClientConnection, ClientPort
+from paxoskv.server.clocks import Clocks
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.peers import PeerConnection, PeerLink
@@ -144,6 +145,7 @@ class Node:
         self._engine = engine
         self._loop = asyncio.get_running_loop()
         self._clock_offset = 0.0
+        self._clocks = Clocks(log)
         self._scheduled = False
         self._operations: list[Operation] = []
         self._stall = WriteStall(options.capacity)
@@ -429,7 +431,7 @@ class Node:
             self._checkpoint_if_wanted()
 
     async def _housekeeping(self) -> None:
-        """What need not happen at once: the disk's state for the log, checkpoints though nothing is committed."""
+        """What need not happen at once: how disk, peers and clock are; checkpoints though nothing is committed."""
         disk = OK
         waits = False
         while True:
@@ -448,6 +450,9 @@ class Node:
                     self._log_disk(before, disk)
             self._checkpoint_if_wanted()
             self._tell_all()
+            for link in self.links.values():
+                link.look()
+            self._clocks.look(self.wall_ms(), time.monotonic())
             if self._joining and not self._scheduled:
                 self._schedule()  # It may wait for nothing but time.
 
@@ -455,7 +460,7 @@ class Node:
         """What peers have to know of this node's disk."""
         membership = self._storage.membership
         votes = not membership.joining
-        kept = framing.pack(peer.Kept(self._storage.boundary(), votes, votes and membership.founding))
+        kept = framing.pack(peer.Kept(self._storage.boundary(), votes, votes and membership.founding, self.wall_ms()))
         for link in self.links.values():
             link.tell(kept)
 
@@ -510,6 +515,12 @@ class Node:
         if not self._scheduled:
             self._schedule()
 
+    def peer_returned(self, number: int) -> None:
+        """A peer that was silent is heard again."""
+        self._engine.peer_up(number, self.acquaintances.incarnations[number], self.now())
+        if not self._scheduled:
+            self._schedule()
+
     def can_spare(self, link: PeerLink) -> bool:
         """Whether the node behind that link may miss what the others get, and get it later. A log has no gaps."""
         ready = sum([other.keeps_up for other in self.links.values() if other is not link])
@@ -521,15 +532,16 @@ class Node:
         if not self._scheduled:
             self._schedule()
 
-    def keeps(self, number: int, count: int, votes: bool, founder: bool) -> None:
-        """What a peer says of its disk; see `peer.Kept`."""
+    def keeps(self, number: int, kept: peer.Kept) -> None:
+        """What a peer says of its disk, and of its clock."""
         if self._stopped:
             return
-        if self.acquaintances.told(number, count, votes, founder):
+        self._clocks.told(number, kept.wall_ms, self.wall_ms())
+        if self.acquaintances.told(number, kept.count, kept.votes, kept.founder):
             self.spawn(self._storage.remember(lambda membership: membership.heard_of(number)))
 
     def peer_lost(self, number: int) -> None:
-        """The link to a peer broke."""
+        """The link to a peer broke, or the peer has fallen silent."""
         self._engine.peer_lost(number, self.now())
         if self.stopping and self._is_cut_off:
             self._drained.set()
@@ -583,7 +595,7 @@ class Node:
             "storage": self._storage.status(),
             "peers": {
                 str(link.target.id): {
-                    "state": "up" if link.up else "down",
+                    "state": link.state,
                     "address": str(link.target.peer),
                     "sent_frames": link.sent_frames,
                     "dropped_frames": link.dropped_frames,

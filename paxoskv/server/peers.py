@@ -39,6 +39,8 @@ _SMALL_BYTES: Final = 4096
 _GULP_S: Final = 0.05
 # A frame that takes longer than a heartbeat keeps its sender's next ones from being heard.
 _PARTIAL_S: Final = 0.05
+# Counted in looks and not in seconds, so that a node which did not run itself blames nobody for that.
+_QUIET_LOOKS_MAX: Final = 4
 
 
 class PeerLink:
@@ -55,11 +57,37 @@ class PeerLink:
         self.dropped_frames = 0
         self.sent_frames = 0
         self.reason = "not connected yet"
+        self.quiet_looks = 0
+        """How often `look` was called since anything came from the peer."""
+
+    @property
+    def state(self) -> str:
+        """One of "up", "down" and "silent", which is: connected, and nothing comes from it."""
+        return "down" if self._connection is None else "silent" if self.quiet_looks > _QUIET_LOOKS_MAX else "up"
 
     @property
     def up(self) -> bool:
-        """Connected, and introduced to each other."""
-        return self._connection is not None
+        """Connected, introduced to each other, and heard of."""
+        return self.state == "up"
+
+    def look(self) -> None:
+        """To be called as often as peers say `Kept`. TCP knows nothing of a paused peer, or of a stuck tunnel. One that
+        is silent is still sent everything: it may be that only its answers are lost."""
+        if self.up:
+            self.quiet_looks += 1
+            if self.state == "silent":
+                self.reason = "nothing comes from it, though the connection stands"
+                self._node.log.warning("peer silent", peer=self.target.id, address=self.target.peer, reason=self.reason)
+                self._node.peer_lost(self.target.id)
+
+    def heard(self) -> None:
+        """Something has come from the peer."""
+        was_silent = self.state == "silent"
+        self.quiet_looks = 0
+        if was_silent:
+            self.reason = ""
+            self._node.log.info("peer heard again", peer=self.target.id)
+            self._node.peer_returned(self.target.id)
 
     @property
     def keeps_up(self) -> bool:
@@ -121,6 +149,7 @@ class PeerLink:
                     hello = await connection.introduced
                 self._node.acquaintances.check(hello, expected=self.target.id)
                 self._connection = connection
+                self.quiet_looks = 0
                 backoff = _BACKOFF_S_MIN
                 self.reason = ""
                 self._node.log.info("peer connected", peer=hello.node, incarnation=hello.incarnation)
@@ -233,6 +262,8 @@ class PeerConnection(asyncio.Protocol):
         self._frames = framing.FrameBuffer(node.limits.frame_bytes_max)
         self._transport: asyncio.Transport | None = None
         self._hello: peer.PeerHello | None = None
+        self._link: PeerLink | None = None
+        """The other way, once it is known to whom."""
         self._header: peer.Header | None = None
         """That was found right; the same need not be looked at again."""
         self._partial_since = 0.0
@@ -260,6 +291,9 @@ class PeerConnection(asyncio.Protocol):
             self._timer.cancel()
 
     def data_received(self, data: bytes) -> None:
+        link = self._link
+        if link is not None and link.quiet_looks:
+            link.heard()
         try:
             bodies = self._frames.feed(data)
             if not bodies:
@@ -287,6 +321,7 @@ class PeerConnection(asyncio.Protocol):
             hello = peer.parse_hello(framing.unpack(body))
             node.acquaintances.check(hello)
             self._hello = hello
+            self._link = node.links[hello.node]
             node.strangers.pop(self, None)
             if self._timer is not None:
                 self._timer.cancel()
@@ -296,7 +331,7 @@ class PeerConnection(asyncio.Protocol):
             return
         frame = peer.parse_frame(body)
         if not isinstance(frame, peer.Frame):
-            node.keeps(hello.node, frame.count, frame.votes, frame.founder)
+            node.keeps(hello.node, frame)
             return
         header = frame.header
         if header != self._header:

@@ -81,11 +81,14 @@ class Frame(Fields, tag=FRAME):
 
 
 class Kept(Fields, tag=KEPT):
-    """How many commits the sender's disk has, and whether it votes; `founder`: it had met all others before it did."""
+    """How many commits the sender's disk has, and whether it votes; `founder`: it had met all others before it did.
+    Said twice a second, so that it is also a sign of life."""
 
     count: int
     votes: bool
     founder: bool
+    wall_ms: int
+    """What its clock shows."""
 
 
 _DECODER: Final[msgspec.msgpack.Decoder[Frame | Kept]] = msgspec.msgpack.Decoder(Frame | Kept)

@@ -6,6 +6,7 @@ import shutil
 import textwrap
 from pathlib import Path
 
+import redis.asyncio
 from harness.processes import running_cluster
 
 import paxoskv
@@ -55,11 +56,13 @@ async def test_what_a_cluster_with_a_lost_disk_holds_is_copied_to_a_new_one(tmp_
         async with paxoskv.connect(old.endpoints) as kv:
             await kv.put("kept", "1")
             await kv.put("expires", "2", ttl=1000)
+        async with redis.asyncio.Redis(port=old.config.node(1).client.port) as door:
+            await door.set("until 9999", "3", exat=253402300799)
         old.kill(2)
         shutil.rmtree(old.config.node(2).data)
         async with paxoskv.connect(new.endpoints) as kv:
             await copy(",".join(old.endpoints), ",".join(new.endpoints))
             found = {key: value async for key, value, _ in kv.scan()}
-            assert found == {b"kept": b"1", b"expires": b"2"}
+            assert found == {b"kept": b"1", b"expires": b"2", b"until 9999": b"3"}
             assert 0 < (await kv.ttl("expires") or 0) <= 1000
             assert await kv.ttl("kept") == math.inf

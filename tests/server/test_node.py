@@ -377,3 +377,21 @@ async def test_keys_that_are_wanted_while_storage_reads_are_asked_for_together(
     answers.put_nowait(1)
     await turns()
     assert sorted(asked[1:]) == [[b"b"], [b"c", b"d"]]
+
+
+async def test_a_peer_is_silent_after_so_many_looks_in_a_row_at_which_nothing_had_come(node: Node) -> None:
+    link = node.links[2]
+    link._connection = _Outgoing(node)
+    node.acquaintances.incarnations[2] = 1
+    node.peer_returned(2)
+    reachable = node._engine.context.up  # type: ignore[attr-defined]
+    for _ in range(3):
+        for _ in range(4):
+            link.look()
+        assert (link.state, reachable) == ("up", {2})
+        link.heard()
+    for _ in range(5):
+        link.look()
+    assert (link.state, reachable) == ("silent", set())
+    link.heard()
+    assert (link.state, reachable) == ("up", {2})

@@ -1,0 +1,33 @@
+"""Wall clocks that jump, or differ between nodes. Only times to live depend on them, so they are only told of."""
+
+from typing import Final
+
+from paxoskv.server.logs import NodeLog
+
+_TOLERANCE_MS: Final = 2000
+_EFFECT: Final = "values expire too early or too late by as much; have the clocks set, as by NTP"
+
+
+class Clocks:
+    """What one node has seen of its own and of its peers'. Times are in milliseconds since the epoch."""
+
+    def __init__(self, log: NodeLog) -> None:
+        self._log = log
+        self._offset_ms: int | None = None
+        self._ahead: set[int] = set()
+
+    def look(self, wall_ms: int, steady_s: float) -> None:
+        """The own clock shows that, when one that nobody sets shows so many seconds."""
+        before, self._offset_ms = self._offset_ms, wall_ms - int(steady_s * 1000)
+        if before is not None and abs(self._offset_ms - before) > _TOLERANCE_MS:
+            self._log.warning("clock jumped", seconds=round((self._offset_ms - before) / 1000), effect=_EFFECT)
+
+    def told(self, peer: int, theirs_ms: int, own_ms: int) -> None:
+        """A peer's word of its clock has come. One that seems behind may only be late, and notices it itself if not."""
+        ahead_ms = theirs_ms - own_ms
+        if ahead_ms > _TOLERANCE_MS and peer not in self._ahead:
+            self._ahead.add(peer)
+            self._log.warning("peer's clock is ahead", peer=peer, seconds=round(ahead_ms / 1000), effect=_EFFECT)
+        elif peer in self._ahead and abs(ahead_ms) < _TOLERANCE_MS // 2:
+            self._ahead.remove(peer)
+            self._log.info("clocks agree again", peer=peer)

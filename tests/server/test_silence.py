@@ -1,0 +1,46 @@
+"""Peers that say nothing, while their connections stand."""
+
+import signal
+from pathlib import Path
+
+import pytest
+import redis
+from harness.processes import running_cluster
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+import paxoskv.sync
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_a_node_whose_peers_are_silent_says_so_and_refuses_until_it_hears_them(tmp_path: Path, mode: str) -> None:
+    """It called them up, and had each call wait for its time-out, many of them to end in doubt."""
+    with (
+        running_cluster(tmp_path, mode=mode) as cluster,
+        paxoskv.sync.connect(cluster.endpoints[0], timeout=60) as kv,
+        redis.Redis(port=cluster.config.node(1).client.port, retry=Retry(NoBackoff(), 0), socket_timeout=60) as door,
+    ):
+
+        def states() -> set[str]:
+            return {peer["state"] for peer in kv.status()[0]["peers"].values()}
+
+        kv.put("k", "v")
+        for number in (2, 3):
+            cluster.signal(number, signal.SIGSTOP)
+        try:
+            refusals = (refusal(door) for _ in range(10))
+            assert any("cut off from the majority" in text for text in refusals)
+            assert states() == {"silent"}
+        finally:
+            for number in (2, 3):
+                cluster.signal(number, signal.SIGCONT)
+        assert kv.incr("n").value == 1
+    log = (tmp_path / "node-1.log").read_text()
+    assert log.count('event="peer silent"') >= 2
+    assert 'event="peer heard again"' in log
+
+
+def refusal(door: redis.Redis) -> str:
+    with pytest.raises(redis.ResponseError) as raised:
+        door.get("k")
+    return str(raised.value)
