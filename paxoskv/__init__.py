@@ -9,6 +9,7 @@
 `paxoskv.sync.connect` is the same without asyncio.
 """
 
+import importlib
 from typing import TYPE_CHECKING
 
 from paxoskv.client.client import Client, connect
@@ -34,11 +35,15 @@ from paxoskv.core.errors import (
 )
 
 if TYPE_CHECKING:
+    from paxoskv import sync as sync
+
     __version__: str
 else:
 
-    def __getattr__(name: str) -> str:
-        """`__version__`, when somebody asks: what finds it takes a sixth of a command's time to load."""
+    def __getattr__(name: str) -> object:
+        """`sync` and `__version__`, when somebody asks: what finds the latter takes a sixth of a command's time."""
+        if name == "sync":
+            return importlib.import_module("paxoskv.sync")
         if name != "__version__":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from importlib.metadata import version

@@ -145,7 +145,7 @@ class BlockingClient:
 
     def _check_thread(self) -> None:
         if os.getpid() != self._process:
-            raise ClientClosed("this client was made before the process was forked; connect another one in the child")
+            raise ClientClosed(asynchronous.FORKED)
         if sys.is_finalizing():
             raise ClientClosed("the interpreter is ending, and this client's thread has already")
         if threading.current_thread() is self._thread:

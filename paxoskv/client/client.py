@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import math
+import os
 import random
 import warnings
 import weakref
@@ -32,6 +33,7 @@ from paxoskv.core.placement import home_index
 from paxoskv.core.scan import LIMIT_MAX, PAGE_KEYS_MAX, next_limit, prefix_end
 
 CLOSED: Final = "the client is closed; make a new one with connect()"
+FORKED: Final = "this client was made before the process was forked; connect another one in the child"
 
 # Between attempts at an operation that every node has refused.
 _PAUSE_S_MIN: Final = 0.02
@@ -46,7 +48,7 @@ _WELL_FORMED: Final = (operations.GET, operations.PUT)
 
 
 class Client:
-    """A cluster, as one object. Safe for any number of tasks of one event loop.
+    """A cluster, as one object. Safe for any number of tasks of one event loop; after a fork, in the parent alone.
 
     Any node takes any operation. An operation goes to the node that `prefer` names, or else to the one that the key's
     hash chooses among those connected: then every client uses the same coordinator for a key as long as nothing is
@@ -72,6 +74,8 @@ class Client:
         self._closing = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop that it began in, and where its connections are."""
+        self._process = 0
+        """And in which process, once it has."""
         self._rng = random.Random()
         self._conflict = ""
         self._asked = False
@@ -82,13 +86,17 @@ class Client:
     # Life.
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        """Connect, the first time; the running loop. Raises BadRequest in any other loop than that of the first."""
+        """Connect, the first time; the running loop. Raises BadRequest in any other loop than that of the first, and
+        ClientClosed in another process."""
         loop = asyncio.get_running_loop()
         if self._loop is None:
-            self._loop = loop
+            self._loop, self._process = loop, os.getpid()
             if not self._closing.is_set():
                 for link in self._links:
                     link.start()
+        elif self._process != os.getpid():
+            # Both would send the same ids on one socket, and take each other's answers.
+            raise ClientClosed(FORKED)
         elif self._loop is not loop:
             # Neither its connections nor its events work from here, though some of them seem to.
             raise BadRequest(
@@ -130,7 +138,7 @@ class Client:
 
     def __del__(self) -> None:
         loop = getattr(self, "_loop", None)  # Not there if it was refused.
-        if loop is not None and not self._closing.is_set() and not loop.is_closed():
+        if loop is not None and not self._closing.is_set() and not loop.is_closed() and self._process == os.getpid():
             warnings.warn("a client of paxoskv was never closed", ResourceWarning, source=self, stacklevel=2)
             for link in self._links:
                 with contextlib.suppress(RuntimeError):  # The loop is closed by now.
@@ -144,6 +152,8 @@ class Client:
     async def close(self) -> None:
         """Close every connection. Calls in flight raise what fits: OutcomeUnknown for a write that was sent."""
         if self._loop is not None:
+            if self._process != os.getpid():
+                return  # The connections are the parent's, which goes on with them.
             self._start()
         self._closing.set()
         self._connected.set()  # Whoever waits for a connection shall see that there will be none.

@@ -104,6 +104,28 @@ with paxoskv.sync.connect({threaded.endpoints!r}) as kv:
     assert done.stdout.split() == ["0", "1"], done
 
 
+def test_so_is_one_that_goes_on_with_its_parents_event_loop(threaded: ThreadedNodes) -> None:
+    """They shared a socket and the ids of requests: one was told that it had the lock which the other had got."""
+    script = f"""
+import asyncio, os, signal, paxoskv
+run = asyncio.new_event_loop().run_until_complete
+kv = run(paxoskv.connect({threaded.endpoints!r}))
+if (child := os.fork()) == 0:
+    signal.alarm(20)
+    try:
+        run(kv.incr("k"))
+    except paxoskv.ClientClosed:
+        run(kv.close())
+        os._exit(0)
+    os._exit(2)
+print(os.waitpid(child, 0)[1], run(kv.incr("k")).value)
+with paxoskv.sync.connect({threaded.endpoints!r}) as blocking:  # Without an import of its own, as the README has it.
+    print(blocking.incr("k").value)
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60)
+    assert done.stdout.split() == ["0", "1", "2"], done
+
+
 def test_a_silent_node_leaves_a_write_unknown(threaded: ThreadedNodes) -> None:
     with connect(threaded) as kv:
         threaded.do(switch("hang", True))
