@@ -3,6 +3,7 @@
 import contextlib
 import dataclasses
 import json
+import os
 import secrets
 import time
 from collections.abc import Iterator
@@ -66,6 +67,7 @@ _SCAN_LENGTH: Final = 100
     type=Number(0.01, 3600),
     metavar="SECONDS",
     default=5.0,
+    envvar="PAXOSKV_TIMEOUT",
     show_default=True,
     help="When to give an operation up.",
 )
@@ -164,8 +166,9 @@ def bench(
         paxoskv bench --op scan --distribution zipf --value-size 1000
                                                  # YCSB's workload E
 
-    Latency is that of operations that succeeded. Exits with 3 if none did. Increments of one key are counted: if its
-    final value does not fit what was acknowledged, the exit code is 3 as well.
+    Latency is that of operations that succeeded. Exits with 3 if none did. What is in flight at the end is waited for,
+    and counts for latency and errors. Increments of one key are counted: if its final value does not fit what was
+    acknowledged, or cannot be read, the exit code is 3 as well.
 
     The keys are overwritten: they all begin with --prefix.
     """
@@ -175,6 +178,8 @@ def bench(
         raise click.UsageError("--op scan with --read-ratio 0 makes no scan at all: the ratio is that of scans")
     if op == "scan" and distribution == "one-key":
         raise click.UsageError("--op scan reads many keys, and --distribution one-key has one; take another one")
+    if distribution == "latest" and op in ("incr", "rmw"):
+        raise click.UsageError(f"with --distribution latest writes insert new keys, and --op {op} changes old ones")
     plan = Plan(
         endpoints=list(map(str, parse_endpoints(endpoints))),
         clients=clients,
@@ -208,9 +213,9 @@ def bench(
         click.echo(json.dumps(result))
     else:
         _print(plan, processes, result)
-    if not outcome.histogram.total:
+    if not outcome.operations:
         click.echo("no operation succeeded", err=True)
-    if not outcome.histogram.total or (counted and not result["counter"]["correct"]):
+    if not outcome.operations or (counted and not result["counter"]["correct"]):
         raise SystemExit(DEFINITE_ERROR)
 
 
@@ -249,9 +254,9 @@ def _count(plan: Plan, outcome: Outcome) -> dict[str, Any]:
     counter: dict[str, Any] = {"acknowledged": least, "unknown": outcome.unknown_increments}
     try:
         with sync.connect(plan.endpoints, timeout=10) as kv:
-            final = int(kv.get(f"{plan.prefix}0").value or 0)
+            final = int(kv.get(os.fsencode(f"{plan.prefix}0")).value or 0)
     except PaxosKVError as error:  # What was measured is worth more than this.
-        return counter | {"final": None, "correct": False, "error": str(error)}
+        return counter | {"final": None, "correct": None, "error": str(error)}
     return counter | {"final": final, "correct": least <= final <= most}
 
 
@@ -261,7 +266,7 @@ def _print(plan: Plan, processes: int, result: dict[str, Any]) -> None:
     written, read = ("inserts", "scans") if plan.op == "scan" else (f"{plan.op}s", "gets")
     what = read if plan.read_ratio == 1 else written
     if 0 < plan.read_ratio < 1:
-        what += f" and {plan.read_ratio:.0%} {read}"
+        what += f" and {100 * plan.read_ratio:g}% {read}"
     keys = "one key" if plan.distribution == "one-key" else f"{plan.keys:,} keys, {plan.distribution}"
     table = Table(show_header=False)
     table.add_row("load", f"{who}, {processes} process{'es' * (processes > 1)}: {what}, {keys}")
@@ -279,5 +284,6 @@ def _print(plan: Plan, processes: int, result: dict[str, Any]) -> None:
     if counter := result.get("counter"):
         final = counter.get("error") or f"{counter['final']:,}"
         text = Text(f"{final}; {counter['acknowledged']:,} acknowledged, {counter['unknown']:,} unknown: ")
-        table.add_row("final value", text + (Text("correct") if counter["correct"] else Text("WRONG", "red")))
+        verdicts = {True: Text("correct"), False: Text("WRONG", "red"), None: Text("could not be checked")}
+        table.add_row("final value", text + verdicts[counter["correct"]])
     make_console().print(table)

@@ -8,6 +8,7 @@ import asyncio
 import collections
 import contextlib
 import itertools
+import os
 import random
 import time
 from collections.abc import Awaitable, Callable
@@ -65,8 +66,9 @@ class Generator:
         self._loaded: asyncio.Future[None] | None = None
         self._shots: collections.deque[Call] = collections.deque()
         self._timeout_ms = max(1, int(plan.timeout_s * 1000))
-        self._prefix_end = prefix_end(plan.prefix.encode())
-        self._values = [self._rng.randbytes(plan.value_size) for _ in range(_VALUES)]
+        self._prefix_end = prefix_end(os.fsencode(plan.prefix))
+        self._values: list[bytes] = []
+        """Made when it is known that the cluster takes them."""
         self._keys = Keys(plan, self._rng, len(self._endpoints))
 
     # The course of it.
@@ -112,7 +114,8 @@ class Generator:
         if plan.rate:
             opening = asyncio.get_running_loop().create_task(self._open_loop(self.started_at))
         else:
-            self._lanes = [Lane(self, index % len(self._endpoints)) for index in range(plan.clients)]
+            numbers = range(plan.part, plan.part + plan.clients * plan.parts, plan.parts)
+            self._lanes = [Lane(self, number % len(self._endpoints)) for number in numbers]
             for lane in self._lanes:
                 lane.send()
         try:
@@ -168,6 +171,7 @@ class Generator:
             raise BadRequest(
                 f"keys of {len(self._keys.names[-1])} bytes; this cluster takes {hello.key_bytes_max} at most"
             )
+        self._values = [self._rng.randbytes(self.plan.value_size) for _ in range(_VALUES)]
 
     async def _dial(self, index: int) -> str:
         host, port = self._endpoints[index]
@@ -373,13 +377,16 @@ class Generator:
                 outcome.coordinators[self._addresses[call.target]] += 1
                 if outcome.timeline is not None:
                     outcome.timeline.note(now - self.started_at, True)
+            elif self.stopping:
+                outcome.histogram.record(now - began)
+                outcome.late += 1
             return True
         kind = error_class(call.kind, status)
         if not kind.definite and call.kind == operations.INCR:
             outcome.unknown_increments += 1
-        if self._measuring:
+        if self._measuring or self.stopping:
             outcome.errors[kind.code] += 1
-            if outcome.timeline is not None:
+            if self._measuring and outcome.timeline is not None:
                 outcome.timeline.note(now - self.started_at, False)
             if not kind.definite:
                 outcome.unknown += 1
@@ -414,6 +421,8 @@ class Generator:
         have been sent meanwhile (no coordinated omission).
         """
         clock = self.clock
+        # Processes take turns, and do not all send at the same moments.
+        began -= self.plan.part / (self.plan.parts * self.plan.rate)
         sent = 0
         homes: itertools.cycle[int | None] = itertools.cycle(
             [None] if self.plan.route == "key" else range(len(self._endpoints))

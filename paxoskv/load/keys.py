@@ -2,6 +2,7 @@
 
 import bisect
 import itertools
+import os
 import random
 from collections.abc import Callable
 from typing import Final
@@ -19,7 +20,7 @@ class Keys:
 
     def __init__(self, plan: Plan, rng: random.Random, nodes: int) -> None:
         """`nodes`: how many there are, each the home of a part of the keys."""
-        self._prefix = plan.prefix.encode()
+        self._prefix = os.fsencode(plan.prefix)
         self._nodes = nodes
         self.names = [
             self._prefix + b"%d" % number for number in range(1 if plan.distribution == "one-key" else plan.keys)

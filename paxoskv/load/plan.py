@@ -42,10 +42,13 @@ class Plan:
 class Outcome:
     """What came of it; of one process, or of several merged.
 
-    Operations count that were answered while it was measured; increments count always, because a counter does.
+    Operations count that were answered while it was measured; increments count always, because a counter does. What
+    was in flight at the end has its latency or its error, or else a cluster that hung by then would look flawless.
     """
 
     histogram: Histogram = field(default_factory=Histogram)
+    late: int = 0
+    """Of the latencies, those of operations that were answered after the end."""
     seconds: float = 0.0
     errors: Counter[str] = field(default_factory=Counter)
     unknown: int = 0
@@ -53,7 +56,7 @@ class Outcome:
     acknowledged_increments: int = 0
     unknown_increments: int = 0
     longest_gap_s: float = 0.0
-    """Between two successes of one client; in an open loop, of all together."""
+    """Between two successes of one client; in an open loop, of all that one process sends."""
     began_unix: float = 0.0
     """When the measurement began, by the wall's clock."""
     timeline: Timeline | None = None
@@ -63,9 +66,15 @@ class Outcome:
     gaps_s: list[float] = field(default_factory=list)
     """The longest gap of each client, if there is a timeline; none in an open loop."""
 
+    @property
+    def operations(self) -> int:
+        """That succeeded while it was measured."""
+        return self.histogram.total - self.late
+
     def merge(self, other: "Outcome") -> None:
         """Add what another process measured in the same time."""
         self.histogram.merge(other.histogram.counts, other.histogram.max_us)
+        self.late += other.late
         self.seconds = max(self.seconds, other.seconds)
         self.errors += other.errors
         self.unknown += other.unknown
@@ -85,7 +94,7 @@ class Outcome:
         """The documented keys of ``paxoskv bench --json``."""
         histogram = self.histogram
         result: dict[str, Any] = {
-            "ops_per_s": round(histogram.total / self.seconds, 1) if self.seconds else 0.0,
+            "ops_per_s": round(self.operations / self.seconds, 1) if self.seconds else 0.0,
             "p50_ms": round(histogram.percentile_ms(50), 3),
             "p90_ms": round(histogram.percentile_ms(90), 3),
             "p99_ms": round(histogram.percentile_ms(99), 3),
@@ -93,7 +102,7 @@ class Outcome:
             "max_ms": histogram.max_us / 1000,
             "errors": dict(sorted(self.errors.items())),
             "unknown": self.unknown,
-            "operations": histogram.total,
+            "operations": self.operations,
             "duration_s": round(self.seconds, 3),
             "longest_gap_ms": round(self.longest_gap_s * 1000, 3),
             "coordinators": dict(sorted(self.coordinators.items())),

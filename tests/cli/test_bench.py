@@ -8,9 +8,11 @@ import time
 from pathlib import Path
 
 import pytest
-from cli.conftest import PROGRAM, Call
+from cli.conftest import PROGRAM, Call, program
 from client.fake_node import FakeNode, threaded_nodes
 from harness.processes import started
+
+from paxoskv import BadRequest
 
 SHORT = ["bench", "--duration", "0.4", "--clients", "16", "--keys", "200"]
 PROMISED = {"ops_per_s", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms", "errors"}
@@ -178,7 +180,7 @@ def test_a_counter_that_does_not_fit_is_wrong_and_exits_with_3() -> None:
     """A node that acknowledges increments and makes none."""
 
     def lie(node: FakeNode) -> None:
-        node.answer_as = lambda identifier: (identifier, 0, 1, 1)
+        node.answer_as = lambda identifier: (identifier, 0, b"0" if node.seen[-1].kind == 0 else 1, 1)
 
     with threaded_nodes(1) as nodes:
         nodes.do(lie)
@@ -188,6 +190,26 @@ def test_a_counter_that_does_not_fit_is_wrong_and_exits_with_3() -> None:
             output, _ = process.communicate(timeout=60)
     assert process.returncode == 3
     assert "WRONG" in output
+
+
+def test_a_counter_that_cannot_be_read_is_not_called_wrong() -> None:
+    with threaded_nodes(1) as nodes:
+        nodes.do(lambda node: setattr(node, "refuse_with", BadRequest.status))
+        options = ["--op", "incr", "--distribution", "one-key", "--no-load", "--json", "--endpoints", nodes.endpoints]
+        done = program(*SHORT, *options)
+    assert (done.returncode, json.loads(done.stdout)["counter"]["correct"]) == (3, None)
+
+
+@pytest.mark.parametrize(
+    ("options", "code"),
+    [
+        (["--value-size", "300000000"], 2),
+        (["--op", "incr", "--distribution", "latest"], 2),
+        (["--prefix", "\udcff/", "--op", "incr", "--distribution", "one-key"], 0),
+    ],
+)
+def test_odd_options_work_or_are_refused(paxoskv: Call, options: list[str], code: int) -> None:
+    assert paxoskv(*SHORT, *options).exit_code == code
 
 
 @pytest.mark.parametrize("processes", ["1", "2"])

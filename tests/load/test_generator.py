@@ -70,9 +70,9 @@ async def test_every_operation_is_counted_once(nodes: list[FakeNode]) -> None:
         await until(lambda: seen(nodes) > 2000)
     outcome = generator.outcome
     # Those of the last round were answered after the end, and only the counters have them.
-    assert seen(nodes) - 8 <= outcome.histogram.total <= seen(nodes)
+    assert seen(nodes) - 8 <= outcome.operations <= seen(nodes)
     assert outcome.acknowledged_increments == seen(nodes) == executed(nodes)
-    assert sum(outcome.coordinators.values()) == outcome.histogram.total
+    assert sum(outcome.coordinators.values()) == outcome.operations
     assert outcome.coordinators.keys() == {node.address for node in nodes}
     assert outcome.errors == {}
     assert outcome.unknown == outcome.unknown_increments == 0
@@ -82,11 +82,11 @@ async def test_what_the_warm_up_did_is_not_measured(nodes: list[FakeNode]) -> No
     clock = Clock()
     async with running(plan_for(nodes, warmup_s=0.1, op="incr"), clock) as generator:
         await until(lambda: bool(nodes[0].seen))
-        while not generator.outcome.histogram.total:
+        while not generator.outcome.operations:
             warm = seen(nodes)
             await asyncio.sleep(0)
     assert warm > 0
-    assert generator.outcome.histogram.total <= seen(nodes) - warm + 8
+    assert generator.outcome.operations <= seen(nodes) - warm + 8
     assert generator.outcome.acknowledged_increments == executed(nodes), "a counter counts them all the same"
 
 
@@ -109,7 +109,7 @@ async def test_refusals_are_counted_by_class(nodes: list[FakeNode], cls: type[pa
     assert seen(nodes) - 8 <= outcome.errors[cls.code] <= seen(nodes)
     assert outcome.unknown == (0 if cls.definite else outcome.errors[cls.code])
     assert outcome.unknown_increments == (0 if cls.definite else seen(nodes))
-    assert outcome.histogram.total == 0
+    assert outcome.operations == 0
 
 
 @pytest.mark.parametrize(
@@ -188,10 +188,10 @@ async def test_with_no_node_left_every_attempt_is_counted_as_not_reached(nodes: 
         for node in nodes:
             await node.stop()
         await until(lambda: generator.outcome.errors["not-reached"] > 0)
-        total = generator.outcome.histogram.total
+        total = generator.outcome.operations
         for node in nodes:
             await node.start()
-        await until(lambda: generator.outcome.histogram.total > total)
+        await until(lambda: generator.outcome.operations > total)
 
 
 async def test_keys_go_to_the_node_that_the_client_library_would_choose(nodes: list[FakeNode]) -> None:
@@ -218,7 +218,7 @@ async def test_with_route_any_a_client_that_is_refused_goes_on_to_the_next_node(
     first, second = sorted(nodes, key=lambda node: Address.parse(node.address))
     first.refuse_with = errors.Overloaded.status
     async with running(plan_for(nodes, clients=1, route="any")) as generator:
-        await until(lambda: generator.outcome.histogram.total > 100)
+        await until(lambda: generator.outcome.operations > 100)
     assert list(generator.outcome.coordinators) == [second.address]
     assert generator.outcome.errors == {"overloaded": 1}
 
@@ -273,7 +273,7 @@ async def test_an_open_loop_counts_latency_from_the_moment_that_an_operation_was
         clock.now += 1.0
         await until(lambda: len(nodes[0].seen) == 1000)
         nodes[0].release()
-        await until(lambda: generator.outcome.histogram.total == 1000)
+        await until(lambda: generator.outcome.operations == 1000)
     result = generator.outcome.to_json()
     assert result["max_ms"] == pytest.approx(999)
     assert result["p50_ms"] == pytest.approx(500, rel=1 / 60)
@@ -289,10 +289,10 @@ async def test_an_open_loop_that_is_on_time_adds_nothing(nodes: list[FakeNode], 
     async with running(plan_for(nodes[:1], rate=rate), clock) as generator:
         await until(lambda: generator.started_at > 0)
         for _ in range(3):
-            answered = generator.outcome.histogram.total
+            answered = generator.outcome.operations
             clock.now += 1 / rate
-            await until(lambda: generator.outcome.histogram.total > answered)  # noqa: B023
-    assert generator.outcome.histogram.total == 3
+            await until(lambda: generator.outcome.operations > answered)  # noqa: B023
+    assert generator.outcome.operations == 3
     assert generator.outcome.histogram.max_us < 10
 
 
@@ -303,7 +303,7 @@ async def test_a_closed_loop_counts_latency_from_when_it_was_sent(nodes: list[Fa
         await until(lambda: len(nodes[0].seen) == 3)
         clock.now += 0.25
         nodes[0].release()
-        await until(lambda: generator.outcome.histogram.total > 3)
+        await until(lambda: generator.outcome.operations > 3)
     assert generator.outcome.histogram.max_us == 250_000
     assert sum(generator.outcome.histogram.counts[1:]) == 3, "all others took no time"
 
@@ -317,7 +317,7 @@ async def test_a_client_that_still_waits_at_the_end_has_had_its_gap(nodes: list[
         generator.stop()
         await until(lambda: generator.stopping)
         nodes[0].release()
-    assert generator.outcome.histogram.total == 0
+    assert generator.outcome.operations == 0
     assert generator.outcome.to_json()["longest_gap_ms"] == 3000
 
 
@@ -334,7 +334,7 @@ async def test_an_open_loop_without_bound_says_what_it_could_not_send(
         clock.now += 1.0
         await until(lambda: len(nodes[0].seen) == 10)
         nodes[0].release()
-        await until(lambda: generator.outcome.histogram.total == 10)
+        await until(lambda: generator.outcome.operations == 10)
     assert generator.outcome.errors == {"not-sent": rate - 10}
 
 
@@ -361,7 +361,7 @@ async def test_loading_writes_every_key_once_before_anything_is_measured(nodes: 
     for node in nodes:
         kinds = [request.kind for request in node.seen]
         assert kinds == sorted(kinds, reverse=True), "first puts, then gets"
-    assert generator.outcome.histogram.total <= seen(nodes) - 2000
+    assert generator.outcome.operations <= seen(nodes) - 2000
 
 
 async def test_loading_makes_counters_zero(nodes: list[FakeNode]) -> None:
@@ -412,10 +412,10 @@ def test_processes_share_the_clients_and_their_outcomes_add_up(threaded: Threade
     shown: list[int] = []
     outcome = run(plan, processes, shown.append)
     assert outcome.acknowledged_increments == executed(threaded.nodes) > 100
-    assert 0 < outcome.histogram.total <= outcome.acknowledged_increments
+    assert 0 < outcome.operations <= outcome.acknowledged_increments
     assert shown == sorted(shown)
     assert shown[-1] > 0
-    assert outcome.histogram.total >= shown[-1]
+    assert outcome.operations >= shown[-1]
 
 
 def test_what_ends_one_process_ends_all_and_is_told() -> None:
@@ -450,11 +450,11 @@ def test_outcomes_of_processes_add_up() -> None:
 async def test_a_read_modify_write_is_one_operation_and_loses_no_update(nodes: list[FakeNode]) -> None:
     """Of 8 clients on one key, all but one find that somebody wrote meanwhile, and begin again."""
     async with running(plan_for(nodes, op="rmw", distribution="one-key")) as generator:
-        await until(lambda: generator.outcome.histogram.total > 200)
+        await until(lambda: generator.outcome.operations > 200)
     kinds = Counter(request.kind for node in nodes for request in node.seen)
     outcome = generator.outcome
     _, version, _ = nodes[0].store[b"bench/0"]
-    assert outcome.histogram.total <= version <= outcome.histogram.total + 8
+    assert outcome.operations <= version <= outcome.operations + 8
     assert kinds[operations.GET] >= kinds[operations.PUT] > version, "some writes found another version"
     assert all(
         request.condition is not None for node in nodes for request in node.seen if request.kind == operations.PUT
@@ -465,7 +465,7 @@ async def test_a_read_modify_write_is_one_operation_and_loses_no_update(nodes: l
 @pytest.mark.parametrize("rate", [0.0, 500.0])
 async def test_a_read_modify_write_that_breaks_off_is_counted_once(nodes: list[FakeNode], rate: float) -> None:
     async with running(plan_for(nodes, op="rmw", rate=rate)) as generator:
-        await until(lambda: generator.outcome.histogram.total > 100)
+        await until(lambda: generator.outcome.operations > 100)
         for node in nodes:
             node.refuse_with = paxoskv.Unavailable.status
         await until(lambda: generator.outcome.errors[paxoskv.Unavailable.code] > 20)
@@ -498,7 +498,7 @@ async def test_scans_are_of_drawn_lengths_from_drawn_keys_and_the_rest_inserts(n
     scannable(nodes)
     plan = plan_for(nodes, op="scan", read_ratio=0.9, keys=500, scan_length=10, load=True)
     async with running(plan) as generator:
-        await until(lambda: generator.outcome.histogram.total > 2000)
+        await until(lambda: generator.outcome.operations > 2000)
     scans = [scan for node in nodes for scan in node.scans_seen]
     assert {end for _, _, end, *_ in scans} == {b"bench0"}
     lengths = Counter(limit for *_, limit in scans)
@@ -516,7 +516,7 @@ async def test_scans_are_of_drawn_lengths_from_drawn_keys_and_the_rest_inserts(n
     assert 0.85 < len(scans) / (len(scans) + len(written) - 500) < 0.95
     outcome = generator.outcome
     assert outcome.errors == {}
-    assert outcome.scans + len(written) - 500 == pytest.approx(outcome.histogram.total, abs=16)
+    assert outcome.scans + len(written) - 500 == pytest.approx(outcome.operations, abs=16)
     assert 5 < outcome.to_json()["keys_per_scan"] < 6
     assert generator._in_flight == 0
 
@@ -533,7 +533,7 @@ async def test_a_scan_of_several_pages_is_one_operation(nodes: list[FakeNode]) -
     scans = [scan for node in nodes for scan in node.scans_seen]
     begun = [scan for scan in scans if scan[3] is None]
     assert generator.outcome.scans == pytest.approx(len(begun), abs=16)
-    assert generator.outcome.histogram.total == generator.outcome.scans
+    assert generator.outcome.operations == generator.outcome.scans
     assert len(scans) > 1.5 * len(begun)
     assert generator.outcome.scanned_keys <= 8 * generator.outcome.scans
     assert generator._in_flight == 0
@@ -556,7 +556,7 @@ async def test_a_scan_that_breaks_off_is_counted_once_and_has_changed_nothing(
         nodes[0].cut_when_asked = False
     assert generator._in_flight == 0
     assert generator.outcome.unknown == 0
-    assert generator.outcome.histogram.total == generator.outcome.scans
+    assert generator.outcome.operations == generator.outcome.scans
 
 
 async def test_a_scan_that_nobody_answers_is_given_up(nodes: list[FakeNode]) -> None:
@@ -570,14 +570,14 @@ async def test_a_scan_that_nobody_answers_is_given_up(nodes: list[FakeNode]) -> 
 
 async def test_a_timeline_has_every_success_and_every_error(nodes: list[FakeNode]) -> None:
     async with running(plan_for(nodes, timeline=True)) as generator:
-        await until(lambda: generator.outcome.histogram.total > 200)
+        await until(lambda: generator.outcome.operations > 200)
         for node in nodes:
             node.refuse_with = paxoskv.Overloaded.status
         await until(lambda: generator.outcome.errors.total() > 40)
     outcome = generator.outcome
     assert outcome.timeline is not None
-    assert sum(outcome.timeline.ok) == outcome.histogram.total
-    assert sum(outcome.timeline.errors) == outcome.errors.total()
+    assert sum(outcome.timeline.ok) == outcome.operations
+    assert 0 <= outcome.errors.total() - sum(outcome.timeline.errors) <= 8, "it ends before the last answers"
     assert len(outcome.gaps_s) == 8
     assert max(outcome.gaps_s) == outcome.longest_gap_s
     shown = outcome.to_json()
@@ -594,3 +594,32 @@ def test_timelines_of_several_processes_add_up() -> None:
     second.timeline.note(0.001, False)
     first.merge(second)
     assert (first.timeline.ok, first.timeline.errors, first.gaps_s) == ([1, 0, 1], [1, 0, 0], [1.0, 2.0])
+
+
+@pytest.mark.parametrize("is_answered", [False, True])
+async def test_what_is_in_flight_at_the_end_has_its_error_or_latency(nodes: list[FakeNode], is_answered: bool) -> None:
+    """A cluster that hung for the last seconds was measured as flawless."""
+    clock = Clock()
+    for node in nodes:
+        node.hold = True
+    async with running(plan_for(nodes), clock) as generator:
+        await until(lambda: seen(nodes) == 8)
+        generator.stop()
+        await until(lambda: generator.stopping)
+        clock.now += 2
+        for node in nodes:
+            if is_answered:
+                node.release()
+            else:
+                await node.stop()
+    found = generator.outcome.to_json()
+    assert found["operations"] == 0
+    assert (found["errors"], found["max_ms"]) == (({}, 2000) if is_answered else ({"outcome-unknown": 8}, 0))
+
+
+async def test_clients_of_several_processes_are_spread_over_the_nodes(nodes: list[FakeNode]) -> None:
+    for part in range(len(nodes)):
+        before = seen(nodes)
+        async with running(plan_for(nodes, clients=1, route="any", part=part, parts=len(nodes))):
+            await until(lambda: seen(nodes) > before)  # noqa: B023
+    assert all(node.seen for node in nodes)
