@@ -291,6 +291,9 @@ class RedisConnection(asyncio.Protocol):
             outcome = found.handler(session, arguments)
             if type(outcome) is One:
                 self._check(outcome.operation)
+                expiry = outcome.operation.expiry
+                if expiry is not None and 0 < expiry <= self._host.wall_ms():
+                    outcome.deletes = True
                 self._append(session, outcome)
                 self._order.add(outcome, now)
                 return True

@@ -931,7 +931,7 @@ async def until_quiet() -> None:
         await asyncio.sleep(0)
 
 
-@pytest.mark.parametrize("release", [b"PEXPIRE lock 0", b"EXPIRE lock -1", b"EXPIREAT lock 1"])
+@pytest.mark.parametrize("release", [b"PEXPIRE lock 0", b"EXPIRE lock -1", b"GETEX lock PXAT 1", b"SET lock x PXAT 1"])
 async def test_a_lock_that_is_released_by_an_expiry_in_the_past_waits_as_for_a_deletion(
     door: Door, release: bytes
 ) -> None:
@@ -941,4 +941,5 @@ async def test_a_lock_that_is_released_by_an_expiry_in_the_past_waits_as_for_a_d
     assert await reader.readline() == b"+OK\r\n"
     assert door.host.submitted == 3
     door.host.release()
-    assert await reader.readexactly(13) == b"+OK\r\n:0\r\n:0\r\n"
+    assert await reader.readuntil(b"\r\n") == b"+OK\r\n"
+    await eventually(lambda: door.host.submitted == 4)

@@ -90,9 +90,7 @@ def _expire(name: str, unit_ms: int, relative: bool) -> Callable[[Session, Argum
         key, text, *options = arguments
         condition = _condition(options)
         expiry = moment_of(session, text, name, unit_ms, relative)
-        call = One(Operation(EXPIRE, key, condition=condition, expiry=expiry), _done, relative)
-        call.deletes = expiry <= session.host.wall_ms()
-        return call
+        return One(Operation(EXPIRE, key, condition=condition, expiry=expiry), _done, relative)
 
     return handler
 
