@@ -457,12 +457,12 @@ class Node:
                 self._schedule()  # It may wait for nothing but time.
 
     def _tell_all(self) -> None:
-        """What peers have to know of this node's disk."""
+        """What peers have to know of this node."""
         membership = self._storage.membership
         votes = not membership.joining
-        kept = framing.pack(peer.Kept(self._storage.boundary(), votes, votes and membership.founding, self.wall_ms()))
+        founder = votes and membership.founding
         for link in self.links.values():
-            link.tell(kept)
+            link.tell(framing.pack(peer.Kept(self._storage.boundary(), votes, founder, self.wall_ms(), link.up)))
 
     @property
     def _disk(self) -> str:
@@ -533,9 +533,10 @@ class Node:
             self._schedule()
 
     def keeps(self, number: int, kept: peer.Kept) -> None:
-        """What a peer says of its disk, and of its clock."""
+        """What a peer says of its disk, its clock, and of what it hears."""
         if self._stopped:
             return
+        self.links[number].told(kept.hears)
         self._clocks.told(number, kept.wall_ms, self.wall_ms())
         if self.acquaintances.told(number, kept.count, kept.votes, kept.founder):
             self.spawn(self._storage.remember(lambda membership: membership.heard_of(number)))

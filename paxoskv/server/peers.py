@@ -41,6 +41,10 @@ _GULP_S: Final = 0.05
 _PARTIAL_S: Final = 0.05
 # Counted in looks and not in seconds, so that a node which did not run itself blames nobody for that.
 _QUIET_LOOKS_MAX: Final = 4
+# After so many the connection is given up for a new one, which may find a way where this one is stuck.
+_SILENT_LOOKS_MAX: Final = 14
+# The same where the peer says that nothing comes. Not at once: who was paused reads that of the past.
+_UNHEARD_LOOKS_MAX: Final = 3
 
 
 class PeerLink:
@@ -58,7 +62,9 @@ class PeerLink:
         self.sent_frames = 0
         self.reason = "not connected yet"
         self.quiet_looks = 0
-        """How often `look` was called since anything came from the peer."""
+        """How often `look` was called since anything came from the peer;"""
+        self._unheard_looks: int | None = None
+        """and since it says that nothing comes from here, if it does."""
 
     @property
     def state(self) -> str:
@@ -71,14 +77,28 @@ class PeerLink:
         return self.state == "up"
 
     def look(self) -> None:
-        """To be called as often as peers say `Kept`. TCP knows nothing of a paused peer, or of a stuck tunnel. One that
-        is silent is still sent everything: it may be that only its answers are lost."""
-        if self.up:
-            self.quiet_looks += 1
-            if self.state == "silent":
-                self.reason = "nothing comes from it, though the connection stands"
-                self._node.log.warning("peer silent", peer=self.target.id, address=self.target.peer, reason=self.reason)
-                self._node.peer_lost(self.target.id)
+        """To be called as often as peers say `Kept`. TCP knows nothing of a paused peer, or of a stuck tunnel."""
+        connection = self._connection
+        if connection is None:
+            return
+        self.quiet_looks += 1
+        if self._unheard_looks is not None:
+            self._unheard_looks += 1
+            if self._unheard_looks > _UNHEARD_LOOKS_MAX:
+                connection.give_up("it hears nothing from this node")
+                return
+        if self.quiet_looks > _SILENT_LOOKS_MAX:
+            connection.give_up("nothing has come from it for long")
+        elif self.quiet_looks == _QUIET_LOOKS_MAX + 1:
+            self.reason = "nothing comes from it, though the connection stands"
+            self._node.log.warning("peer silent", peer=self.target.id, address=self.target.peer, reason=self.reason)
+            self._node.peer_lost(self.target.id)
+
+    def told(self, hears: bool) -> None:
+        """The peer says whether anything comes from this node."""
+        self._unheard_looks = None if hears else self._unheard_looks or 0
+        if self._connection is None:
+            self.wake()
 
     def heard(self) -> None:
         """Something has come from the peer."""
@@ -149,7 +169,7 @@ class PeerLink:
                     hello = await connection.introduced
                 self._node.acquaintances.check(hello, expected=self.target.id)
                 self._connection = connection
-                self.quiet_looks = 0
+                self.quiet_looks, self._unheard_looks = 0, None
                 backoff = _BACKOFF_S_MIN
                 self.reason = ""
                 self._node.log.info("peer connected", peer=hello.node, incarnation=hello.incarnation)
@@ -241,8 +261,12 @@ class _Outgoing(asyncio.Protocol):
                 if not self.introduced.done():
                     self.introduced.set_result(hello)
         except ProtocolError as error:
-            self._reason = str(error)
-            self.transport.abort()
+            self.give_up(str(error))
+
+    def give_up(self, reason: str) -> None:
+        """Break the connection."""
+        self._reason = reason
+        self.transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
         if exc is not None:

@@ -89,6 +89,8 @@ class Kept(Fields, tag=KEPT):
     founder: bool
     wall_ms: int
     """What its clock shows."""
+    hears: bool
+    """Something has come from the recipient of late."""
 
 
 _DECODER: Final[msgspec.msgpack.Decoder[Frame | Kept]] = msgspec.msgpack.Decoder(Frame | Kept)

@@ -395,3 +395,27 @@ async def test_a_peer_is_silent_after_so_many_looks_in_a_row_at_which_nothing_ha
     assert (link.state, reachable) == ("silent", set())
     link.heard()
     assert (link.state, reachable) == ("up", {2})
+
+
+@pytest.mark.parametrize(("says", "looks"), [(None, 15), (False, 4), (True, None)])
+async def test_a_connection_is_given_up_when_the_peer_stays_silent_or_hears_nothing(
+    node: Node, says: bool | None, looks: int | None
+) -> None:
+    """Behind a proxy that took everything and passed nothing on, it stood for ever, where a new one would have done."""
+    link = node.links[2]
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        loop = asyncio.get_running_loop()
+        transport, link._connection = await loop.create_connection(lambda: _Outgoing(node), *server.getsockname())
+        link.told(False)  # As who was paused reads.
+        link.told(True)
+        given_up_at = None
+        for look in range(1, 30):
+            if says is not None:
+                link.heard()
+                link.told(says)
+            link.look()
+            if transport.is_closing():
+                given_up_at = look
+                break
+        transport.abort()
+    assert given_up_at == looks
