@@ -138,7 +138,11 @@ class _Group(click.Group):
             if ctx.invoked_subcommand in _CHANGE_NOTHING:
                 _end(INTERRUPTED, "interrupted", "no key was changed", as_json, definite=True)
             _end(INTERRUPTED, "interrupted", "what was under way may or may not have happened", as_json)
-        except (OSError, click.ClickException, click.Abort, click.exceptions.Exit):
+        except OSError as error:
+            if as_json and not isinstance(error, BrokenPipeError):
+                _print_error("io", f"something could not be read or written: {error.strerror or error}", False)
+            raise
+        except (click.ClickException, click.Abort, click.exceptions.Exit):
             raise
         except Exception:
             # Python's own exit code for this is 1, by which a script would understand that a key is absent.

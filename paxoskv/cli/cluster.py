@@ -78,8 +78,9 @@ def cluster(
         paxoskv cluster --dir ./data     # the same cluster again, with its data
         paxoskv cluster --dir ./data --replace 3    # node 3's folder is lost
 
-    The configuration is written to DIR/cluster.toml, each node's log to DIR/node-N.log. Every option can be given as an
-    environment variable, --base-port 8400 as PAXOSKV_BASE_PORT=8400, and so can others of `paxoskv serve`.
+    The configuration is written to DIR/cluster.toml, each node's log to DIR/node-N.log. Every option but --replace can
+    be given as an environment variable, --base-port 8400 as PAXOSKV_BASE_PORT=8400, and so can others of
+    `paxoskv serve`.
     """
     options = ["--fault-injection"] if fault_injection else []
     if cache_bytes is not None:
@@ -188,7 +189,8 @@ def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: i
     else:
         answer = "answers" if running == 1 else "answer"
         rest = f"nothing is read or written until a majority runs, and {running} of {len(nodes)} {answer}"
-    again = how_to_call("serve", "--config", str(local.config.path.resolve()), "--node", str(number))
+    # Not where a link leads: the data lies beside the link.
+    again = how_to_call("serve", "--config", str(local.config.path.absolute()), "--node", str(number))
     _say(
         as_json,
         f"node {number} {how}; {rest}. To start it again, in another shell:\n  {again}",

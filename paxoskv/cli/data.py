@@ -435,4 +435,5 @@ def swap(key: str, value: str, ttl: float | None, keep_ttl: bool, **options: Any
     name, data = _arguments(key, value)
     with _client(options) as kv:
         old, version = kv.swap(name, data, ttl=ttl, keep_ttl=keep_ttl)
-    _print_value(options, old, {"version": version, "found": old is not None})
+    with answers():
+        _print_value(options, old, {"version": version, "found": old is not None})

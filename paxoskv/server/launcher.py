@@ -166,7 +166,11 @@ def _begin(path: Path, nodes: int, base_port: int, mode: str) -> None:
         (i, f"127.0.0.1:{base_port + i}", f"127.0.0.1:{base_port + PEER_PORT_OFFSET + i}", f"node-{i}")
         for i in range(1, nodes + 1)
     ]
-    path.write_text(config.render(f"local-{secrets.token_hex(4)}", mode, entries), encoding="utf-8")
+    try:
+        path.write_text(config.render(f"local-{secrets.token_hex(4)}", mode, entries), encoding="utf-8")
+    except OSError:
+        path.unlink(missing_ok=True)  # What a full disk has left of it would be in the way of the next attempt.
+        raise
 
 
 def _without_data(configuration: ClusterConfig) -> list[int]:

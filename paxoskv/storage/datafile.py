@@ -187,6 +187,8 @@ def lock(folder: Path) -> int:
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except FileExistsError:
+        if not folder.exists():
+            raise refusal(folder, "is a link that leads nowhere", "Bring back what it led to.") from None
         raise refusal(folder, "is a file, not a folder", "Name another data folder.") from None
     except NotADirectoryError:
         raise refusal(folder, "lies below a file, not a folder", "Name another data folder.") from None
@@ -528,4 +530,4 @@ def _check_records(path: Path, connection: sqlite3.Connection) -> None:
 
 def uri(path: Path) -> str:
     """The path as SQLite's `file:` URI, without parameters."""
-    return "file:" + quote(str(path.absolute()))
+    return "file:" + quote(os.fsencode(path.absolute()))

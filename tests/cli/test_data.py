@@ -317,7 +317,9 @@ def test_a_reader_that_has_seen_enough_is_no_absent_key(environment: dict[str, s
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no /dev/full")
-@pytest.mark.parametrize("arguments", [["put", "k", "v"], ["get", "k"], ["get", "k", "--json"], ["scan"]], ids=" ".join)
+@pytest.mark.parametrize(
+    "arguments", [["put", "k", "v"], ["get", "k"], ["swap", "k", "v"], ["get", "k", "--json"], ["scan"]], ids=" ".join
+)
 def test_an_output_that_is_full_is_no_defect_and_no_absent_key(
     environment: dict[str, str], arguments: list[str]
 ) -> None:
@@ -328,7 +330,7 @@ def test_an_output_that_is_full_is_no_defect_and_no_absent_key(
         )
     assert done.returncode == IO_ERROR
     what = "failed: something could not be read or written"
-    if arguments[0] == "put":
+    if arguments[0] in ("put", "swap"):
         # Or it would read as if the node's disk were full, and nothing had happened.
         what = "done, but standard output could not take the answer"
     assert done.stderr == f"{what}: No space left on device\n"

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from harness import power_cut
 from harness.power_cut import Disk
-from harness.processes import compiled_shim
+from harness.processes import compiled_shim, fill, small_disk
 
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import config, launcher
@@ -68,6 +68,18 @@ def test_a_folder_of_something_else_is_left_alone(tmp_path: Path) -> None:
     assert f"{tmp_path}/thesis.tex is a file; give a folder" in refusal(tmp_path / "thesis.tex")
     assert "cannot be used: Not a directory" in refusal(tmp_path / "thesis.tex" / "data")
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.tex"]
+
+
+def test_a_full_disk_leaves_nothing_in_the_way_of_the_next_attempt(tmp_path: Path) -> None:
+    with small_disk(tmp_path / "disk") as disk:
+        fill(disk / "filler")
+        assert "No space left" in refusal(disk / "data")
+        (disk / "filler").unlink()
+        assert len(prepare(disk / "data", 3, 9000, None).nodes) == 3
+
+
+def test_a_folder_may_have_a_name_that_is_no_text(tmp_path: Path) -> None:
+    with_data(tmp_path / "b\udcffd", 1, 1)
 
 
 def test_a_node_whose_data_is_gone_is_not_silently_begun_anew(tmp_path: Path) -> None:
