@@ -1,4 +1,8 @@
-"""One connection: commands to the engine, answers back in the order of the commands. `order` says when each begins."""
+"""One connection: commands to the engine, answers back in the order of the commands. `order` says when each begins.
+
+Most clients ask one thing at a time, and mostly a plain GET or SET. Such a solo command has nothing to be ordered with,
+so it is no more than its operation. It gets a call as soon as anything else happens on the connection.
+"""
 
 import asyncio
 import select
@@ -58,6 +62,8 @@ class RedisConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._calls: deque[Call] = deque()
         self._calls_max = _CALLS_MAX
+        self._solo: Operation | None = None
+        """Of the solo command, while it waits."""
         self._commands: deque[list[bytes]] = deque()
         self._early = bytearray()
         """What came while commands waited, or the client did not read, and is not parsed yet."""
@@ -82,12 +88,16 @@ class RedisConnection(asyncio.Protocol):
         self._unread = Unread(self._transport, UNREAD_S_MAX, self._transport.abort, self._host.unread)
         peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
         session = self._session = Session(self._host, self._sessions, _address(peer), _address(own))
-        session.pending = self._calls.__len__
+        session.pending = self._pending
         self._sessions.add(session)
         self._sessions.connections.add(self)
 
+    def _pending(self) -> int:
+        return len(self._calls) + (self._solo is not None)
+
     def eof_received(self) -> bool:
         """A client that has no more to say still gets its answers."""
+        self._call_solo()
         self._half_closed = True
         return bool(self._calls) or self._has_more
 
@@ -99,15 +109,17 @@ class RedisConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         self._ended = True
+        self._call_solo()
         self._order.close()
         self._sessions.early_bytes -= len(self._early)
         self._early.clear()
         if self._session is not None:
             self._sessions.remove(self._session)
+            self._session.pending = int  # It knows this connection, as does the next.
         self._sessions.connections.discard(self)
         if self._unread is not None:
             self._unread.rest()
-            self._unread = None  # It knows this connection, which need not wait for the garbage collector.
+            self._unread = None  # In a circle they would wait for the garbage collector.
 
     def pause_writing(self) -> None:
         self._writable = False
@@ -125,20 +137,51 @@ class RedisConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._ended:
             return
-        if self._early or self._commands or not self._writable or self._parser.has_more:
+        waits = self._early or self._commands or not self._writable or self._parser.has_more
+        if self._solo is not None:
+            self._call_solo()
+        elif not waits and not self._calls and self._take_solo(data):
+            return
+        if waits:
             self._early += data
             self._sessions.early_bytes += len(data)
             self._throttle()
-            return
-        self._parse(data)
-        commands = self._commands
-        if len(commands) == 1 and not self._calls and self._take_plain(commands[0], self._host.now()):
-            # A client that does not pipeline: there is nothing else to look at.
-            commands.clear()
-            self._sessions.commands_processed += 1
-            self._submit()
         else:
+            self._parse(data)
             self._proceed()
+
+    def _take_solo(self, data: bytes) -> bool:
+        """Begin the command that has come; False if it is not a plain one, or not all that has come."""
+        plain, session = self._parser.plain(data), self._session
+        assert session is not None
+        if plain is None or not self._takes_plain(session):
+            return False
+        key, value = plain
+        if not 0 < len(key) <= self._key_bytes_max or (value is not None and len(value) > self._value_bytes_max):
+            return False
+        kind, session.last_command = (GET, "get") if value is None else (PUT, "set")
+        now = session.last_command_at = self._host.now()
+        operation = self._solo = Operation(kind, key, value, None, now + OPERATION_S_MAX, (self, None))
+        self._sessions.commands_processed += 1
+        self._host.submit((operation,))
+        return True
+
+    def _call_solo(self) -> None:
+        """Give the solo command, if there is one, the call that it would have had."""
+        operation, self._solo = self._solo, None
+        if operation is not None:
+            assert self._session is not None
+            operation.reply = (self, self._call_plain(self._session, operation.kind, operation.key))
+
+    def _answer_solo(self, result: Result) -> None:
+        operation, self._solo = self._solo, None
+        assert operation is not None
+        assert self._session is not None
+        if result.status < ERROR_STATUS_MIN:
+            self._write(answer_value(result, self._session.protocol) if operation.kind == GET else replies.OK)
+        elif error := failure(result):
+            self._sessions.error_replies += 1
+            self._write(error)
 
     def _parse(self, data: bytes) -> None:
         try:
@@ -193,16 +236,12 @@ class RedisConnection(asyncio.Protocol):
             if order.deletions:
                 order.begin_deletions()
             if order.begun:
-                self._submit()
+                operations, order.begun = order.begun, []
+                self._host.submit(operations)
             if not begun or (not commands and calls[0].reply is None):
                 break
         if self._early or not self._reading:
             self._throttle()
-
-    def _submit(self) -> None:
-        order = self._order
-        operations, order.begun = order.begun, []
-        self._host.submit(operations)
 
     def _take_some(self) -> int:
         """Begin commands until one has to wait; answers how many."""
@@ -210,46 +249,49 @@ class RedisConnection(asyncio.Protocol):
         assert session is not None
         now = session.last_command_at = self._host.now()
         begun = 0
+        takes_plain = self._takes_plain(session)
         while commands and len(calls) < self._calls_max and self._writable and not self._ended:
             command = commands[0]
-            if not (self._take_plain(command, now) or self._take(session, command, now)):
-                break
+            if not (takes_plain and self._take_plain(session, command, now)):
+                if not self._take(session, command, now):
+                    break
+                takes_plain = self._takes_plain(session)
             commands.popleft()
             begun += 1
         self._sessions.commands_processed += begun
         return begun
 
-    def _take_plain(self, command: list[bytes], now: float) -> bool:
+    def _takes_plain(self, session: Session) -> bool:
+        """Whether nothing is special about a GET or SET that comes now."""
+        return session.replies == ON and not (
+            session.in_transaction or self._plans or self._host.stopping or self._sessions.serial
+        )
+
+    def _take_plain(self, session: Session, command: list[bytes], now: float) -> bool:
         """Begin `GET key` or `SET key value` as `_take` would, with a third of its work. False if it is another
         command, or anything is special about it."""
-        session, order = self._session, self._order
-        assert session is not None
         words = len(command)
         if words == 2 and command[0] in _GET:
-            kind, value, finish, mark, name = GET, None, answer_value, EXCLUSIVE, "get"
+            kind, value, name = GET, None, "get"
         elif words == 3 and command[0] in _SET and len(command[2]) <= self._value_bytes_max:
-            kind, value, finish, mark, name = PUT, command[2], answer_ok, 1, "set"
+            kind, value, name = PUT, command[2], "set"
         else:
             return False
         key = command[1]
-        if (
-            key in order.busy
-            or not 0 < len(key) <= self._key_bytes_max
-            or session.replies != ON
-            or session.in_transaction
-            or self._plans
-            or self._sessions.serial
-            or self._host.stopping
-        ):
+        if key in self._order.busy or not 0 < len(key) <= self._key_bytes_max:
             return False
-        session.last_command, session.last_command_at = name, now
-        call = One(UNDER_WAY, finish)
+        session.last_command = name
+        call = self._call_plain(session, kind, key)
+        self._order.begun.append(Operation(kind, key, value, None, now + OPERATION_S_MAX, (self, call)))
+        return True
+
+    def _call_plain(self, session: Session, kind: int, key: bytes) -> One:
+        call = One(UNDER_WAY, answer_value if kind == GET else answer_ok)
         call.key = key
         call.protocol = session.protocol
         self._calls.append(call)
-        order.busy[key] = mark
-        order.begun.append(Operation(kind, key, value, None, now + OPERATION_S_MAX, (self, call)))
-        return True
+        self._order.busy[key] = EXCLUSIVE if kind == GET else 1
+        return call
 
     def _take(self, session: Session, command: list[bytes], now: float) -> bool:
         """Begin a command. False if it has to wait for a key, or for all that came before."""
@@ -415,6 +457,9 @@ class RedisConnection(asyncio.Protocol):
     def completed(self, waiting: Any, result: Result) -> bool:
         """What `waiting`, of the operation's `reply`, was for is done. True when `flush` has to be called in this turn,
         for the first time."""
+        if waiting is None:
+            self._answer_solo(result)
+            return False
         if type(waiting) is One:
             waiting.reply = (
                 waiting.finish(result, waiting.protocol) if result.status < ERROR_STATUS_MIN else failure(result)
@@ -464,17 +509,19 @@ class RedisConnection(asyncio.Protocol):
                 self._sessions.error_replies += 1
             if not calls.popleft().silent:
                 ready.append(reply)
+        if ready:
+            self._write(b"".join(ready))
+        if not calls and (self._ended or (self._half_closed and not self._has_more)):
+            self.close()
+
+    def _write(self, data: bytes) -> None:
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        if ready:
-            data = b"".join(ready)
-            self._calls_max = _CALLS_MAX if len(data) < _LARGE_BYTES else _CALLS_LARGE_MAX
-            assert self._unread is not None
-            self._unread.written_bytes += len(data)
-            transport.write(data)
-        if not calls and (self._ended or (self._half_closed and not self._has_more)):
-            transport.close()
+        self._calls_max = _CALLS_MAX if len(data) < _LARGE_BYTES else _CALLS_LARGE_MAX
+        assert self._unread is not None
+        self._unread.written_bytes += len(data)
+        transport.write(data)
 
     def _throttle(self) -> None:
         transport = self._transport
@@ -494,6 +541,7 @@ class RedisConnection(asyncio.Protocol):
 
     def leave(self) -> "asyncio.Future[None]":
         """Take no more commands, and close when the client has its answers; done when that is over."""
+        self._call_solo()
         while self._commands and not self._calls and self._writable and not self._ended:
             self.take_turn()  # They are refused, which says more than silence.
         transport, session = self._transport, self._session

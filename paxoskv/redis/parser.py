@@ -17,6 +17,15 @@ _ELEMENTS_AT_ONCE: Final = 1024
 _LINES: Final = {b"*%d" % count: 1 + 2 * count for count in range(1, 64)}
 _HEADERS: Final = [b"$%d" % length for length in range(1024)]
 _LENGTHS: Final = {header: length for length, header in enumerate(_HEADERS)}
+# How GET and SET begin, and whether there is a value.
+_PLAIN: Final = {
+    b"*2\r\n$3\r\nGET\r\n": False,
+    b"*2\r\n$3\r\nget\r\n": False,
+    b"*3\r\n$3\r\nSET\r\n": True,
+    b"*3\r\n$3\r\nset\r\n": True,
+}
+_PLAIN_BYTES: Final = 13
+_PLAIN_BYTES_MAX: Final = 16 * 1024
 
 
 class RespError(Exception):
@@ -38,6 +47,7 @@ class Parser:
         self._bulk_bytes_max = bulk_bytes_max
         self._command_bytes_max = command_bytes_max
         self._is_quick = bulk_bytes_max >= len(_LENGTHS)
+        self._plain_bytes_max = min(_PLAIN_BYTES_MAX, bulk_bytes_max, command_bytes_max)
         self._command: list[bytes] = []
         """The elements that have arrived of a command,"""
         self._command_bytes = 0
@@ -54,6 +64,22 @@ class Parser:
         """The header of an array has not all arrived."""
         self.has_more = False
         """Of a command of very many elements some were taken; `feed` goes on, with b"" too."""
+
+    def plain(self, data: bytes) -> tuple[bytes, bytes | None] | None:
+        """Key and value, if `feed` would make one `GET key` or `SET key value` of these bytes and keep nothing.
+
+        None says nothing: they have to be fed.
+        """
+        has_value = _PLAIN.get(data[:_PLAIN_BYTES])
+        if has_value is None or self._rest or self._left or len(data) > self._plain_bytes_max:
+            return None
+        lines = data.split(b"\r\n", 6)
+        if len(lines) != 6 + has_value or _LENGTHS.get(lines[3]) != len(lines[4]):
+            return None
+        if not has_value:
+            return None if lines[5] else (lines[4], None)
+        value = lines[6][:-2]
+        return (lines[4], value) if lines[5] == b"$%d" % len(value) and lines[6][-2:] == b"\r\n" else None
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """The commands that these bytes complete. Empty ones are passed over. Raises RespError."""

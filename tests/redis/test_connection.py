@@ -158,6 +158,59 @@ async def door() -> AsyncIterator[Door]:
     await door.stop()
 
 
+async def solo(door: Door, command: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """A client whose only command, on the key "k", waits in the engine."""
+    door.host.held_keys.add(b"k")
+    reader, writer = await door.connect()
+    writer.write(command)
+    await eventually(lambda: bool(door.host.held))
+    return reader, writer
+
+
+SOLO_SET = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n"
+SOLO_GET = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n"
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "answers"),
+    [(SOLO_SET, SOLO_GET, b"+OK\r\n$1\r\nv\r\n"), (SOLO_GET, SOLO_SET, b"$-1\r\n+OK\r\n")],
+)
+async def test_what_follows_a_solo_command_on_its_key_waits_for_it(
+    door: Door, first: bytes, second: bytes, answers: bytes
+) -> None:
+    reader, writer = await solo(door, first)
+    [session] = door.sessions.open.values()
+    assert session.pending() == 1
+    writer.write(second)
+    await eventually(lambda: door.sessions.commands_processed == 2)
+    assert (door.host.submitted, session.pending()) == (1, 2)
+    door.host.release()
+    assert await reader.readexactly(len(answers)) == answers
+
+
+async def test_a_solo_command_is_answered_to_who_has_no_more_to_say(door: Door) -> None:
+    reader, writer = await solo(door, SOLO_SET)
+    writer.write_eof()
+    await eventually(lambda: door.connections[0]._half_closed)
+    door.host.release()
+    assert await reader.read() == b"+OK\r\n"
+
+
+async def test_a_solo_command_is_answered_though_the_node_leaves(door: Door) -> None:
+    reader, _ = await solo(door, SOLO_SET)
+    await door.connections[0].leave()
+    door.host.release()
+    assert await reader.readline() == b"+OK\r\n"
+
+
+async def test_a_solo_command_that_fails_says_so_and_is_counted(door: Door) -> None:
+    reader, _ = await solo(door, SOLO_SET)
+    door.host.judge = lambda _: Result(errors.OutcomeUnknown.status, b"in doubt", 0)
+    door.host.release()
+    assert await reader.readline() == b"-UNKNOWN in doubt\r\n"
+    assert door.sessions.error_replies == 1
+
+
 async def test_answers_keep_their_order_while_a_key_waits_and_nobody_else_waits_for_it(door: Door) -> None:
     host = door.host
     host.held_keys.add(b"slow")
