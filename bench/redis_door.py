@@ -1,6 +1,6 @@
 """The Redis door under redis-benchmark: one node of three, all three at once, and a Redis of one node beside them.
 
-python -m bench.redis_door [--quick] [--mode paxos|raft] [--etcd] [--json out.json]
+python -m bench.redis_door [--quick] [--mode paxos|raft] [--compiled] [--etcd] [--json out.json]
 
 Requests a second, and microseconds of CPU of all servers for one command, which a busy machine bends less. Redis
 answers a SET when it is on one disk (appendfsync always), a node of ours when it is on two of three. redis-benchmark
@@ -31,9 +31,9 @@ from rich.table import Table
 
 from comparison.load import Load, LoadFailed
 from comparison.processes import Missing
-from comparison.systems.contract import BUILD, Layout
+from comparison.systems.contract import BUILD, Layout, System
 from comparison.systems.etcd import Etcd
-from paxoskv.server.launcher import LocalCluster, free_base_port, prepare
+from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft, Leaderless, Raft
 
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 _READY_S_MAX: Final = 10.0
@@ -51,13 +51,27 @@ class Target:
 
 
 @contextlib.contextmanager
-def _our_cluster(folder: Path, mode: str) -> Iterator[LocalCluster]:
-    cluster = LocalCluster(prepare(folder, 3, free_base_port(3), mode))
-    cluster.start_all()
+def _running(system: System, folder: Path) -> Iterator[None]:
+    """Three nodes of it."""
+    folders = [folder / system.name / f"node-{number}" for number in (1, 2, 3)]
+    for each in (BUILD, *folders):
+        each.mkdir(parents=True, exist_ok=True)
     try:
-        yield cluster
+        system.install()
+        system.start(Layout(folders))
+        yield
+    except (Missing, LoadFailed) as error:
+        raise click.ClickException(str(error)) from None
     finally:
-        cluster.stop_all()
+        system.stop()
+
+
+@contextlib.contextmanager
+def _ours(system: Leaderless | Raft, name: str, folder: Path) -> Iterator[list[Target]]:
+    with _running(system, folder):
+        ports = [int(address.rpartition(":")[2]) for address in system.endpoints(system.numbers()).split(",")]
+        pids = [node.pid for node in system.nodes.values()]
+        yield [Target(f"{name}, one node of three", ports[:1], pids), Target(f"{name}, three at once", ports, pids)]
 
 
 @contextlib.contextmanager
@@ -89,18 +103,9 @@ def _real_redis(folder: Path) -> Iterator[Target]:
 def _etcd(folder: Path, clients: int) -> Iterator[Callable[[str], float]]:
     """What measures its operations a second, like those of "set" or "get"."""
     system = Etcd()
-    folders = [folder / f"node-{number}" for number in (1, 2, 3)]
-    for each in (BUILD, *folders):
-        each.mkdir(parents=True, exist_ok=True)
-    try:
-        system.install()
-        system.start(Layout(folders))
+    with _running(system, folder):
         system.drive(Load(seconds=1.0, fill=True))
         yield lambda test: float(system.drive(Load(clients, read_ratio=float(test == "get")))["ops_per_s"])
-    except (Missing, LoadFailed) as error:
-        raise click.ClickException(str(error)) from None
-    finally:
-        system.stop()
 
 
 def _needed(program: str) -> str:
@@ -232,20 +237,19 @@ def show(figures: Mapping[str, Mapping[str, Mapping[str, float]]]) -> None:
 @click.option("--mode", type=click.Choice(["paxos", "raft"]), default="paxos", show_default=True)
 @click.option("--clients", default=256, show_default=True, help="Connections, of all redis-benchmarks together.")
 @click.option("--rounds", default=3, show_default=True, help="How often everything is measured.")
+@click.option("--compiled", is_flag=True, help="Measure what `make compiled` builds, too.")
 @click.option("--etcd", is_flag=True, help="Measure etcd in turns, and say how many times as many.")
 @click.option("--json", "path", type=click.Path(path_type=Path), help="Write the figures to this file, too.")
-def main(quick: bool, mode: str, clients: int, rounds: int, etcd: bool, path: Path | None) -> None:
+def main(quick: bool, mode: str, clients: int, rounds: int, compiled: bool, etcd: bool, path: Path | None) -> None:
     requests, rounds = (3_000, 1) if quick else (100_000, rounds)
     with tempfile.TemporaryDirectory() as scratch, contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(_our_cluster(Path(scratch, "ours"), mode))
-        ports = [node.client.port for node in cluster.config.nodes.values()]
-        pids = [node.process.pid for node in cluster.nodes.values()]
-        targets = [
-            Target("paxoskv, one node of three", ports[:1], pids),
-            Target("paxoskv, three at once", ports, pids),
-            stack.enter_context(_real_redis(Path(scratch, "redis"))),
-        ]
-        rival = stack.enter_context(_etcd(Path(scratch, "etcd"), clients)) if etcd else None
+        folder = Path(scratch)
+        targets = stack.enter_context(_ours(Raft() if mode == "raft" else Leaderless(), "paxoskv", folder))
+        if compiled:
+            system = CompiledRaft() if mode == "raft" else CompiledLeaderless()
+            targets += stack.enter_context(_ours(system, "compiled", folder))
+        targets.append(stack.enter_context(_real_redis(folder / "redis")))
+        rival = stack.enter_context(_etcd(folder, clients)) if etcd else None
         figures: dict[str, Any] = run(targets, clients, requests, rounds, rival)
     show(figures)
     if path is not None:
