@@ -231,4 +231,6 @@ class Batch:
     def asked_between(self, start: int, end: int) -> list[tuple[int, tuple[Chain, int]]]:
         """The chains' Prepares from `start` on and before `end`. An answer can have hundreds of parts."""
         preparing = self.preparing
-        return [(index, preparing[index]) for index in range(start, end) if index in preparing] if preparing else []
+        if len(preparing) <= end - start:
+            return [(index, preparing[index]) for index in sorted(preparing) if start <= index < end]
+        return [(index, preparing[index]) for index in range(start, end) if index in preparing]

@@ -79,6 +79,8 @@ class Context(EngineContext[Message]):
         """The highest ballot of a floor that was heard of: where there is no record, nothing is taken up to there."""
         self.wake_at = float("inf")
         """The first of the waits that end before time-outs are looked at again."""
+        self.turn_bytes = 0
+        """Of registers that this turn has proposed."""
         self.founding = True
         """No key ever had another home than it has now."""
         self.joining = False

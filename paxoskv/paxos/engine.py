@@ -616,7 +616,7 @@ class PaxosEngine:
             or proposer.solos.arrived
             or proposer.solos.promised
             or proposer.outboxes
-            or proposer.turn_bytes
+            or context.turn_bytes
             or self.reader.pending
             or self.reader.fetch_items
             or self.directed.queues

@@ -86,8 +86,6 @@ class Proposer:
         self.touched: list[Chain] = []
         self._postponed: list[Chain] = []
         """Touched in this turn, and left to the next."""
-        self.turn_bytes = 0
-        """Of registers that this turn has proposed."""
         self.outboxes: dict[tuple[ReplicaSet, int], Outbox] = {}
         self._outbox_used: Outbox | None = None
         """The one that the last chain went into; the next one mostly does, too."""
@@ -341,7 +339,7 @@ class Proposer:
 
     def end_turn(self) -> None:
         """What follows is the next turn."""
-        self.turn_bytes = 0
+        self._context.turn_bytes = 0
         if self._postponed:
             self.touched += self._postponed
             self._postponed = []
@@ -356,7 +354,7 @@ class Proposer:
             touched = self.touched
             self.touched = []
             for chain in touched:
-                if self.turn_bytes > TURN_BYTES_MAX:
+                if self._context.turn_bytes > TURN_BYTES_MAX:
                     self._postponed.append(chain)
                     continue
                 chain.touched = False
@@ -525,12 +523,12 @@ class Proposer:
         outbox = self._outbox_of(chain)
         outbox.preparing.append((chain, chain.ballot, known))
         outbox.bytes += size
-        self.turn_bytes += size
+        self._context.turn_bytes += size
 
     def _preparing_bytes(self) -> int:
         """Of large records, about, for which promises are waited for."""
         waiting = [batch.bytes for batch in self._batches.values() if batch.bytes > LARGE_BYTES and batch.is_preparing]
-        return self.turn_bytes + sum(waiting)
+        return self._context.turn_bytes + sum(waiting)
 
     def _renew(self, chain: Chain) -> None:
         """Take a higher round. A lost promise cannot be asked for again, and a ballot's steps can run out."""
@@ -681,7 +679,7 @@ class Proposer:
         outbox.registers.append(register)
         size = len(chain.key) + len(register) + ROW_BYTES
         outbox.bytes += size
-        self.turn_bytes += size
+        self._context.turn_bytes += size
 
     def _flush(self) -> None:
         """Send the outboxes."""
@@ -927,7 +925,7 @@ class Proposer:
                         self._behind(node, batch.keys)
                 continue
             votes_again = self.voting and context.node in batch.group.nodes and not batch.acks >> context.node & 1
-            if votes_again and self.turn_bytes > TURN_BYTES_MAX:
+            if votes_again and self._context.turn_bytes > TURN_BYTES_MAX:
                 continue  # It stays due.
             batch.attempt += 1
             batch.wake = now + context.patience(context.timing.resend_s, batch.attempt)
@@ -937,7 +935,7 @@ class Proposer:
                     context.send(node, message)
             if votes_again:
                 votes.append(message)
-                self.turn_bytes += sum(map(len, message.accept_registers))
+                self._context.turn_bytes += sum(map(len, message.accept_registers))
         for number in finished:
             del self._batches[number]
         for batch in given_up:

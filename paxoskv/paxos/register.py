@@ -18,7 +18,7 @@ _ENTRY: Final = Struct(">BQQ")
 # Most registers have been written through one node.
 _HEAD_AND_ENTRY: Final = Struct(">BBQQQBQQ")
 # Of the head, what a put looks at, and what a read does.
-_KEPT: Final = Struct(">BB16xQ")
+_HORIZON: Final = Struct(">18xQ")
 _SEEN: Final = Struct(">BBQQ")
 HEAD_BYTES: Final = _HEAD.size
 ENTRY_BYTES: Final = _ENTRY.size
@@ -90,17 +90,18 @@ def successor(
     `number` is above all that this origin ever had, and the ballot above the horizon's. None where the old value has
     expired by `wall_ms`, which takes a step. The new one has not.
     """
-    flags, entries, horizon = _KEPT.unpack_from(encoded)
+    flags, entries, horizon = encoded[0], encoded[1], _HORIZON.unpack_from(encoded)[0]
     if flags == EXPIRING and expiry(encoded) <= wall_ms:
         return None
     flags = EXPIRING if expires_at else PRESENT
     if not entries or (entries == 1 and encoded[HEAD_BYTES] == origin):
         return _HEAD_AND_ENTRY.pack(flags, 1, version, expires_at, horizon, origin, number, version) + value
     end = HEAD_BYTES + entries * ENTRY_BYTES
-    at = HEAD_BYTES
-    while at < end and encoded[at] != origin:
-        at += ENTRY_BYTES
-    head = _HEAD.pack(flags, entries if at < end else entries + 1, version, expires_at, horizon)
+    index = encoded[HEAD_BYTES:end:ENTRY_BYTES].find(origin)
+    if index < 0:
+        index, entries = entries, entries + 1
+    at = HEAD_BYTES + index * ENTRY_BYTES
+    head = _HEAD.pack(flags, entries, version, expires_at, horizon)
     entry = _ENTRY.pack(origin, number, version)
     return b"".join((head, encoded[HEAD_BYTES:at], entry, encoded[at + ENTRY_BYTES : end], value))
 

@@ -43,8 +43,6 @@ class Turn(Protocol):
     """What this turn proposes; the proposer."""
 
     counters: dict[str, int]
-    turn_bytes: int
-    """Of registers that it proposes."""
     voting: bool
     initial: InitialBallots
 
@@ -125,6 +123,7 @@ class SoloOperations:
     def _prepare(self, records: list[Record]) -> None:
         context = self._context
         turn = self._turn
+        count = 0
         outbox: Outbox | None = None
         for record in records:
             key = record.key
@@ -135,7 +134,7 @@ class SoloOperations:
             if operation is None or record.solos is not None:
                 continue  # It has a chain by now; or its key was named twice.
             round_ = turn.last_round(record)
-            if round_ >= ballots.ROUND_MAX or turn.turn_bytes > TURN_BYTES_MAX:
+            if round_ >= ballots.ROUND_MAX or context.turn_bytes > TURN_BYTES_MAX:
                 self._open(key, record)
                 continue
             solos = outbox.solo_prepares
@@ -149,8 +148,9 @@ class SoloOperations:
                 solos.deadline = operation.deadline
             size = len(key) + len(record.register) + ROW_BYTES
             outbox.bytes += size
-            turn.turn_bytes += size
-            turn.counters["prepares"] += 1
+            context.turn_bytes += size
+            count += 1
+        turn.counters["prepares"] += count
 
     def on_promised(self, batch: Batch, bit: int, message: Promised) -> None:
         """Count a replica's promises. Those of which it says anything else get a chain, which has not heard it yet."""
@@ -210,7 +210,7 @@ class SoloOperations:
             operation = record.solo
             if operation is None or operation.number:
                 continue  # It has a chain by now; or its key was named twice.
-            if operation.done or turn.turn_bytes > TURN_BYTES_MAX:
+            if operation.done or context.turn_bytes > TURN_BYTES_MAX:
                 self._open(key, record)
                 continue
             operation.number = number = context.next_operation()
@@ -245,7 +245,7 @@ class SoloOperations:
             outbox.registers.append(register)
             size = len(key) + len(register) + ROW_BYTES
             outbox.bytes += size
-            turn.turn_bytes += size
+            context.turn_bytes += size
             count += 1
         turn.counters["solo_operations"] += count
         turn.counters["folded_operations"] += count
