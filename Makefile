@@ -99,7 +99,7 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 	@rm -rf build
 	@$(COMPILED_PYTHON) $(call MAKE_VENV,$(COMPILED_VENV))
 	@echo "compiling into $(COMPILED_VENV), a minute or two ..."
-	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check 'setuptools>=77' 'mypy==2.5.0' msgspec
+	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite
 	@rm -rf dist
 	@PAXOSKV_COMPILE=1 $(COMPILED_VENV)/bin/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .
 	@rm -rf build
@@ -111,7 +111,7 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 test-compiled: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
 	PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(SIDE_BY_SIDE) tests/server tests/wire tests/redis \
-		tests/cli/test_ttl_and_scan.py -m "not interpreted"
+		tests/storage tests/cli/test_ttl_and_scan.py -m "not interpreted"
 
 clean:
 	rm -rf $(VENV) $(COMPILED_VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist *.egg-info

@@ -11,7 +11,8 @@ from pathlib import Path
 from setuptools import setup
 
 # Extensions that are built side by side. Whatever is not named stays interpreted, and may be mixed freely with the
-# rest: what is not hot, and the checker, whose recursive types mypyc 2.5 does not survive.
+# rest: what is not hot; the checker, whose recursive types mypyc 2.5 does not survive; the client, whose cancelled
+# calls hang; and the load generator, which awaits while an exception is on its way (mypyc hands that to other tasks).
 GROUPS = {
     "paxos": ["paxoskv/core", "paxoskv/paxos"],
     "raft": ["paxoskv/raft"],
@@ -22,7 +23,11 @@ GROUPS = {
         "paxoskv/server/node.py",
         "paxoskv/server/peers.py",
         "paxoskv/server/tracing.py",
+        "paxoskv/storage/journal.py",
+        "paxoskv/storage/writer.py",
         "paxoskv/wire/framing.py",
+        "paxoskv/wire/paxos.py",
+        "paxoskv/wire/tagged.py",
     ],
     "simulator": [
         "paxoskv/sim/disk.py",

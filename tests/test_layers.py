@@ -1,7 +1,10 @@
 """The import direction of docs/design.md. Determinism rests on it: engines reach no clock, socket, file or thread."""
 
 import ast
+import runpy
+import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -230,3 +233,21 @@ def test_nothing_imports_the_commands() -> None:
 def test_every_package_has_its_place_in_the_order() -> None:
     there = {path.name for path in PACKAGE.iterdir() if path.is_dir() and (path / "__init__.py").exists()}
     assert there - {"cli", "__pycache__"} <= set(ALLOWED)
+
+
+def test_nothing_that_is_compiled_awaits_while_an_exception_is_on_its_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    """mypyc 2.5 leaves that exception behind as the thread's, and another task raises it."""
+    monkeypatch.chdir(PACKAGE.parent)
+    monkeypatch.delenv("PAXOSKV_COMPILE", raising=False)
+    monkeypatch.setitem(sys.modules, "setuptools", SimpleNamespace(setup=lambda: None))
+    build = runpy.run_path("setup.py")
+    names = [name for paths in build["GROUPS"].values() for name in build["sources"](paths)]
+    assert "paxoskv/server/node.py" in names
+    assert [name for name in names if awaits_with_an_exception(Path(name))] == []
+    assert awaits_with_an_exception(PACKAGE / "load" / "generator.py")
+
+
+def awaits_with_an_exception(path: Path) -> bool:
+    tries = [node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Try)]
+    parts = [part for node in tries for part in (*node.handlers, *node.finalbody)]
+    return any(isinstance(node, ast.Await) for part in parts for node in ast.walk(part))

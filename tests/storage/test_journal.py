@@ -111,6 +111,7 @@ def live(path: Path, seed: int) -> int:
     return life.shrunk
 
 
+@pytest.mark.interpreted
 def test_any_life_has_all_its_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "EXTENT_BYTES", 8 * BLOCK_BYTES)
     monkeypatch.setattr(journal, "PART_BYTES", 5 * BLOCK_BYTES)

@@ -114,6 +114,7 @@ async def test_rows_that_wait_for_their_commit_are_not_written_after_a_failure(s
     assert writes == []
 
 
+@pytest.mark.interpreted
 async def test_rows_that_wait_for_room_do_not_keep_a_failed_storage_from_closing(
     sqlite_kit: Any, told: Any, let_turn: Any
 ) -> None:
