@@ -9,7 +9,7 @@ it the chain that it would have had, and goes on with that.
 Between the two stands `Record.solo`: the operation, from its arrival until it is chosen or has a chain.
 """
 
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from paxoskv.core.operations import OK, PUT, Operation
@@ -67,10 +67,10 @@ class SoloOperations:
         context: Context,
         turn: Turn,
         batches: dict[int, Batch],
-        relayed: Container[bytes],
+        hints: dict[bytes, float],
         open_chain: Callable[[bytes, Record], Chain],
     ) -> None:
-        """`batches` are those on their way, `relayed` the keys whose operations may be better off at another node;
+        """`batches` are those on their way, `hints` until when operations on a key are better off at another node;
         `open_chain` begins a chain, which takes the solo operation on its key."""
         self.arrived: list[Record] = []
         """Whose `solo` came in this turn."""
@@ -79,7 +79,7 @@ class SoloOperations:
         self._context = context
         self._turn = turn
         self._on_their_way = batches
-        self._relayed = relayed
+        self._hints = hints
         self._open = open_chain
 
     def propose(self) -> None:
@@ -100,13 +100,15 @@ class SoloOperations:
     def _take(self, records: list[Record]) -> None:
         """Come to hold these keys."""
         turn = self._turn
-        initial = turn.initial
+        initial, hints = turn.initial, self._hints
         own: list[Record] = []
         wanted: list[Record] = []
         group: ReplicaSet | None = None
         may_begin = False
         for record in records:
-            if record.held or not turn.voting or record.key in self._relayed or len(record.register) > LARGE_BYTES:
+            if record.key in hints and hints[record.key] <= self._context.now:
+                del hints[record.key]
+            if record.held or not turn.voting or record.key in hints or len(record.register) > LARGE_BYTES:
                 self.give_chains((record,))
             elif initial.is_own(record):
                 if (replicas := self._context.placement.replicas(record.key)) is not group:

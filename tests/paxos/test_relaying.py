@@ -94,6 +94,13 @@ def test_a_hint_is_good_for_a_while(engine: PaxosEngine, after_s: float, kind: t
     assert type(asked(engine, KEY, now)) is kind
 
 
+def test_a_hint_that_has_run_out_costs_no_chain(engine: PaxosEngine) -> None:
+    answered_relay(engine, KEY)
+    assert type(asked(engine, KEY, 1.5 * Timing().hint_s)) is Proposals
+    assert not engine.proposer.chains
+    assert not engine.proposer.relaying.hints
+
+
 @pytest.mark.parametrize("kind", [operations.INCR, operations.GET])
 def test_a_holder_that_is_silent_is_not_followed(engine: PaxosEngine, kind: int) -> None:
     """Nor is a read begun once more that was to be settled."""
