@@ -170,6 +170,8 @@ def bench(
     and counts for latency and errors. Increments of one key are counted: if its final value does not fit what was
     acknowledged, or cannot be read, the exit code is 3 as well.
 
+    The longest gap is the longest time without a success: of one client, or with --rate of one process.
+
     The keys are overwritten: they all begin with --prefix.
     """
     if op != "scan" and scan_length is not None:

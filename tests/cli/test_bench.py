@@ -30,6 +30,12 @@ def test_json_has_the_promised_keys(paxoskv: Call) -> None:
     assert len(found["coordinators"]) == 3
 
 
+def test_the_timeout_is_that_of_the_environment_as_for_other_commands(paxoskv: Call) -> None:
+    result = paxoskv(*SHORT, PAXOSKV_TIMEOUT="0")
+    assert result.exit_code == 2
+    assert "--timeout" in result.stderr
+
+
 def test_people_get_a_table_in_80_columns_and_no_bar_in_a_file(paxoskv: Call) -> None:
     result = paxoskv(*SHORT, "--rate", "500", "--processes", "2")
     assert (result.exit_code, result.stderr) == (0, "")

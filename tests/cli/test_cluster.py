@@ -135,6 +135,19 @@ def test_a_node_that_dies_is_told_with_the_command_that_brings_it_back(tmp_path:
         assert node.returncode == 0
 
 
+def test_the_command_that_brings_a_node_back_does_not_follow_a_link_away_from_its_data(tmp_path: Path) -> None:
+    path = tmp_path / "data" / "cluster.toml"
+    with running_cluster(path.parent):
+        pass
+    path.symlink_to(path.rename(tmp_path / "elsewhere.toml"))
+    with running("--dir", str(path.parent)) as cluster:
+        pid = int(cluster.until("node 2 ready").rsplit(" ", 1)[1])
+        cluster.until("all 3 nodes ready")
+        os.kill(pid, signal.SIGKILL)
+        cluster.until("node 2 was killed")
+        assert str(path) in cluster.line().split()
+
+
 def test_where_no_majority_is_left_nobody_is_told_that_the_others_go_on(tmp_path: Path) -> None:
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         pids = [int(cluster.until(f"node {number} ready").rsplit(" ", 1)[1]) for number in (1, 2)]

@@ -336,6 +336,14 @@ def test_an_output_that_is_full_is_no_defect_and_no_absent_key(
     assert done.stderr == f"{what}: No space left on device\n"
 
 
+def test_a_script_hears_in_json_of_input_that_cannot_be_read(environment: dict[str, str]) -> None:
+    with open(os.devnull, "w") as only_for_writing:
+        command = [*PROGRAM, "put", "k", "-", "--json"]
+        done = subprocess.run(command, env=environment, stdin=only_for_writing, capture_output=True, check=False)
+    assert done.returncode == IO_ERROR
+    assert printed(done.stdout.decode())["error"] == "io"
+
+
 # Ctrl-C.
 
 

@@ -338,6 +338,15 @@ async def test_an_open_loop_without_bound_says_what_it_could_not_send(
     assert generator.outcome.errors == {"not-sent": rate - 10}
 
 
+async def test_the_processes_of_an_open_loop_do_not_all_send_at_once(nodes: list[FakeNode]) -> None:
+    clock = Clock()
+    async with running(plan_for(nodes[:1], rate=1.0, part=1, parts=2), clock) as generator:
+        await until(lambda: generator.started_at > 0)
+        clock.now += 0.5
+        await until(lambda: generator.outcome.operations == 1)
+    assert generator.outcome.histogram.max_us == 0
+
+
 async def test_an_open_loop_without_a_node_ends_too(nodes: list[FakeNode]) -> None:
     """Each operation was tried by itself, and at such a rate the loop did nothing else any more."""
     clock = Clock()

@@ -184,6 +184,13 @@ async def test_a_folder_that_is_a_file_is_refused(tmp_path: Path, place: str) ->
     assert (tmp_path / "file").read_bytes() == b"precious"
 
 
+async def test_a_link_to_a_folder_that_is_gone_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "data").symlink_to(tmp_path / "not mounted")
+    with pytest.raises(StorageError, match="is a link that leads nowhere"):
+        await SqliteStorage.open(tmp_path / "data", NODE)
+    assert not (tmp_path / "not mounted").exists()
+
+
 @pytest.fixture
 def read_only_mount(folder: Path, tmp_path: Path) -> Iterator[Path]:
     """Permissions do not stop root, and tests often run as root; a read-only mount stops everybody."""
