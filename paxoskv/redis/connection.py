@@ -111,6 +111,7 @@ class RedisConnection(asyncio.Protocol):
         self._ended = True
         self._call_solo()
         self._order.close()
+        self._sessions.line.backlogged.discard(self)
         self._sessions.early_bytes -= len(self._early)
         self._early.clear()
         if self._session is not None:
@@ -240,6 +241,10 @@ class RedisConnection(asyncio.Protocol):
                 self._host.submit(operations)
             if not begun or (not commands and calls[0].reply is None):
                 break
+        if commands and not self._ended:
+            line.backlogged.add(self)
+        else:
+            line.backlogged.discard(self)
         if self._early or not self._reading:
             self._throttle()
 
@@ -250,7 +255,8 @@ class RedisConnection(asyncio.Protocol):
         now = session.last_command_at = self._host.now()
         begun = 0
         takes_plain = self._takes_plain(session)
-        while commands and len(calls) < self._calls_max and self._writable and not self._ended:
+        calls_max = min(self._calls_max, self._sessions.line.share)
+        while commands and len(calls) < calls_max and self._writable and not self._ended:
             command = commands[0]
             if not (takes_plain and self._take_plain(session, command, now)):
                 if not self._take(session, command, now):

@@ -1,8 +1,10 @@
 """Pipelines take turns: in one round of the event loop a node begins some hundreds of their commands, not all.
 
 Whatever is begun together is one turn of the engine, and everybody waits for its end. Thousands at once also meet each
-other on their keys, and have left the processor's caches before they are sent. This is no window: the next round does
-not wait for answers, so distant peers get as much as near ones.
+other on their keys, and have left the processor's caches before they are sent.
+
+They also share what may be under way. More than a cluster does in an operation's time would end in doubt, and here it
+only waits. Each has a share of its own, so that nobody waits for another's slow keys.
 """
 
 import asyncio
@@ -11,6 +13,10 @@ from typing import Final, Protocol
 
 COMMANDS_A_ROUND: Final = 512
 """Past so many no further pipeline begins any."""
+CALLS_SHARED: Final = 4096
+"""Commands under way, of all pipelines that have more;"""
+CALLS_MIN: Final = 16
+"""but so many of each at least."""
 
 
 class Pipeline(Protocol):
@@ -27,6 +33,13 @@ class Line:
         self._waiting: OrderedDict[Pipeline, None] = OrderedDict()
         self._room = COMMANDS_A_ROUND
         self._is_due = False
+        self.backlogged: set[Pipeline] = set()
+        """Those that have commands which are not begun, for whatever reason."""
+
+    @property
+    def share(self) -> int:
+        """How many commands each may have under way."""
+        return max(CALLS_MIN, CALLS_SHARED // (len(self.backlogged) or 1))
 
     def admits(self, pipeline: Pipeline) -> bool:
         """Whether it may begin commands now. If not, it is given its turn later."""

@@ -21,6 +21,7 @@ from paxoskv.redis import connection as connections
 from paxoskv.redis.commands import keyspace
 from paxoskv.redis.commands.table import One, Plan
 from paxoskv.redis.connection import RedisConnection, has_hung_up
+from paxoskv.redis.line import CALLS_SHARED
 from paxoskv.redis.session import Sessions
 
 Judge = Callable[[Operation], Result | None]
@@ -808,6 +809,25 @@ async def test_a_time_to_live_does_not_run_while_its_command_waits(
     host.release()
     await reader.readuntil(b"+PONG\r\n")
     assert host.values[b"k"][2] == expires_at
+
+
+async def test_many_long_pipelines_share_what_may_be_under_way_and_hold_up_no_other(door: Door) -> None:
+    """With 256 of each begun, a busy cluster did not get through them in their time, and answered UNKNOWN."""
+    host = door.host
+    keys = [b"%d" % number for number in range(300)]
+    host.held_keys.update(keys)
+    clients = [await door.connect() for _ in range(100)]
+    for _, writer in clients:
+        writer.write(b"".join([b"SET %b v\r\n" % key for key in keys]))
+    await eventually(lambda: sum([bool(session.pending()) for session in door.sessions.open.values()]) == 100)
+    assert len(host.held) <= 2 * CALLS_SHARED
+    reader, writer = await door.connect()
+    writer.write(b"SET other v\r\n" * 300)
+    assert await reader.readexactly(5 * 300) == b"+OK\r\n" * 300
+    host.release()
+    for reader, _ in clients:
+        assert await reader.readexactly(5 * 300) == b"+OK\r\n" * 300
+    assert door.sessions.line.share == CALLS_SHARED
 
 
 async def test_deletions_go_together_and_hold_up_nothing_else(door: Door) -> None:
