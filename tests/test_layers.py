@@ -24,7 +24,7 @@ ALLOWED = {
     "net": set(),
     "redis": {"core", "net"},
     "server": {"core", "paxos", "raft", "net", "redis", "wire", "storage", "trace"},
-    "client": {"core", "wire"},
+    "client": {"core", "net", "wire"},
     "load": {"core", "client", "net"},
     "verify": {"core", "client", "check", "server", "workload", "trace", "net", ""},
     "film": {"core", "check", "sim", "trace", "workload"},

@@ -16,11 +16,11 @@ from paxoskv.client.answers import Answered
 from paxoskv.client.connection import LOST, Connection, explain
 from paxoskv.client.deadlines import Deadlines, after
 from paxoskv.client.health import Health
-from paxoskv.client.names import Name
 from paxoskv.core import operations
 from paxoskv.core.address import Address
 from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, Unavailable
 from paxoskv.core.operations import Argument, Expiry
+from paxoskv.net.names import Name
 
 T = TypeVar("T")
 Page = tuple[int, Any, tuple[Any, ...], bytes | None]
@@ -226,23 +226,17 @@ class Link:
 
     async def _connect(self) -> Connection:
         """To one of the addresses that the node's host has. Raises NotReached with the reason."""
-        loop = asyncio.get_running_loop()
-        end = loop.time() + CONNECT_S
         try:
-            hosts = await self._name.addresses(CONNECT_S)
-        except TimeoutError:
-            raise NotReached(f"{self.address}: its name was not resolved within {CONNECT_S:g} s") from None
+            attempts = await self._name.attempts(CONNECT_S)
         except OSError as error:
             raise NotReached(f"{self.address}: {explain(error)}") from None
-        while True:
-            # The first one may lead nowhere, as where only half of a network speaks IPv6.
-            host, *hosts = hosts
-            seconds = max(end - loop.time(), CONNECT_S / 4) / (len(hosts) + 1)
+        reason = ""
+        for host, seconds in attempts:
             try:
                 return await Connection.open(host, self.port, seconds, self._on_lost, self.address)
-            except NotReached:
-                if not hosts:
-                    raise
+            except NotReached as error:
+                reason = str(error)
+        raise NotReached(reason)
 
     def _on_lost(self, connection: Connection, reason: str) -> None:
         if self.connection is connection or self.connection is None:

@@ -1,1 +1,1 @@
-"""What our ends of connections have in common, whatever is spoken on them: event loops, sockets, slow readers."""
+"""What our ends of connections have in common, whatever is spoken: event loops, sockets, names, slow readers."""

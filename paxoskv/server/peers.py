@@ -6,10 +6,12 @@ others made. So a link is simplex, needs no rule about who dials, and a partitio
 
 import asyncio
 import contextlib
+import os
 import random
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from paxoskv.core.errors import ProtocolError
+from paxoskv.net.names import Name
 from paxoskv.net.sockets import give_up_soon, keep_alive, keep_little
 from paxoskv.server.config import NodeConfig
 from paxoskv.wire import framing, peer
@@ -53,6 +55,7 @@ class PeerLink:
     def __init__(self, node: "Node", target: NodeConfig) -> None:
         self._node = node
         self.target = target
+        self._name = Name(target.peer.host)
         self._connection: _Outgoing | None = None
         self._wakeup = asyncio.Event()
         self._frame_bytes_max = node.limits.frame_bytes_max
@@ -155,17 +158,14 @@ class PeerLink:
 
     async def run(self) -> None:
         """Keep the link up, for ever."""
-        loop = asyncio.get_running_loop()
         backoff = _BACKOFF_S_MIN
         while True:
             self._wakeup.clear()
             reason = ""
             connection: _Outgoing | None = None
             try:
+                connection = await self._connect()
                 async with asyncio.timeout(_CONNECT_TIMEOUT_S):
-                    _, connection = await loop.create_connection(
-                        lambda: _Outgoing(self._node), self.target.peer.host, self.target.peer.port
-                    )
                     hello = await connection.introduced
                 self._node.acquaintances.check(hello, expected=self.target.id)
                 self._connection = connection
@@ -200,6 +200,21 @@ class PeerLink:
                 async with asyncio.timeout(backoff * random.uniform(0.5, 1.0)):
                     await self._wakeup.wait()
             backoff = min(backoff * 2, _BACKOFF_S_MAX)
+
+    async def _connect(self) -> "_Outgoing":
+        """To one of the addresses that the peer's host has. Raises OSError with the reason."""
+        loop = asyncio.get_running_loop()
+        name, port = self.target.peer
+        reasons: list[str] = []
+        for host, seconds in await self._name.attempts(_CONNECT_TIMEOUT_S):
+            try:
+                async with asyncio.timeout(seconds):
+                    return (await loop.create_connection(lambda: _Outgoing(self._node), host, port))[1]
+            except OSError as error:
+                reason = os.strerror(error.errno) if error.errno else "no answer"
+                reasons.append(reason if host == name else f"{host}: {reason}")
+        # Sorted, since name servers shuffle, and each new reason is logged.
+        raise OSError("; ".join(sorted(reasons)))
 
 
 class _Outgoing(asyncio.Protocol):

@@ -2,11 +2,12 @@
 
 import asyncio
 import errno
+import ipaddress
 import os
 import socket
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn
 
 from paxoskv.core.address import Address
@@ -26,6 +27,7 @@ from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 
 DRAIN_S_MAX: Final = 10.0
+_BACKLOG: Final = 1024
 _COLLECT_S: Final = 0.5
 _CALM_S: Final = 20.0
 _CLOSE_S_MAX: Final = 5.0
@@ -126,6 +128,14 @@ async def _serve_from(
         await _listen(own.listen_client, lambda: ClientPort(node), "client"),
         await _listen(own.listen_peer, lambda: PeerConnection(node), "peer"),
     ]
+    bound = [[Address(*each.getsockname()[:2]) for each in server.sockets] for server in servers]
+    if is_hidden(config, number, bound[1]):
+        log.warning(
+            "listens on loopback alone",
+            name=own.listen_peer.host,
+            effect="other machines cannot connect; take the name off 127.x in /etc/hosts, or give --listen-peer and "
+            "--listen-client",
+        )
     node.start()
     node.spawn(_collect_garbage(Collector(engine.status()["cached_bytes"]), engine))
     node.spawn(_give_back_memory())
@@ -135,6 +145,7 @@ async def _serve_from(
         "ready",
         client=own.client,
         peer=own.peer,
+        bound=",".join([str(address) for addresses in bound for address in addresses]),
         data=own.data,
         incarnation=storage.incarnation,
         replayed_rows=rows,
@@ -173,9 +184,26 @@ class _Stop:
         return not self.wanted.is_set()
 
 
+def is_hidden(config: ClusterConfig, number: int, bound: Sequence[Address]) -> bool:
+    """Whether the name of the node's host has led to loopback alone, as Debian has it, while peers have other names."""
+    name = config.node(number).listen_peer.host
+    return (
+        name not in ("localhost", *[address.host for address in bound])
+        and all([ipaddress.ip_address(address.host).is_loopback for address in bound])
+        and any([node.peer.host != name for node in config.nodes.values()])
+    )
+
+
 async def _listen(address: Address, factory: Callable[[], asyncio.Protocol], what: str) -> asyncio.Server:
+    loop = asyncio.get_running_loop()
     try:
-        return await asyncio.get_running_loop().create_server(factory, address.host, address.port, backlog=1024)
+        if address.host == "::" and socket.has_dualstack_ipv6():
+            # asyncio would take that for IPv6 alone.
+            both = socket.create_server(address, family=socket.AF_INET6, dualstack_ipv6=True)
+            # asyncio's own loop turns Nagle's algorithm off only where the protocol is named.
+            both = socket.socket(proto=socket.IPPROTO_TCP, fileno=both.detach())
+            return await loop.create_server(factory, sock=both, backlog=_BACKLOG)
+        return await loop.create_server(factory, address.host, address.port, backlog=_BACKLOG)
     except OSError as error:
         # The numbers of a name's resolution are none of the system's.
         if isinstance(error, socket.gaierror):

@@ -1,8 +1,10 @@
 """What a node decides by itself."""
 
 import asyncio
+import dataclasses
 import socket
 import sys
+import threading
 import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -10,11 +12,12 @@ from pathlib import Path
 import pytest
 
 from paxoskv.core import operations
+from paxoskv.core.address import Address
 from paxoskv.net.unread import Unread
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Proposals
-from paxoskv.server import clients, config, peers
+from paxoskv.server import clients, config, peers, run
 from paxoskv.server import node as node_module
 from paxoskv.server.clients import ClientConnection
 from paxoskv.server.launcher import free_base_port
@@ -102,6 +105,87 @@ async def test_the_way_to_a_peer_does_not_outlive_its_silence(node: Node) -> Non
         timeout_ms = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
         transport.abort()
     assert 1000 <= timeout_ms <= 10_000
+
+
+class NameServer:
+    """Knows the addresses of "peer.example"; without any it hangs."""
+
+    def __init__(self) -> None:
+        self.hosts: list[str] = []
+        self.lookups = 0
+        self.over = threading.Event()
+
+    def __call__(self, *_: object, **__: object) -> list[tuple[object, ...]]:
+        self.lookups += 1
+        if not self.hosts:
+            self.over.wait()
+        return [(0, 0, 0, "", (host, 0)) for host in self.hosts]
+
+
+@pytest.fixture
+def name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
+    server = NameServer()
+    monkeypatch.setattr(socket, "getaddrinfo", server)
+    yield server
+    server.over.set()
+
+
+def link_by_name(node: Node, port: int) -> PeerLink:
+    return PeerLink(node, dataclasses.replace(node.config.node(2), peer=Address("peer.example", port)))
+
+
+async def test_a_name_server_that_hangs_is_asked_once_and_named(node: Node, name_server: NameServer) -> None:
+    """Lookups piled up in the loop's threads, and no other peer was connected to any more, either."""
+    link = link_by_name(node, 1)
+    for failure in await asyncio.gather(link._connect(), link._connect(), return_exceptions=True):
+        assert "no name server answers" in str(failure)
+    assert name_server.lookups == 1
+
+
+async def test_a_peer_is_found_where_it_was_while_no_name_server_answers(node: Node, name_server: NameServer) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        link = link_by_name(node, server.getsockname()[1])
+        for name_server.hosts in (["127.0.0.1"], []):
+            (await link._connect()).transport.abort()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it takes a second loopback address, and a backlog that drops")
+async def test_an_address_that_leads_nowhere_leaves_time_for_the_next(node: Node, name_server: NameServer) -> None:
+    name_server.hosts = ["127.0.0.2", "127.0.0.1"]
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as filling:
+        port = server.getsockname()[1]
+        with socket.create_server(("127.0.0.2", port), backlog=0):
+            filling.connect(("127.0.0.2", port))
+            transport = (await link_by_name(node, port)._connect()).transport
+        assert transport.get_extra_info("peername")[0] == "127.0.0.1"
+        transport.abort()
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
+async def test_all_addresses_are_those_of_ipv4_too() -> None:
+    port = free_base_port(1) + 1
+    async with await run._listen(Address("::", port), asyncio.Protocol, "peer") as server:
+        assert server.sockets[0].proto == socket.IPPROTO_TCP
+        socket.create_connection(("127.0.0.1", port)).close()
+
+
+@pytest.mark.parametrize(
+    ("hosts", "bound", "is_hidden"),
+    [
+        (("n1", "n2"), "127.0.1.1", True),
+        (("n1", "n2"), "10.0.0.1", False),
+        (("n1", "n1"), "127.0.1.1", False),
+        (("127.0.0.1", "127.0.0.2"), "127.0.0.1", False),
+        (("localhost", "127.0.0.1"), "::1", False),
+    ],
+)
+def test_a_name_that_binds_loopback_alone_is_noticed(
+    tmp_path: Path, hosts: tuple[str, str], bound: str, is_hidden: bool
+) -> None:
+    entries = [(number, f"{host}:{number}", f"{host}:1{number}", f"{number}") for number, host in enumerate(hosts, 1)]
+    path = tmp_path / "cluster.toml"
+    path.write_text(config.render("c", "paxos", entries))
+    assert run.is_hidden(config.load(path), 1, [Address(bound, 11)]) is is_hidden
 
 
 def test_a_checkpoint_that_does_not_keep_up_writes_more_at_a_time() -> None:

@@ -9,6 +9,7 @@ import contextlib
 import ipaddress
 import socket
 import threading
+from collections.abc import Iterator
 
 
 class Name:
@@ -17,9 +18,28 @@ class Name:
     def __init__(self, host: str) -> None:
         self._host = host
         self._lookup: asyncio.Future[list[str]] | None = None
+        self._known: list[str] = []
+        """What it had when a name server last answered."""
 
-    async def addresses(self, seconds: float) -> list[str]:
-        """Its addresses, best first. Raises TimeoutError when they are not known by then, and OSError."""
+    async def attempts(self, seconds: float) -> Iterator[tuple[str, float]]:
+        """Its addresses, best first and at least one, each with its share of what is left of the time when it is taken:
+        the first may lead nowhere, as where only half of a network speaks IPv6.
+
+        While no name server answers, they are those that it had before. Raises OSError when there are none.
+        """
+        loop = asyncio.get_running_loop()
+        end = loop.time() + seconds
+        try:
+            self._known = await self._addresses(seconds)
+        except OSError as error:
+            if not isinstance(error, TimeoutError) and error.errno != socket.EAI_AGAIN:
+                raise
+            if not self._known:
+                raise socket.gaierror(socket.EAI_AGAIN, "no name server answers") from None
+        hosts = self._known
+        return ((host, max(end - loop.time(), seconds / 4) / (len(hosts) - index)) for index, host in enumerate(hosts))
+
+    async def _addresses(self, seconds: float) -> list[str]:
         with contextlib.suppress(ValueError):
             return [str(ipaddress.ip_address(self._host))]
         lookup = self._lookup
