@@ -267,7 +267,7 @@ class Watched:
 
     def _called(self, operation: Operation, kind: str) -> None:
         number = self._calls[id(operation)] = next(self._numbers)
-        connection, _ = cast("tuple[object, int]", operation.reply)
+        connection, _ = cast("tuple[object, object]", operation.reply)
         if isinstance(connection, PageReply):
             connection = connection.connection
         self._events.event(

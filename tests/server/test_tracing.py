@@ -7,6 +7,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+import redis
 from harness.processes import running_cluster
 
 from paxoskv import sync
@@ -61,6 +62,18 @@ def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
         assert [event[3] for event in reel.events if event[0] == "chosen"][-1] == "last"
         kinds = {message["kind"] for message in reel.messages}
         assert {"Prepare", "Promised", "Accept", "Accepted"} <= kinds
+
+
+def test_commands_of_redis_clients_are_written_down(tmp_path: Path) -> None:
+    """The first one ended a compiled node, which checks casts."""
+    with (
+        running_cluster(tmp_path / "cluster", 1, "--trace", str(tmp_path)) as cluster,
+        redis.Redis(port=cluster.config.node(1).client.port) as door,
+    ):
+        assert (door.set("k", "1"), door.incr("k"), door.mget("k", "none"), door.dbsize()) == (True, 2, [b"2", None], 1)
+    [path] = [path for path in tmp_path.iterdir() if path.is_file()]
+    kinds = [event["kind"] for event in merging.merge([reading.read(path)]) if event["e"] == "call"]
+    assert kinds == ["put", "incr", "get", "get", "scan"]
 
 
 def test_faults_that_are_injected_are_written_down(tmp_path: Path) -> None:
