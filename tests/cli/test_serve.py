@@ -131,6 +131,7 @@ def test_a_node_can_be_run_by_the_environment_alone(tmp_path: Path, file: Path, 
         assert node.stderr is not None
         ready = node.stderr.readline()
         assert " info node=1 event=ready client=outside.example:1 peer=outside.example:2 " in ready
+        assert f' bound="127.0.0.1:{base + 2},127.0.0.1:{base + 102}" ' in ready
         assert f" data={tmp_path}/elsewhere " in ready
         with paxoskv.sync.connect(f"127.0.0.1:{base + 2}") as kv:
             kv.put("k", "v")
