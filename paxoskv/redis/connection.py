@@ -1,7 +1,8 @@
 """One connection: commands to the engine, answers back in the order of the commands. `order` says when each begins.
 
 Most clients ask one thing at a time, and mostly a plain GET or SET. Such a solo command has nothing to be ordered with,
-so it is no more than its operation. It gets a call as soon as anything else happens on the connection.
+so it is no more than its operation. It gets a call as soon as anything else happens on the connection. The same goes
+for a pipeline of such commands (`run`).
 """
 
 import asyncio
@@ -22,6 +23,7 @@ from paxoskv.redis.commands.transactions import HEARD, NOT_CARRIED_OUT
 from paxoskv.redis.host import Host
 from paxoskv.redis.order import EXCLUSIVE, OPERATION_S_MAX, UNDER_WAY, Order
 from paxoskv.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
+from paxoskv.redis.run import NOT_YET, Run
 from paxoskv.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session, Sessions
 
 UNREAD_S_MAX: Final = 60.0
@@ -64,6 +66,9 @@ class RedisConnection(asyncio.Protocol):
         self._calls_max = _CALLS_MAX
         self._solo: Operation | None = None
         """Of the solo command, while it waits."""
+        self._run: Run | None = None
+        self._in_line = b""
+        """What may be a run, and waits for its turn. Parsed now, it would have left the processor's caches."""
         self._commands: deque[list[bytes]] = deque()
         self._early = bytearray()
         """What came while commands waited, or the client did not read, and is not parsed yet."""
@@ -93,11 +98,12 @@ class RedisConnection(asyncio.Protocol):
         self._sessions.connections.add(self)
 
     def _pending(self) -> int:
-        return len(self._calls) + (self._solo is not None)
+        run = self._run
+        return len(self._calls) + (self._solo is not None) + (len(run.replies) - run.answered if run else 0)
 
     def eof_received(self) -> bool:
         """A client that has no more to say still gets its answers."""
-        self._call_solo()
+        self._make_calls()
         self._half_closed = True
         return bool(self._calls) or self._has_more
 
@@ -109,7 +115,7 @@ class RedisConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         self._ended = True
-        self._call_solo()
+        self._make_calls()
         self._order.close()
         self._sessions.line.backlogged.discard(self)
         self._sessions.early_bytes -= len(self._early)
@@ -138,10 +144,10 @@ class RedisConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._ended:
             return
+        if self._solo is not None or self._run is not None or self._in_line:
+            self._make_calls()
         waits = self._early or self._commands or not self._writable or self._parser.has_more
-        if self._solo is not None:
-            self._call_solo()
-        elif not waits and not self._calls and self._take_solo(data):
+        if not waits and not self._calls and (self._take_solo(data) or self._line_up(data)):
             return
         if waits:
             self._early += data
@@ -167,12 +173,66 @@ class RedisConnection(asyncio.Protocol):
         self._host.submit((operation,))
         return True
 
-    def _call_solo(self) -> None:
-        """Give the solo command, if there is one, the call that it would have had."""
-        operation, self._solo = self._solo, None
+    def _line_up(self, data: bytes) -> bool:
+        """Begin the run that has come, now or at its turn. False if it is none."""
+        line = self._sessions.line
+        if not self._parser.begins_run(data):
+            return False
+        if line.admits(self):
+            return self._take_run(data)
+        self._in_line = data
+        line.backlogged.add(self)
+        return True
+
+    def _take_run(self, data: bytes) -> bool:
+        """Begin the commands of bytes that begin a run; False if they are none after all."""
+        session, line = self._session, self._sessions.line
+        assert session is not None
+        plain = self._parser.run(data) if self._writable and self._takes_plain(session) else None
+        if plain is None:
+            return False
+        keys, values = plain
+        if (
+            len(keys) > min(self._calls_max, line.share)
+            or len(set(keys)) < len(keys)
+            or not all(keys)
+            or max(map(len, keys)) > self._key_bytes_max
+            or (len(data) > self._value_bytes_max and max(map(len, values), default=0) > self._value_bytes_max)
+        ):
+            return False
+        session.last_command = "set" if values else "get"
+        now = session.last_command_at = self._host.now()
+        self._run = Run(self, keys, values, now + OPERATION_S_MAX, session.protocol)
+        self._sessions.commands_processed += len(keys)
+        line.backlogged.discard(self)
+        line.count(len(keys))
+        self._host.submit(self._run.operations)
+        return True
+
+    def _make_calls(self) -> None:
+        """Give the solo command or the run, if there is one, the calls that they would have had."""
+        session, operation, run, data = self._session, self._solo, self._run, self._in_line
+        self._solo, self._run, self._in_line = None, None, b""
         if operation is not None:
-            assert self._session is not None
-            operation.reply = (self, self._call_plain(self._session, operation.kind, operation.key))
+            assert session is not None
+            operation.reply = (self, self._call_plain(session, operation.kind, operation.key))
+        elif run is not None:
+            assert session is not None
+            for operation, reply in list(zip(run.operations, run.replies, strict=True))[run.answered :]:
+                if reply == NOT_YET:
+                    operation.reply = (self, self._call_plain(session, operation.kind, operation.key))
+                else:
+                    self._calls.append(Call(reply))
+        elif data:
+            self._parse(data)
+
+    def _answer_run(self, run: Run) -> None:
+        if ready := run.take_replies():
+            if run.has_errors:
+                self._sessions.error_replies += sum([reply[0] == _ERROR for reply in ready])
+            self._write(b"".join(ready))
+        if run.answered == len(run.replies):
+            self._run = None
 
     def _answer_solo(self, result: Result) -> None:
         operation, self._solo = self._solo, None
@@ -216,6 +276,11 @@ class RedisConnection(asyncio.Protocol):
 
     def take_turn(self) -> None:
         """It has waited in line."""
+        data, self._in_line = self._in_line, b""
+        if data:
+            if self._take_run(data):
+                return
+            self._parse(data)
         self._proceed(has_turn=True)
 
     def _proceed(self, has_turn: bool = False) -> None:
@@ -466,7 +531,14 @@ class RedisConnection(asyncio.Protocol):
         if waiting is None:
             self._answer_solo(result)
             return False
-        if type(waiting) is One:
+        if type(waiting) is int:
+            run = self._run
+            assert run is not None
+            if result.status < ERROR_STATUS_MIN:
+                run.replies[waiting] = replies.OK if run.kind == PUT else answer_value(result, run.protocol)
+            elif error := failure(result):
+                run.replies[waiting], run.has_errors = error, True
+        elif type(waiting) is One:
             waiting.reply = (
                 waiting.finish(result, waiting.protocol) if result.status < ERROR_STATUS_MIN else failure(result)
             )
@@ -501,7 +573,9 @@ class RedisConnection(asyncio.Protocol):
     def flush(self) -> None:
         """Write the answers of this turn, and go on with what waited for them."""
         self._flush_due = False
-        if self._commands or self._order.begun or self._order.deletions or not self._reading:
+        if self._run is not None:
+            self._answer_run(self._run)
+        elif self._commands or self._order.begun or self._order.deletions or not self._reading:
             self._proceed()
         else:
             self._answer()
@@ -547,7 +621,7 @@ class RedisConnection(asyncio.Protocol):
 
     def leave(self) -> "asyncio.Future[None]":
         """Take no more commands, and close when the client has its answers; done when that is over."""
-        self._call_solo()
+        self._make_calls()
         while self._commands and not self._calls and self._writable and not self._ended:
             self.take_turn()  # They are refused, which says more than silence.
         transport, session = self._transport, self._session

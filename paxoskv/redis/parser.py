@@ -26,6 +26,7 @@ _PLAIN: Final = {
 }
 _PLAIN_BYTES: Final = 13
 _PLAIN_BYTES_MAX: Final = 16 * 1024
+_RUN_BYTES_MAX: Final = 64 * 1024
 
 
 class RespError(Exception):
@@ -48,6 +49,7 @@ class Parser:
         self._command_bytes_max = command_bytes_max
         self._is_quick = bulk_bytes_max >= len(_LENGTHS)
         self._plain_bytes_max = min(_PLAIN_BYTES_MAX, bulk_bytes_max, command_bytes_max)
+        self._run_bytes_max = min(_RUN_BYTES_MAX, bulk_bytes_max, command_bytes_max)
         self._command: list[bytes] = []
         """The elements that have arrived of a command,"""
         self._command_bytes = 0
@@ -80,6 +82,30 @@ class Parser:
             return None if lines[5] else (lines[4], None)
         value = lines[6][:-2]
         return (lines[4], value) if lines[5] == b"$%d" % len(value) and lines[6][-2:] == b"\r\n" else None
+
+    def begins_run(self, data: bytes) -> bool:
+        """Whether these bytes are few, begin as a plain GET or SET does, and have another such beginning."""
+        start = data[:_PLAIN_BYTES]
+        if start not in _PLAIN or self._rest or self._left or len(data) > self._run_bytes_max:
+            return False
+        return data.find(start, _PLAIN_BYTES) > 0
+
+    def run(self, data: bytes) -> tuple[list[bytes], list[bytes]] | None:
+        """Keys and values, if `feed` would make `SET key value`s of these bytes and keep nothing; or `GET key`s, of
+        which there are no values. The bytes begin a run. None says nothing: they have to be fed."""
+        lines = data.split(b"\r\n")
+        each = 7 if _PLAIN[data[:_PLAIN_BYTES]] else 5
+        count, over = divmod(len(lines), each)
+        if over != 1 or lines.pop():
+            return None
+        for at in range(3):
+            if lines[at::each].count(lines[at]) != count:
+                return None
+        keys = lines[4::each]
+        values = lines[6::each] if each == 7 else []
+        if not _are_announced(keys, lines[3::each]) or (values and not _are_announced(values, lines[5::each])):
+            return None
+        return keys, values
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """The commands that these bytes complete. Empty ones are passed over. Raises RespError."""
@@ -226,6 +252,11 @@ def _short(data: bytes, commands: list[list[bytes]]) -> int:
     except LookupError:
         pass  # Many elements, a long one, or no array.
     return len(data) if at == last and not lines[last] else sum(map(len, lines[:at])) + 2 * at
+
+
+def _are_announced(elements: list[bytes], headers: list[bytes]) -> bool:
+    """Whether each is short, and has the length that its header says."""
+    return list(map(_LENGTHS.get, headers)) == list(map(len, elements))
 
 
 def _integer(text: bytes, largest: int, refusal: str) -> int:

@@ -21,7 +21,7 @@ from paxoskv.redis import connection as connections
 from paxoskv.redis.commands import keyspace
 from paxoskv.redis.commands.table import One, Plan
 from paxoskv.redis.connection import RedisConnection, has_hung_up
-from paxoskv.redis.line import CALLS_SHARED
+from paxoskv.redis.line import CALLS_SHARED, COMMANDS_A_ROUND
 from paxoskv.redis.session import Sessions
 
 Judge = Callable[[Operation], Result | None]
@@ -210,6 +210,70 @@ async def test_a_solo_command_that_fails_says_so_and_is_counted(door: Door) -> N
     door.host.release()
     assert await reader.readline() == b"-UNKNOWN in doubt\r\n"
     assert door.sessions.error_replies == 1
+
+
+def plain(name: bytes, *keys: bytes) -> bytes:
+    """A GET of each key, or a SET of it to "v"."""
+    command = SOLO_GET if name == b"GET" else SOLO_SET
+    return b"".join([command.replace(b"$1\r\nk", b"$%d\r\n%b" % (len(key), key)) for key in keys])
+
+
+async def test_a_run_is_answered_up_to_the_key_that_waits_and_what_follows_keeps_its_order(door: Door) -> None:
+    reader, writer = await solo(door, plain(b"SET", b"a", b"k", b"b"))
+    assert await reader.readline() == b"+OK\r\n"
+    [session] = door.sessions.open.values()
+    assert (door.connections[0]._run is not None, session.pending()) == (True, 2)
+    writer.write(plain(b"GET", b"k", b"c"))
+    await eventually(lambda: door.sessions.commands_processed == 5)
+    assert (door.host.submitted, session.pending()) == (4, 4)
+    door.host.release()
+    writer.write_eof()
+    assert await reader.read() == b"+OK\r\n+OK\r\n$1\r\nv\r\n$-1\r\n"
+
+
+async def test_a_failure_within_a_run_has_its_place(door: Door) -> None:
+    door.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"k" else None
+    reader, _ = await solo(door, plain(b"GET", b"a", b"k", b"b"))
+    door.host.release()
+    assert [await reader.readline() for _ in range(3)] == [b"$-1\r\n", b"-UNKNOWN in doubt\r\n", b"$-1\r\n"]
+    assert door.sessions.error_replies == 1
+
+
+async def test_a_failure_that_waits_in_a_run_is_counted_once(door: Door) -> None:
+    door.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"b" else None
+    reader, writer = await solo(door, plain(b"GET", b"k", b"b"))
+    writer.write(b"QUIT\r\n")
+    await eventually(lambda: door.sessions.commands_processed == 3)
+    door.host.release()
+    assert await reader.read() == b"$-1\r\n-UNKNOWN in doubt\r\n+OK\r\n"
+    assert door.sessions.error_replies == 1
+
+
+@pytest.mark.parametrize("second", [b"k", b"", b"x" * 1001])
+async def test_what_has_a_key_twice_or_a_bad_one_is_no_run(door: Door, second: bytes) -> None:
+    door.host.key_bytes_max = 1000
+    await solo(door, plain(b"GET", b"k", second))
+    assert door.host.submitted == 1
+
+
+@pytest.mark.parametrize("then", [b"", b"PING\r\n"])
+@pytest.mark.parametrize("ends", [False, True])
+async def test_a_run_that_waits_in_line_is_answered_whatever_comes_meanwhile(
+    door: Door, then: bytes, ends: bool
+) -> None:
+    reader, _ = await door.connect()
+    await eventually(lambda: bool(door.sessions.open))
+    [connection] = door.connections
+    door.sessions.line.count(COMMANDS_A_ROUND)
+    connection.data_received(plain(b"SET", b"a", b"b"))
+    if then:
+        connection.data_received(then)
+    if ends:
+        assert connection.eof_received()
+    assert door.host.submitted == 0
+    answers = b"+OK\r\n+OK\r\n" + b"+PONG\r\n" * bool(then)
+    assert await (reader.read() if ends else reader.readexactly(len(answers))) == answers
+    assert not door.sessions.line.backlogged
 
 
 async def test_answers_keep_their_order_while_a_key_waits_and_nobody_else_waits_for_it(door: Door) -> None:

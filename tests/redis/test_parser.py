@@ -74,6 +74,38 @@ def test_a_plain_command_is_what_would_be_made_of_its_bytes(
         assert after == [b"PING"]
 
 
+@given(
+    st.sampled_from([b"GET", b"get", b"SET", b"set"]),
+    st.lists(
+        st.lists(st.sampled_from([b"", b"k", b"$1", b"*2", b"a\r\nb", b"\r"]), min_size=1, max_size=2), max_size=4
+    ),
+    st.tuples(st.integers(0, 120), st.integers(0, 2), st.sampled_from([b"", b"", b"\r\n", b"1", b"$"])),
+)
+@settings(max_examples=1000)
+def test_a_run_is_what_would_be_made_of_its_bytes(
+    name: bytes, commands: list[list[bytes]], damage: tuple[int, int, bytes]
+) -> None:
+    at, removed, inserted = damage
+    data = encoded([[name, *arguments] for arguments in commands])
+    data = data[:at] + inserted + data[at + removed :]
+    parser = Parser(4096)
+    if parser.begins_run(data) and (run := parser.run(data)) is not None:
+        keys, values = run
+        wanted = [[name, key, *values[index : index + 1]] for index, key in enumerate(keys)]
+        assert parser.feed(data + b"PING\r\n") == [*wanted, [b"PING"]]
+
+
+def test_a_run_has_commands_of_one_kind() -> None:
+    parser = Parser(4096)
+    assert parser.run(encoded([[b"GET", b"a"], [b"GET", b"b"]])) == ([b"a", b"b"], [])
+    assert parser.run(encoded([[b"SET", b"a", b"1"], [b"SET", b"b", b""]])) == ([b"a", b"b"], [b"1", b""])
+    assert parser.run(encoded([[b"GET", b"a"], [b"DEL", b"b"]])) is None
+
+
+def test_one_command_is_no_run_and_need_not_wait_in_line() -> None:
+    assert not Parser(2**20).begins_run(encoded([[b"SET", b"key", bytes(20_000)]]))
+
+
 def test_what_most_clients_send_is_plain() -> None:
     assert Parser(4096).plain(encoded([[b"GET", b"key"]])) == (b"key", None)
     assert Parser(4096).plain(encoded([[b"set", b"key", b"\r\n" * 1000]])) == (b"key", b"\r\n" * 1000)
