@@ -1,13 +1,12 @@
 """What one turn proposes, while it is put together (`Outbox`) and while it is on its way (`Batch`)."""
 
-from bisect import bisect_left
 from typing import Final
 
 from paxoskv.core.operations import Operation
 from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos.chain import PREPARING, Chain, Flight
-from paxoskv.paxos.messages import Evaluated, Proposals
+from paxoskv.paxos.messages import Evaluated, Proposals, RelayItem
 from paxoskv.paxos.records import Record
 
 # How a batch and the own acceptor go together.
@@ -36,8 +35,8 @@ class SoloSteps:
     __slots__ = ("deadline", "flights", "own_first", "prepared", "rows")
 
     def __init__(self, outbox: "Outbox") -> None:
-        self.rows: list[tuple[Record, Operation, int, bytes, Result]] = []
-        """With version, register and what each is answered once that is chosen. Ascending by number."""
+        self.rows: dict[Record, tuple[Operation, int, bytes, Result]] = {}
+        """With version, register and what each is answered once that is chosen."""
         self.flights = outbox.flights
         """Where those fly that were given a chain."""
         self.own_first = outbox.kind == OWN_FIRST
@@ -47,13 +46,9 @@ class SoloSteps:
         self.deadline = _NEVER
         """The first of the operations'."""
 
-    def step(self, operation: Operation) -> tuple[int, bytes, Result]:
-        """Version, register and result of one of these operations."""
-        return self.rows[bisect_left(self.rows, operation.number, key=lambda row: row[1].number)][2:]
-
     def records(self) -> list[Record]:
         """Of those that are still without a chain."""
-        return [row[0] for row in self.rows if row[0].solos is self]
+        return [record for record in self.rows if record.solos is self]
 
 
 class SoloPrepares:
@@ -80,6 +75,22 @@ class SoloPrepares:
     def records(self) -> list[Record]:
         """Of those that have neither a chain nor a step yet."""
         return [record for _, record, _ in self.rows.values() if record.solos is self]
+
+
+class SoloRelays:
+    """The solo operations that one turn has relayed to one peer."""
+
+    __slots__ = ("bytes", "deadline", "numbers", "peer", "sent_at", "unsent")
+
+    def __init__(self, peer: int, now: float) -> None:
+        self.peer = peer
+        self.sent_at = now
+        self.numbers: dict[Record, int] = {}
+        """Of the relays that have neither an answer nor a chain."""
+        self.unsent: list[RelayItem] = []
+        self.bytes = 0
+        self.deadline = _NEVER
+        """The first of the operations'."""
 
 
 class Outbox:
@@ -207,7 +218,7 @@ class Batch:
         if (solos := self.solo_steps) is not None:
             rows += [
                 (record.key, version, register)
-                for record, _, version, register, _ in solos.rows
+                for record, (_, version, register, _) in solos.rows.items()
                 if record.solos is solos
             ]
         keys, versions, registers = zip(*rows, strict=True) if rows else ((), (), ())

@@ -274,6 +274,7 @@ class PaxosEngine:
         refusals: list[Refusal] = []
         if message.prepare_keys:
             self.proposer.witness.prepared(message.prepare_keys)
+            self.proposer.solos.relaying.wants_keys(sender)
             accepted, registers, refusals, wait = acceptor.prepare(
                 message.prepare_keys, message.prepare_ballots, message.prepare_known
             )
@@ -353,7 +354,7 @@ class PaxosEngine:
         self.proposer.on_relays(sender, message)
 
     def _on_relay_answers(self, sender: int, message: Any) -> None:
-        self.proposer.relaying.on_answers(sender, message)
+        self.proposer.on_relay_answers(sender, message)
 
     def _on_evaluations(self, sender: int, message: Any) -> None:
         self.proposer.witness.on_evaluations(message)
@@ -443,7 +444,7 @@ class PaxosEngine:
         self.context.advance(now)
         self.context.peer_lost(peer)
         self.forgetting.peer_lost()
-        self.proposer.relaying.peer_lost(peer)
+        self.proposer.peer_lost(peer)
         self.directed.peer_lost(peer)
         self.repair.peer_lost(peer)
 

@@ -48,6 +48,7 @@ from paxoskv.paxos.messages import (
     Proposals,
     Refusal,
     Refused,
+    RelayAnswers,
     Relays,
 )
 from paxoskv.paxos.records import Record, Records
@@ -94,7 +95,6 @@ class Proposer:
         self.relaying = Relaying(context, self.mail, self, read)
         self.witness = Witness(context, self.chains)
         self.initial = InitialBallots(context)
-        self.solos = SoloOperations(context, self, self._batches, self.relaying.hints, self._open)
         self._full_at = float("-inf")
         """When promises were last waited for on as many large records as may be."""
         self._round_min = 0
@@ -107,6 +107,8 @@ class Proposer:
                 "folded_operations",
                 "solo_operations",
                 "solos_given_chains",
+                "solo_relays",
+                "followers",
                 "prepares",
                 "prepare_retries",
                 "preemptions",
@@ -120,6 +122,7 @@ class Proposer:
             ),
             0,
         )
+        self.solos = SoloOperations(context, self, self._batches, self.relaying, self._open)
 
     # What comes in.
 
@@ -129,7 +132,7 @@ class Proposer:
             record.solo = operation
             record.busy = True
             self.solos.arrived.append(record)
-        else:
+        elif not self.solos.follows(operation, record):
             self.submit(operation, record)
 
     def submit(self, operation: Operation, record: Record | None) -> None:
@@ -159,24 +162,21 @@ class Proposer:
 
     def on_relays(self, sender: int, message: Relays) -> None:
         """Take another node's operations, for keys that are held, or being prepared, at exactly its ballot."""
+        self.solos.relaying.wants_keys(sender)
+        resident = self._records.resident
+        taken = 0
         for item in message.items:
             chain = self.chains.get(item.key)
-            if chain is None:
-                record = self._records.resident.get(item.key)
-                if record is not None and (
-                    record.solo is not None
-                    or (record.held and ballots.ballot_of(record.accepted) == record.promised == item.ballot)
+            if chain is None and (record := resident.get(item.key)) is not None:
+                if self.solos.takes_relay(sender, item, record):
+                    taken += 1
+                    continue
+                if record.solo is not None or (
+                    record.held and ballots.ballot_of(record.accepted) == record.promised == item.ballot
                 ):
                     chain = self._open(item.key, record)
-            if chain is None or chain.ballot != item.ballot or chain.phase not in (PREPARING, HOLDING):
-                self.counters["relays_refused"] += 1
-                record = self._records.resident.get(item.key)
-                # At least the relay's own ballot, so never 0, which would say that the list was taken. The own record
-                # can be that empty, when the promise of that ballot was lost in a crash.
-                promised = max(item.ballot, record.promised if record else 0, chain.ballot if chain else 0)
-                self.mail.answer(sender, item.number, promised, ())
-                continue
-            if chain.has_relay(sender, item.number):
+            if chain is None:
+                self._refuse_relay(sender, item.number, item.key, item.ballot)
                 continue
             relayed = []
             for entry in item.operations:
@@ -184,10 +184,29 @@ class Proposer:
                 operation.number = entry.number
                 operation.exposed = entry.exposed
                 relayed.append(operation)
+            self.take_relay(chain, item.ballot, RelayJob(sender, item.number, relayed))
+        self.counters["relays_taken"] += taken
+
+    def take_relay(self, chain: Chain, ballot: int, job: RelayJob) -> None:
+        """Have the chain see to what was relayed to that ballot, if it is the chain's."""
+        if chain.ballot != ballot or chain.phase not in (PREPARING, HOLDING):
+            self._refuse_relay(job.origin, job.number, chain.key, max(ballot, chain.ballot))
+        elif not chain.has_relay(job.origin, job.number):
             self.counters["relays_taken"] += 1
-            chain.relayed.append(RelayJob(sender, item.number, relayed))
+            chain.relayed.append(job)
             if not chain.touched:
                 self.touch(chain)
+
+    def _refuse_relay(self, origin: int, number: int, key: bytes, ballot: int) -> None:
+        """NotHolder; with at least the relay's own ballot, so never 0, which would say that the list was taken. The own
+        record can be that empty, when the promise of that ballot was lost in a crash."""
+        self.counters["relays_refused"] += 1
+        record = self._records.resident.get(key)
+        self.mail.answer(origin, number, max(ballot, record.promised if record else 0), ())
+
+    def on_relay_answers(self, sender: int, message: RelayAnswers) -> None:
+        """Results of what this node has relayed, or NotHolder."""
+        self.relaying.on_answers(sender, self.solos.relaying.on_answers(sender, message.items))
 
     def on_accepted(self, sender: int, message: Accepted) -> bool:
         """Count a replica's acknowledgement. False when the number is not one of ours."""
@@ -266,11 +285,17 @@ class Proposer:
 
     def peer_restarted(self, peer: int) -> None:
         """Its former incarnation's relays are nobody's any more, and those it had are lost."""
+        self.solos.peer_restarted(peer)
         self.mail.forget(peer)
         for chain in self.chains.values():
             chain.relayed = [job for job in chain.relayed if job.origin != peer]
             for flight in chain.flights:
                 flight.jobs = [job for job in flight.jobs if job.origin != peer]
+        self.peer_lost(peer)
+
+    def peer_lost(self, peer: int) -> None:
+        """Do not wait for what was relayed there."""
+        self.solos.relaying.peer_lost(peer)
         self.relaying.peer_lost(peer)
 
     def peer_returned(self, peer: int) -> None:
@@ -947,7 +972,7 @@ class Proposer:
     @property
     def waiting(self) -> bool:
         """Something is on its way, or waits for that."""
-        return bool(self.chains or self._batches)
+        return bool(self.chains or self._batches or self.solos.relaying.on_their_way)
 
     def status(self) -> dict[str, Any]:
         """Counters and gauges."""

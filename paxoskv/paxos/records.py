@@ -10,7 +10,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.paxos import register
 
 if TYPE_CHECKING:
-    from paxoskv.paxos.batch import SoloPrepares, SoloSteps
+    from paxoskv.paxos.batch import SoloPrepares, SoloRelays, SoloSteps
 
 _BLOB_HEAD: Final = Struct(">QQ")
 
@@ -35,6 +35,7 @@ class Record:
     __slots__ = (
         "accepted",
         "busy",
+        "follower",
         "held",
         "key",
         "promised",
@@ -62,8 +63,10 @@ class Record:
         """A chain stands on it, or a solo operation; it must not be evicted."""
         self.solo: Operation | None = None
         """An operation on its way without a chain (see `solo`),"""
-        self.solos: SoloPrepares | SoloSteps | None = None
-        """and with which others it is prepared or proposed, once it is."""
+        self.solos: SoloPrepares | SoloSteps | SoloRelays | None = None
+        """with which others it is prepared, proposed or relayed, once it is,"""
+        self.follower: Operation | None = None
+        """and one that waits for its end."""
 
     @property
     def is_void(self) -> bool:

@@ -10,6 +10,7 @@ Empty bytes stand for the register of a key that was never written.
 """
 
 from collections.abc import Iterable
+from functools import lru_cache
 from struct import Struct
 from typing import Final
 
@@ -17,9 +18,10 @@ _HEAD: Final = Struct(">BBQQQ")
 _ENTRY: Final = Struct(">BQQ")
 # Most registers have been written through one node.
 _HEAD_AND_ENTRY: Final = Struct(">BBQQQBQQ")
-# Of the head, what a put looks at, and what a read does.
-_HORIZON: Final = Struct(">18xQ")
-_SEEN: Final = Struct(">BBQQ")
+# Of these, what a put looks at.
+_HORIZON_AND_NUMBER: Final = Struct(">18xQxQ")
+# The head without the horizon: what a put writes anew, and a read looks at.
+_START: Final = Struct(">BBQQ")
 HEAD_BYTES: Final = _HEAD.size
 ENTRY_BYTES: Final = _ENTRY.size
 
@@ -87,23 +89,35 @@ def successor(
 ) -> bytes | None:
     """What `encode` makes of the register in the bytes after an unconditional put, without a Register in between.
 
-    `number` is above all that this origin ever had, and the ballot above the horizon's. None where the old value has
+    It was first exposed above the horizon's ballot. None where the lineage has passed it, and where the old value has
     expired by `wall_ms`, which takes a step. The new one has not.
     """
-    flags, entries, horizon = encoded[0], encoded[1], _HORIZON.unpack_from(encoded)[0]
-    if flags == EXPIRING and expiry(encoded) <= wall_ms:
+    if encoded[0] == EXPIRING and expiry(encoded) <= wall_ms:
         return None
-    flags = EXPIRING if expires_at else PRESENT
-    if not entries or (entries == 1 and encoded[HEAD_BYTES] == origin):
+    flags, entries = EXPIRING if expires_at else PRESENT, encoded[1]
+    if entries == 1 and encoded[HEAD_BYTES] == origin:
+        horizon, last = _HORIZON_AND_NUMBER.unpack_from(encoded)
+        if last >= number:
+            return None
         return _HEAD_AND_ENTRY.pack(flags, 1, version, expires_at, horizon, origin, number, version) + value
     end = HEAD_BYTES + entries * ENTRY_BYTES
     index = encoded[HEAD_BYTES:end:ENTRY_BYTES].find(origin)
     if index < 0:
-        index, entries = entries, entries + 1
-    at = HEAD_BYTES + index * ENTRY_BYTES
-    head = _HEAD.pack(flags, entries, version, expires_at, horizon)
-    entry = _ENTRY.pack(origin, number, version)
-    return b"".join((head, encoded[HEAD_BYTES:at], entry, encoded[at + ENTRY_BYTES : end], value))
+        head = _START.pack(flags, entries + 1, version, expires_at)
+        return b"".join((head, encoded[_START.size : end], _ENTRY.pack(origin, number, version), value))
+    around, whole = _around(entries, index)
+    before, last, after = around.unpack_from(encoded)
+    if last >= number:
+        return None
+    return whole.pack(flags, entries, version, expires_at, before, number, version, after) + value
+
+
+@lru_cache(maxsize=256)
+def _around(entries: int, index: int) -> tuple[Struct, Struct]:
+    """How to read the number of one entry of a lineage, with what a put keeps before and after it; and to write all."""
+    before = HEAD_BYTES - _START.size + index * ENTRY_BYTES + 1
+    after = (entries - index - 1) * ENTRY_BYTES
+    return Struct(f">{_START.size}x{before}sQ8x{after}s"), Struct(f"{_START.format}{before}sQQ{after}s")
 
 
 def decode(encoded: bytes) -> Register:
@@ -134,13 +148,13 @@ def user_view(encoded: bytes) -> tuple[bytes | None, int, int]:
     """Value, user-visible version and expiry alone, which is all that a read needs."""
     if not encoded or not encoded[0]:
         return None, 0, 0
-    flags, entries, modified, expires_at = _SEEN.unpack_from(encoded)
+    flags, entries, modified, expires_at = _START.unpack_from(encoded)
     return encoded[HEAD_BYTES + entries * ENTRY_BYTES :], modified, expires_at if flags == EXPIRING else 0
 
 
 def expiry(encoded: bytes) -> int:
     """When the value ceases to exist; 0 for never, and where there is none."""
-    return _SEEN.unpack_from(encoded)[3] if encoded else 0
+    return _START.unpack_from(encoded)[3] if encoded else 0
 
 
 def is_tombstone(encoded: bytes) -> bool:

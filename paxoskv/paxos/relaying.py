@@ -1,6 +1,6 @@
 """Operations that are at another node, which holds their key; protocol.md section 3, "Relays, instead of duels"."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, Protocol
 
 from paxoskv.core import operations
@@ -12,7 +12,7 @@ from paxoskv.paxos import relays
 from paxoskv.paxos.chain import BACKING_OFF, IDLE, RELAYING, Chain, RelayJob
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.evaluations import remember
-from paxoskv.paxos.messages import RelayAnswer, RelayAnswers
+from paxoskv.paxos.messages import RelayAnswer
 from paxoskv.paxos.relays import RelayMail
 
 _HINTS_MAX: Final = 10_000
@@ -106,15 +106,20 @@ class Relaying:
             chain.unresolved.append(operation)
         chain.waiting = pending[taken:]
         number = context.next_batch()
+        self.wait(chain, ballot, number, context.now)
+        self._chains.counters["relays_sent"] += 1
+        self._mail.relay(peer, number, chain.key, ballot, chain.unresolved)
+
+    def wait(self, chain: Chain, ballot: int, number: int, sent_at: float) -> None:
+        """For the answer to the relay of the chain's unresolved operations."""
+        context = self._context
         chain.phase = RELAYING
         chain.relay_ballot = ballot
         chain.relay_number = number
-        chain.relayed_at = context.now
-        chain.relay_again = context.now + context.patience(context.timing.resend_s)
-        chain.wake = context.now + context.patience(context.timing.question_s)
+        chain.relayed_at = sent_at
+        chain.relay_again = sent_at + context.patience(context.timing.resend_s)
+        chain.wake = sent_at + context.patience(context.timing.question_s)
         self._relays[number] = chain
-        self._chains.counters["relays_sent"] += 1
-        self._mail.relay(peer, number, chain.key, ballot, chain.unresolved)
 
     def _take_turns(self, chain: Chain, ballot: int) -> None:
         """A duel, then, with the node of `ballot`. It is left the two rounds that it needs: a refusal waits for no
@@ -142,9 +147,9 @@ class Relaying:
         theirs, own = [lineage.get(node, (0, 0))[1] for node in (ballots.node_of(ballot), self._context.node)]
         return ballots.ballot_of(theirs) < ballot < ballots.ballot_of(own)
 
-    def on_answers(self, sender: int, message: RelayAnswers) -> None:
+    def on_answers(self, sender: int, answers: Iterable[RelayAnswer]) -> None:
         """Results of relayed operations, or NotHolder."""
-        for answer in message.items:
+        for answer in answers:
             chain = self._relays.get(answer.number)
             if chain is None:
                 self._remember_late(sender, answer)
@@ -182,7 +187,12 @@ class Relaying:
             return False
         if relays.is_too_much(chain.waiting, context.value_bytes_max):
             return False  # Once in doubt, these could not be relayed any more.
-        return context.now - chain.relayed_at > max(context.timing.silence_s, _SLOW_ROUNDS * context.round_s)
+        return self.is_slow(chain.relayed_at)
+
+    def is_slow(self, sent_at: float) -> bool:
+        """Whether a relay that was sent then would have been answered by now, among equals."""
+        context = self._context
+        return context.now - sent_at > max(context.timing.silence_s, _SLOW_ROUNDS * context.round_s)
 
     def _refused(self, chain: Chain, promised: int) -> None:
         """No answer, or NotHolder: not definite, so the operations stay in doubt."""
@@ -215,8 +225,7 @@ class Relaying:
         context = self._context
         holder = ballots.node_of(chain.relay_ballot)
         if context.is_silent(holder):
-            chain.attempt = -1  # Nobody there to duel with, so there is no need to back off.
-            self._refused(chain, 0)
+            self.take_over(chain)
             return
         waited_s = context.now - chain.relayed_at
         if waited_s > context.patience(context.timing.holder_s):
@@ -227,6 +236,11 @@ class Relaying:
             chain.relay_again = context.now + waited_s
             self._chains.counters["resends"] += 1
             self._mail.relay(holder, chain.relay_number, chain.key, chain.relay_ballot, chain.unresolved)
+
+    def take_over(self, chain: Chain) -> None:
+        """Give up its relay, and take the key."""
+        chain.attempt = -1  # Nobody there to duel with, so there is no need to back off.
+        self._refused(chain, 0)
 
     def peer_lost(self, peer: int) -> None:
         """What was on its way to or from that peer may be lost: do not wait for relays it had."""

@@ -12,7 +12,10 @@ from paxoskv.paxos.messages import RelayAnswer, RelayAnswers, RelayedOperation, 
 ItemT = TypeVar("ItemT")
 
 _OPERATIONS_MAX: Final = 1024
-_BYTES_MAX: Final = 256 * 1024
+MESSAGE_BYTES_MAX: Final = 256 * 1024
+"""Of the items of one message, unless it has only one."""
+OPERATION_BYTES: Final = 48
+"""What a relayed operation takes besides key and values, about."""
 
 
 class RelayMail:
@@ -37,7 +40,7 @@ class RelayMail:
         start = size = 0
         for index, result in enumerate(results):
             bytes_here = len(result.value) if type(result.value) is bytes else 0
-            if index > start and size + bytes_here > _BYTES_MAX:
+            if index > start and size + bytes_here > MESSAGE_BYTES_MAX:
                 answers.append(RelayAnswer(number, promised, start, tuple(results[start:index])))
                 start, size = index, 0
             size += bytes_here + 16
@@ -67,7 +70,7 @@ def cut(items: Sequence[ItemT], size_of: Callable[[ItemT], int]) -> Iterator[tup
     start = size = 0
     for index, item in enumerate(items):
         here = size_of(item)
-        if index > start and size + here > _BYTES_MAX:
+        if index > start and size + here > MESSAGE_BYTES_MAX:
             yield tuple(items[start:index])
             start, size = index, 0
         size += here
@@ -85,15 +88,15 @@ def _answer_size(answer: RelayAnswer) -> int:
 def is_too_much(in_doubt: Sequence[Operation], value_bytes_max: int) -> bool:
     """Whether these operations on one key, which go together or not at all, are more than a frame carries, which has
     room for one with two largest values, and some more."""
-    return sum(map(_size, in_doubt)) > 2 * value_bytes_max + _BYTES_MAX
+    return sum(map(_size, in_doubt)) > 2 * value_bytes_max + MESSAGE_BYTES_MAX
 
 
 def fitting(in_doubt: Sequence[Operation], new: Sequence[Operation]) -> int:
     """How many of the `new` operations go along with all those in doubt in one relay; at least one, if none is."""
-    room = _BYTES_MAX - sum(map(_size, in_doubt))
+    room = MESSAGE_BYTES_MAX - sum(map(_size, in_doubt))
     count = sum(size <= room for size in accumulate(map(_size, new)))
     return min(len(new), max(0 if in_doubt else 1, min(count, _OPERATIONS_MAX - len(in_doubt))))
 
 
 def _size(operation: Operation | RelayedOperation) -> int:
-    return 48 + value_bytes(operation.argument, operation.condition)
+    return OPERATION_BYTES + value_bytes(operation.argument, operation.condition)

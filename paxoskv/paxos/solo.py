@@ -6,7 +6,11 @@ answer. So it needs no chain: it is a row of its batch, and promises and acknowl
 soon as anything else happens to its key (another operation, a refusal, another version, a time-out), the proposer gives
 it the chain that it would have had, and goes on with that.
 
-Between the two stands `Record.solo`: the operation, from its arrival until it is chosen or has a chain.
+Between the two stands `Record.solo`: the operation, from its arrival until it is chosen or has a chain. It can be a
+plain put that another node has relayed to a key which is held here; `solo_relays` is the other end of that.
+
+In a crowded node operations meet on their keys by chance, and chains for them would make it more crowded still. There a
+second one waits for the first, as if it had come later (`Record.follower`). With a third the key is a hot one.
 """
 
 from collections.abc import Callable, Iterable
@@ -27,13 +31,16 @@ from paxoskv.paxos.batch import (
     Batch,
     Outbox,
     SoloPrepares,
+    SoloRelays,
     SoloSteps,
 )
-from paxoskv.paxos.chain import HOLDING, PREPARING, Chain, Flight, enter, lapse
+from paxoskv.paxos.chain import HOLDING, PREPARING, Chain, Flight, RelayJob, enter, lapse
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.initial import InitialBallots
-from paxoskv.paxos.messages import Promised
+from paxoskv.paxos.messages import Promised, RelayAnswer, RelayAnswers, RelayItem
 from paxoskv.paxos.records import Record
+from paxoskv.paxos.relaying import Relaying
+from paxoskv.paxos.solo_relays import SoloRelaying
 
 # An operation takes three steps at the most, with what expires before and after it.
 _STEPS_OF_ONE: Final = 3
@@ -55,6 +62,9 @@ class Turn(Protocol):
     def hold(self, chain: Chain) -> None:
         """A quorum has promised."""
 
+    def take_relay(self, chain: Chain, ballot: int, job: RelayJob) -> None:
+        """Have the chain see to it, or refuse it."""
+
     def last_round(self, record: Record | None) -> int:
         """Which a Prepare of that key has to exceed."""
 
@@ -67,11 +77,10 @@ class SoloOperations:
         context: Context,
         turn: Turn,
         batches: dict[int, Batch],
-        hints: dict[bytes, float],
+        relaying: Relaying,
         open_chain: Callable[[bytes, Record], Chain],
     ) -> None:
-        """`batches` are those on their way, `hints` until when operations on a key are better off at another node;
-        `open_chain` begins a chain, which takes the solo operation on its key."""
+        """`batches` are those on their way; `open_chain` begins a chain, which takes the solo operation on its key."""
         self.arrived: list[Record] = []
         """Whose `solo` came in this turn."""
         self.promised: list[SoloPrepares] = []
@@ -79,8 +88,51 @@ class SoloOperations:
         self._context = context
         self._turn = turn
         self._on_their_way = batches
-        self._hints = hints
+        self._hints = relaying.hints
         self._open = open_chain
+        self.relaying = SoloRelaying(context, relaying, turn.counters, open_chain, self._ended)
+
+    def follows(self, operation: Operation, record: Record) -> bool:
+        """Let an operation wait for the solo operation on its key, if the node is crowded and no other one does."""
+        first, context = record.solo, self._context
+        if first is None or record.follower is not None or context.in_flight <= context.capacity.crowd:
+            return False
+        if operation.deadline < first.deadline and not operation.origin:
+            return False  # Only the first one's is looked at.
+        record.follower = operation
+        self._turn.counters["followers"] += 1
+        return True
+
+    def takes_relay(self, sender: int, item: RelayItem, record: Record) -> bool:
+        """Take a plain put that is exposed for the first time, for a key that has no chain, without making one."""
+        entry, context = item.operations[0], self._context
+        if (
+            len(item.operations) > 1
+            or entry.kind != PUT
+            or entry.condition is not None
+            or entry.expiry
+            or not entry.exposed == item.ballot == record.promised
+            or item.ballot & ballots.NODE_MAX != context.node
+        ):
+            return False
+        deadline = context.now + context.timing.patience_s_max
+        operation = Operation(PUT, record.key, entry.argument, None, deadline, item.number, entry.expiry)
+        operation.origin, operation.number, operation.exposed = sender, entry.number, entry.exposed
+        if not record.held or record.solo is not None:
+            return self.follows(operation, record)
+        record.solo = operation
+        record.busy = True
+        self.arrived.append(record)
+        return True
+
+    def _ended(self, record: Record) -> None:
+        """The solo operation is answered: on with its follower."""
+        record.solo, record.solos = record.follower, None
+        if record.solo is None:
+            record.busy = False
+        else:
+            record.follower = None
+            self.arrived.append(record)
 
     def propose(self) -> None:
         """Put into this turn's batches what a chain for each would, bytes and all."""
@@ -94,6 +146,8 @@ class SoloOperations:
             (held if record.held and record.accepted & ballots.STEP_MAX <= last_step else others).append(record)
         if held:
             self._step(held, AT_ONCE, 0)
+        if others and self._context.in_flight > self._context.capacity.crowd:
+            others = self.relaying.relay(others)
         if others:
             self._take(others)
 
@@ -108,7 +162,13 @@ class SoloOperations:
         for record in records:
             if record.key in hints and hints[record.key] <= self._context.now:
                 del hints[record.key]
-            if record.held or not turn.voting or record.key in hints or len(record.register) > LARGE_BYTES:
+            if (
+                record.held
+                or not turn.voting
+                or record.key in hints
+                or len(record.register) > LARGE_BYTES
+                or (record.solo is not None and record.solo.origin)
+            ):
                 self.give_chains((record,))
             elif initial.is_own(record):
                 if (replicas := self._context.placement.replicas(record.key)) is not group:
@@ -210,23 +270,28 @@ class SoloOperations:
                 outbox = turn.outbox(group, kind)
                 solos = outbox.solo_steps = outbox.solo_steps or SoloSteps(outbox)
             operation = record.solo
-            if operation is None or operation.number:
+            if operation is None or type(record.solos) is SoloSteps:
                 continue  # It has a chain by now; or its key was named twice.
-            if operation.done or context.turn_bytes > TURN_BYTES_MAX:
+            origin, ballot = operation.origin, record.promised
+            if (
+                operation.done
+                or context.turn_bytes > TURN_BYTES_MAX
+                or (origin and not (record.held and operation.exposed == ballot))
+            ):
                 self._open(key, record)
                 continue
-            operation.number = number = context.next_operation()
+            if not origin:
+                origin = node
+                operation.number = context.next_operation()
+                operation.exposed = ballot or ballots.initial_ballot(node)
             if record.held:
-                record.held = False
-                operation.exposed = record.promised
                 before, base = record.accepted, record.register
             else:
-                operation.exposed = record.promised or ballots.initial_ballot(node)
                 assert operation.exposed & ballots.NODE_MAX == node, "(A3)"
                 before, base = operation.exposed << ballots.STEP_BITS, record.register or registers.beginning(horizon)
                 assert before > record.accepted, "(A3)"
                 if kind == AT_ONCE:
-                    solos.prepared = number
+                    solos.prepared = operation.number
             version = before + 1
             register: bytes | None = None
             expires_at = operation.expiry or 0
@@ -234,12 +299,16 @@ class SoloOperations:
                 # Most of what a cluster does is this.
                 argument = operation.argument
                 assert type(argument) is bytes
-                register = registers.successor(base, node, number, version, argument, expires_at, wall_ms)
+                register = registers.successor(base, origin, operation.number, version, argument, expires_at, wall_ms)
                 result = Result(OK, None, version, expires_at)
             if register is None:
+                if origin != node:
+                    self._open(key, record)
+                    continue
                 version, register, result = _evaluate(Chain(key, group, record), before, base, operation, context)
+            record.held = False
             record.solos = solos
-            solos.rows.append((record, operation, version, register, result))
+            solos.rows[record] = (operation, version, register, result)
             if operation.deadline < solos.deadline:
                 solos.deadline = operation.deadline
             outbox.keys.append(key)
@@ -258,14 +327,24 @@ class SoloOperations:
         solos, batch.solo_steps = batch.solo_steps, None
         assert solos is not None
         context = self._context
-        for record, operation, version, _, result in solos.rows:
+        relayed: dict[int, list[RelayAnswer]] = {}
+        for record, (operation, version, _, result) in solos.rows.items():
             if record.solo is not operation:
                 continue
-            record.solo = record.solos = None
-            record.busy = False
+            if record.follower is None:
+                record.solo = record.solos = None
+                record.busy = False
+            else:
+                self._ended(record)
             # Unless the own acceptor took nothing while its disk hung, or has promised the key to another node.
             record.held = record.accepted == version and record.promised == version >> ballots.STEP_BITS
-            context.answer(operation, result)
+            if operation.origin:
+                assert type(operation.reply) is int
+                relayed.setdefault(operation.origin, []).append(RelayAnswer(operation.reply, 0, 0, (result,)))
+            else:
+                context.answer(operation, result)
+        for origin, answers in relayed.items():
+            context.send(origin, RelayAnswers(tuple(answers)))
 
     def give_chains(self, records: Iterable[Record]) -> None:
         """To the solo operations on these keys, as far as there are any."""
@@ -277,24 +356,35 @@ class SoloOperations:
         """Something else has happened to the key: give the operation that was alone on it to its chain."""
         operation, record.solo = record.solo, None
         solos, record.solos = record.solos, None
+        follower, record.follower = record.follower, None
         assert operation is not None
         self._turn.counters["solos_given_chains"] += 1
-        chain.deadline = operation.deadline
-        if isinstance(solos, SoloSteps):
-            version, chain.base_register, result = solos.step(operation)
-            chain.phase = HOLDING
-            chain.own_first = solos.own_first
-            chain.attempt = int(operation.number <= solos.prepared)
-            chain.ballot = ballots.ballot_of(version)
-            chain.step = version & ballots.STEP_MAX
-            flight = Flight(chain, version, chain.base_register, [(operation, result)], [])
-            chain.flights.append(flight)
-            solos.flights.append(flight)
-            return
-        chain.waiting.append(operation)
+        if not operation.origin:
+            chain.deadline = operation.deadline
         if solos is None:
+            self._enqueue(chain, operation)
+        elif isinstance(solos, SoloSteps):
+            _hand_over_step(solos, record, chain)
+        elif isinstance(solos, SoloRelays):
+            chain.unresolved.append(operation)
+            self.relaying.hand_over(solos, record, chain)
+        else:
+            chain.waiting.append(operation)
+            self._hand_over_prepare(solos, record, chain)
+        if follower is not None:
+            self._enqueue(chain, follower)
+
+    def _enqueue(self, chain: Chain, operation: Operation) -> None:
+        """As if it came just now."""
+        if operation.origin:
+            self._turn.take_relay(chain, operation.exposed, _job(operation))
+        else:
+            chain.waiting.append(operation)
+            chain.deadline = min(chain.deadline, operation.deadline)
+        if not chain.touched:
             self._turn.touch(chain)
-            return
+
+    def _hand_over_prepare(self, solos: SoloPrepares, record: Record, chain: Chain) -> None:
         index, _, chain.known_register = solos.rows[record.key]
         chain.phase = PREPARING
         chain.ballot = solos.ballots[index]
@@ -309,6 +399,7 @@ class SoloOperations:
     def tick(self) -> None:
         """Have chains for what is overdue, which see to the rest."""
         now, is_alone = self._context.now, self._context.is_alone
+        self.relaying.tick()
         for batch in self._on_their_way.values():
             asking = batch.solo_prepares
             if asking is not None and (asking.wake <= now or asking.deadline <= now or is_alone):
@@ -317,7 +408,7 @@ class SoloOperations:
             if solos is None or solos.deadline > now:
                 continue
             solos.deadline = float("inf")
-            for record, operation, _, _, _ in solos.rows:
+            for record, (operation, _, _, _) in solos.rows.items():
                 if record.solo is not operation:
                     continue
                 if operation.deadline <= now:
@@ -325,11 +416,45 @@ class SoloOperations:
                 elif operation.deadline < solos.deadline:
                     solos.deadline = operation.deadline
 
+    def peer_restarted(self, peer: int) -> None:
+        """Have chains for what it has relayed, which see that it is not answered."""
+        records = self.arrived + [record for sent in self.relaying.on_their_way for record in sent.numbers]
+        for batch in self._on_their_way.values():
+            for solos in (batch.solo_prepares, batch.solo_steps):
+                records += solos.records() if solos is not None else ()
+        for solos in self.promised:
+            records += solos.records()
+        for record in records:
+            if any([each is not None and each.origin == peer for each in (record.solo, record.follower)]):
+                self._open(record.key, record)
+
     def give_up_prepares(self, batch: Batch) -> None:
         """Leave it to chains to get the promises that the batch's solo operations lack."""
         solos, batch.solo_prepares = batch.solo_prepares, None
         assert solos is not None
         self.give_chains(solos.records())
+
+
+def _job(operation: Operation) -> RelayJob:
+    assert type(operation.reply) is int
+    return RelayJob(operation.origin, operation.reply, [operation])
+
+
+def _hand_over_step(solos: SoloSteps, record: Record, chain: Chain) -> None:
+    operation, version, chain.base_register, result = solos.rows[record]
+    chain.phase = HOLDING
+    chain.own_first = solos.own_first
+    chain.ballot = ballots.ballot_of(version)
+    chain.step = version & ballots.STEP_MAX
+    flight = Flight(chain, version, chain.base_register, [], [])
+    if operation.origin:
+        flight.jobs.append(_job(operation))
+        flight.jobs[0].results.append(result)
+    else:
+        chain.attempt = int(operation.number <= solos.prepared)
+        flight.answers.append((operation, result))
+    chain.flights.append(flight)
+    solos.flights.append(flight)
 
 
 def _evaluate(

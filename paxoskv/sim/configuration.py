@@ -138,7 +138,9 @@ class Configuration:
     page_bytes: int
     """Of a page of a scan."""
     in_flight: int
-    """Operations that a node takes at a time."""
+    """Operations that a node takes at a time,"""
+    crowd: int
+    """and with more than how many it is crowded."""
     backlog_bytes: int
     """Of rows that wait for a node's disk; past it the node takes no more from others."""
     parked_messages: int
@@ -168,6 +170,7 @@ class Configuration:
         """Of every node's engine."""
         return Capacity(
             operations=self.in_flight,
+            crowd=self.crowd,
             backlog_bytes=self.backlog_bytes,
             excess_bytes=self.backlog_bytes // 16,
             window_bytes=self.backlog_bytes // 16,
@@ -336,6 +339,7 @@ def _draw_capacity(seed: int, mode: str) -> dict[str, int]:
         "repairs": rng.choice((*[usual.repairs] * 5, 1)),
         "unapplied_bytes": rng.choice((*[usual.unapplied_bytes] * 5, 100)),
         "lag": rng.choice((*[usual.lag] * 5, 3)),
+        "crowd": rng.choice((usual.crowd, usual.crowd, 0, 1)) if mode == "paxos" else usual.crowd,
     }
     if found["scanners"] and rng.random() < 0.5:
         # What is in memory, and what on the disk, changes while a page is made of both.

@@ -58,7 +58,7 @@ _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, RelayAnswer
 
 # Attributes that nothing depends on which can still happen, and those by which the parts of an engine know each other.
 # Batches in flight know their set of replicas, and there is only one; effects are empty between turns; memory is large
-# enough, so nothing is ever evicted; values are small; nobody scans, and nobody makes checkpoints.
+# enough, so nothing is ever evicted; values are small; nobody scans, makes checkpoints, or is crowded.
 _IGNORED: Final = frozenset(
     (
         "_acceptor",
@@ -73,9 +73,11 @@ _IGNORED: Final = frozenset(
         "_checkpoint_due",
         "_clock",
         "_context",
+        "_counters",
         "_directed",
         "_dropped",
         "_effects",
+        "_ended",
         "_flights_by_key",
         "_folding",
         "_handlers",
@@ -88,6 +90,7 @@ _IGNORED: Final = frozenset(
         "_read",
         "_records",
         "_relayed",
+        "_relaying",
         "_renew",
         "_runs",
         "_settle",
@@ -96,6 +99,7 @@ _IGNORED: Final = frozenset(
         "_turn_bytes",
         "_unordered",
         "_vote",
+        "_wanted_at",
         "bytes",
         "counters",
         "dirty",

@@ -188,6 +188,20 @@ PAXOS = (
         "record.held = True",
     ),
     Canary(
+        "no lineage for puts that are relayed without a chain",
+        "section 5",
+        "paxoskv.paxos.register:successor",
+        "if last >= number:\n        return None\n    return whole",
+        "return whole",
+    ),
+    Canary(
+        "a relay that has waited goes on from a key that is held no more",
+        "section 3",
+        _SOLOS + "chosen",
+        "if operation.origin:",
+        "record.held = record.held or record.solo is not None\n        if operation.origin:",
+    ),
+    Canary(
         "journal replay that skips the last frame",
         "A1",
         _ENGINE + "recover",

@@ -1,0 +1,175 @@
+"""Puts that a crowded node relays to the holders of their keys, in place of taking those; protocol.md section 3.
+
+To take a key costs a round of promises on all replicas, and undoes whatever its holder has under way on it. With few
+operations in flight that is the price of depending on nobody. With thousands, on keys that all nodes write, it is half
+of what a cluster does. So these go where their keys are, as long as that is quick. They are plain puts, of which the
+lineage tells all (5), so that nothing is lost where the holder does not answer and the key is taken after all.
+
+Like other solo operations they get a chain as soon as anything else happens.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from paxoskv.core.operations import OK, PUT
+from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos.batch import SoloRelays
+from paxoskv.paxos.chain import Chain, is_plain_put
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.messages import RelayAnswer, RelayedOperation, RelayItem, Relays
+from paxoskv.paxos.records import Record
+from paxoskv.paxos.relaying import Relaying
+from paxoskv.paxos.relays import MESSAGE_BYTES_MAX, OPERATION_BYTES
+
+STEPS_MAX: Final = 64
+"""A ballot is relayed to for so many steps. Then the key is taken, so that it comes to whoever goes on writing it."""
+_NEVER: Final = float("-inf")
+
+
+class SoloRelaying:
+    """Those of one origin."""
+
+    def __init__(
+        self,
+        context: Context,
+        relaying: Relaying,
+        counters: dict[str, int],
+        open_chain: Callable[[bytes, Record], Chain],
+        ended: Callable[[Record], None],
+    ) -> None:
+        """`open_chain` begins a chain, which takes the solo operation on its key; `ended` is told that one is over."""
+        self.on_their_way: list[SoloRelays] = []
+        self._context = context
+        self._relaying = relaying
+        self._counters = counters
+        self._open = open_chain
+        self._ended = ended
+        self._records: dict[int, Record] = {}
+        """By the number of the relay."""
+        self._wanted_at: dict[int, float] = {}
+        """When each peer last asked for keys, or relayed."""
+        self._avoided_until: dict[int, float] = {}
+
+    def wants_keys(self, peer: int) -> None:
+        """That peer writes keys which it does not hold, too."""
+        self._wanted_at[peer] = self._context.now
+
+    def _holders(self) -> list[int]:
+        """The peers that are relayed to just now."""
+        context = self._context
+        now, timing = context.now, context.timing
+        wanted_since = now - context.patience(timing.hint_s)
+        return [
+            peer
+            for peer, wanted_at in self._wanted_at.items()
+            if wanted_at >= wanted_since and self._avoided_until.get(peer, _NEVER) <= now and self._is_heard(peer)
+        ]
+
+    def _is_heard(self, peer: int) -> bool:
+        """Who has anything to do with a crowded node says something in every round."""
+        context = self._context
+        quiet_s = context.now - context.heard.get(peer, _NEVER)
+        return peer in context.up and quiet_s <= max(context.timing.silence_s, 2 * context.round_s)
+
+    def relay(self, records: list[Record]) -> list[Record]:
+        """Relay the solo operations on these keys, as far as they are better off at their holders; the others."""
+        context = self._context
+        sending = {peer: SoloRelays(peer, context.now) for peer in self._holders()}
+        if not sending:
+            return records
+        others: list[Record] = []
+        for record in records:
+            operation, ballot = record.solo, record.promised
+            solos = sending.get(ballot & ballots.NODE_MAX)
+            if (
+                solos is None
+                or operation is None
+                or operation.number
+                or not is_plain_put(operation)
+                or record.accepted - (ballot << ballots.STEP_BITS) >= STEPS_MAX
+            ):
+                others.append(record)
+                continue
+            key, value = record.key, operation.argument
+            assert type(value) is bytes
+            size = len(key) + len(value) + OPERATION_BYTES
+            if solos.bytes + size > MESSAGE_BYTES_MAX:
+                others.append(record)
+                continue
+            solos.bytes += size
+            operation.number = context.next_operation()
+            operation.exposed = ballot
+            number = solos.numbers[record] = context.next_batch()
+            self._records[number] = record
+            record.solos = solos
+            if operation.deadline < solos.deadline:
+                solos.deadline = operation.deadline
+            relayed = RelayedOperation(operation.number, ballot, PUT, value, None, operation.expiry)
+            solos.unsent.append(RelayItem(number, key, ballot, (relayed,)))
+        for peer, solos in sending.items():
+            if solos.unsent:
+                context.send(peer, Relays(tuple(solos.unsent)))
+                solos.unsent = []
+                self.on_their_way.append(solos)
+        for counter in ("relays_sent", "solo_relays"):
+            self._counters[counter] += len(records) - len(others)
+        return others
+
+    def on_answers(self, sender: int, answers: Iterable[RelayAnswer]) -> list[RelayAnswer]:
+        """End what went well; the other answers, which are to chains by now."""
+        context = self._context
+        others: list[RelayAnswer] = []
+        for answer in answers:
+            record = self._records.get(answer.number)
+            if record is None:
+                others.append(answer)
+                continue
+            solos, operation, results = record.solos, record.solo, answer.results
+            assert type(solos) is SoloRelays
+            assert operation is not None
+            if solos.peer != sender:
+                continue
+            if answer.promised or len(results) != 1 or results[0].status != OK or results[0].value is not None:
+                if answer.promised == operation.exposed:
+                    # Nobody took it. So it is with all keys after a restart, and with those that have left memory.
+                    self._avoid(sender)
+                self._open(record.key, record)
+                others.append(answer)
+                continue
+            del self._records[solos.numbers.pop(record)]
+            context.answer(operation, results[0])
+            self._ended(record)
+        return others
+
+    def _avoid(self, peer: int) -> None:
+        context = self._context
+        self._avoided_until[peer] = context.now + context.patience(context.timing.hint_s)
+
+    def hand_over(self, solos: SoloRelays, record: Record, chain: Chain) -> None:
+        """The chain, which has the operation, waits for the answer from now on."""
+        number = solos.numbers.pop(record)
+        del self._records[number]
+        self._relaying.wait(chain, chain.unresolved[0].exposed, number, solos.sent_at)
+
+    def peer_lost(self, peer: int) -> None:
+        """Have chains for all that was relayed there."""
+        for solos in self.on_their_way:
+            if solos.peer == peer:
+                self._give_chains(solos)
+
+    def _give_chains(self, solos: SoloRelays) -> list[Chain]:
+        return [self._open(record.key, record) for record in list(solos.numbers)]
+
+    def tick(self) -> None:
+        """Take the keys whose holders are silent or slow."""
+        context = self._context
+        for solos in self.on_their_way:
+            if not solos.numbers:
+                continue
+            if not self._is_heard(solos.peer) or self._relaying.is_slow(solos.sent_at):
+                self._avoid(solos.peer)
+                for chain in self._give_chains(solos):
+                    self._relaying.take_over(chain)
+            elif solos.deadline <= context.now:
+                self._give_chains(solos)
+        self.on_their_way = [solos for solos in self.on_their_way if solos.numbers]
