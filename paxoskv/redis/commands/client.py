@@ -49,6 +49,12 @@ def select(session: Session, arguments: Arguments) -> bytes:
     return replies.OK
 
 
+@command("readonly", 1, "loading stale fast", NO_KEY, "cluster", "3.0.0", "Says that this is no Redis Cluster.")
+def readonly(session: Session, arguments: Arguments) -> bytes:
+    # valkey-cli asks before it scans, and gives up at any other error.
+    raise Refusal("ERR This instance has cluster support disabled")
+
+
 @command(
     "auth", -2, _ALWAYS, NO_KEY, "connection", "1.0.0", "Says who one is: the default user.", "[username] password"
 )

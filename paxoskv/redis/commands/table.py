@@ -153,7 +153,7 @@ class Command:
             "dangerous": "admin" in flags or self.name in ("flushall", "flushdb", "info", "keys"),
             "scripting": self.group == "scripting" and self.name not in ("script", "function"),
             "transaction": self.group == "transactions",
-            "connection": (self.group == "connection" or parent == "command") and self.name != "client",
+            "connection": (self.group in ("connection", "cluster") or parent == "command") and self.name != "client",
         }
         return [name for name, holds in found.items() if holds]
 
