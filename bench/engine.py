@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 from bench import measuring
 from bench.measuring import BATCHES, Figures
 from paxoskv.core import operations
+from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.placement import EveryNode, home_index
 from paxoskv.paxos.engine import PaxosEngine
@@ -45,7 +46,9 @@ class Node:
     def __init__(self, number: int, packed: bool) -> None:
         placement = EveryNode(tuple(range(1, NODES + 1)))
         self.number = number
-        self.engine = PaxosEngine(number, 1, placement, random.Random(number), stored=0)
+        # Never crowded, so that an operation goes the same way in batches of any size.
+        capacity = Capacity(crowd=Capacity().operations)
+        self.engine = PaxosEngine(number, 1, placement, random.Random(number), capacity=capacity, stored=0)
         self.packed = packed
         self.operations: list[Operation] = []
         self.received: list[tuple[int, Any]] = []
