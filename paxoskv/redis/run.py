@@ -1,6 +1,6 @@
 """A run: plain GETs, or plain SETs, of different keys, that have come together on a connection with nothing under way.
 
-That is most pipelines. They have nothing to be ordered with, so they are no more than their operations and a place for
+Bulk loads are such. They have nothing to be ordered with, so they are no more than their operations and a place for
 each answer. As a solo command does, they get calls as soon as anything else happens on the connection.
 """
 
