@@ -16,7 +16,7 @@ from typing import NoReturn
 import pytest
 
 from check import model
-from check.generator import KEY, invented_history, random_history, random_shape
+from check.generator import KEY, SETS, Shape, invented_history, random_history, random_shape
 from paxoskv.check import checker
 from paxoskv.check.checker import check
 from paxoskv.check.formats import read, write
@@ -24,6 +24,7 @@ from paxoskv.check.gaps import moves
 from paxoskv.check.history import History, Operation
 from paxoskv.check.normal import NormalForm
 from paxoskv.check.search import Search
+from paxoskv.check.semantics import effect
 from paxoskv.check.sentences import Speaker
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 
@@ -380,6 +381,46 @@ def test_a_walk_that_gives_up_has_not_filled_the_memory_before(monkeypatch: pyte
     found, peak = peak_of(History(operations), 2_000)
     assert (found.way, found.verdict) == (Way.CHAIN, Verdict.UNKNOWN)
     assert peak < 5_000_000
+
+
+def crowded_history(kinds: tuple[str, ...], clients: int, seed: int) -> History:
+    """Of a store that is right and tells versions; a tenth of its calls were never answered."""
+    shape = Shape(2000, clients, kinds, 0, 1.0, False, 1.0, 0.1, 0.0, 0, (1, 1, 1, 7, -3), bytes_max=1000)
+    return random_history(random.Random(seed), shape)
+
+
+@pytest.mark.parametrize(
+    ("kinds", "clients", "seed"),
+    [
+        (("get", "put", "delete", "cas", "swap"), 100, 0),
+        (("get", "append", "append", "put", "cas", "swap"), 10, 2),
+        (("get", "put", "delete", "cas", "append", "swap"), 100, 1),
+        (("get", "incr", "delete", "put"), 10, 1),
+        (("get", "incr", "delete", "put"), 100, 1),
+        (SETS[-1], 10, 1),
+        (SETS[-1], 100, 0),
+        (SETS[-1], 100, 1),
+    ],
+)
+def test_hundreds_of_unanswered_mutations_of_all_kinds_leave_an_order_to_be_found(
+    kinds: tuple[str, ...], clients: int, seed: int
+) -> None:
+    history = crowded_history(kinds, clients, seed)
+    [found] = check(history, budget=4000, orders=True).keys
+    assert found.order is not None, found.sentence
+    assert model.replay(list(history), found.order, model.initial_state(None, None)) == ""
+
+
+def test_the_budget_bounds_the_work_also_where_each_state_takes_much(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For each sum that lost increments can make, all of them are tried; and no sum of even numbers is odd."""
+    tried = itertools.count()
+    monkeypatch.setattr(moves, "effect", lambda *call: (next(tried), effect(*call))[1])
+    operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(20)]
+    operations += [Operation(at, at, "cas", KEY, 0.0, None, "unknown", b"a", b"b%d" % at) for at in range(20, 1000)]
+    operations.append(Operation(1000, 1000, "put", KEY, -2.0, -1.0, "ok", b"0", None, None, 1))
+    operations.append(Operation(1001, 1001, "get", KEY, 1.0, 2.0, "ok", None, None, b"12345", 2))
+    assert check(History(operations), budget=2000).verdict is Verdict.UNKNOWN
+    assert next(tried) < 300 * 2000
 
 
 def peak_of(history: History, budget: int) -> tuple[KeyVerdict, int]:

@@ -3,8 +3,9 @@
 from typing import TYPE_CHECKING
 
 from paxoskv.check.gaps.layout import Layout
-from paxoskv.check.history import APPEND, CAS, SWAP, Value
+from paxoskv.check.history import APPEND, CAS, INCR, SWAP, Value
 from paxoskv.check.normal import NOBODY
+from paxoskv.check.semantics import text_of
 
 if TYPE_CHECKING:
     from paxoskv.check.chain import Chain
@@ -18,6 +19,7 @@ def hindsight(chain: "Chain", layout: Layout) -> list[bytes | None]:
     columns, seen, numbers = chain.columns, chain.seen, chain.numbers
     only_appends = all(each.kind == APPEND for each in layout.classes)
     reserved = {each.only_for: each.rows[0] for each in layout.classes}
+    swaps = _Swaps(layout)
     following: Value = None
     found: list[bytes | None] = [None]
     for position in range(len(numbers) - 1, 0, -1):
@@ -25,8 +27,12 @@ def hindsight(chain: "Chain", layout: Layout) -> list[bytes | None]:
         row = chain.writers.get(number, reserved.get(position, NOBODY))
         kind = columns.kinds[row] if row >= 0 else NOBODY
         if kind == APPEND:
-            after = seen.get(number, following)
-            following = _before(after, columns.arguments[row], columns.results[row], number in seen)
+            added, length = columns.arguments[row], columns.results[row]
+            before = _before(seen.get(number, following), added, length, number in seen)
+            following = before or _before(swaps.replaced_by(following), added, length, False)
+        elif kind == INCR:
+            result, amount = columns.results[row], columns.arguments[row]
+            following = text_of(result - amount) if isinstance(result, int) and isinstance(amount, int) else None
         elif kind in (CAS, SWAP):
             needed = columns.conditions[row] if kind == CAS else columns.results[row]
             following = needed if isinstance(needed, bytes) else None
@@ -35,6 +41,23 @@ def hindsight(chain: "Chain", layout: Layout) -> list[bytes | None]:
         found.append(following)
     found.reverse()
     return found
+
+
+class _Swaps:
+    """Unknown cas: where one has taken effect, its condition tells what was there."""
+
+    def __init__(self, layout: Layout) -> None:
+        self._conditions = {
+            each.argument: each.condition
+            for each in layout.classes
+            if each.kind == CAS and isinstance(each.argument, bytes) and isinstance(each.condition, bytes)
+        }
+        self._lengths = sorted({len(value) for value in self._conditions}, reverse=True)
+
+    def replaced_by(self, value: Value) -> Value:
+        """The condition of one that wrote what `value` begins with; None if none did."""
+        beginnings = [value[:length] for length in self._lengths] if value else []
+        return next((self._conditions[each] for each in beginnings if each in self._conditions), None)
 
 
 def _before(after: Value, added: object, length: object, exact: bool) -> Value:

@@ -1,6 +1,7 @@
 """What has to be placed in gaps, and where it can go: known before the walk begins."""
 
 import bisect
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from paxoskv.check.alike import Alike
@@ -34,6 +35,10 @@ class Layout:
         self._seen = chain.seen
         self._place_loose()
         self._sort_unknowns()
+        self._from_absent = {
+            effect(each.kind, each.argument, each.condition, None, False, None, None) for each in self.classes
+        }
+        """What one unknown mutation can make of the absent key."""
 
     def _place_loose(self) -> None:
         """Give each loose operation its gaps, and join those whose gaps overlap into components."""
@@ -132,6 +137,15 @@ class Layout:
         at = bisect.bisect_right(self.components, gap, key=lambda each: each[0]) - 1
         return self.components[at][2] if at >= 0 and self.components[at][1] >= gap else []
 
+    def narrowed(self, loose: Loose) -> Loose:
+        """A delete that demanded a version is due in the gap after that. Its first gap stays: it is pending from there
+        on, so that nothing that began after its end is placed before it."""
+        demanded = self._columns.conditions[loose.row]
+        if not loose.is_delete or not isinstance(demanded, int):
+            return loose
+        gap = bisect.bisect_left(self._numbers, demanded, loose.low, loose.high)
+        return replace(loose, high=gap) if self._numbers[gap] == demanded else loose
+
     def can_be_absent(self, gap: int) -> bool:
         """Whether the next mutation lets the key be absent before it."""
         if gap + 1 == len(self._numbers):
@@ -139,7 +153,7 @@ class Layout:
         following = self._numbers[gap + 1]
         row = self._writers.get(following, NOBODY)
         if row < 0:
-            return bool(self.classes)
+            return self._seen[following] in self._from_absent if following in self._seen else bool(self.classes)
         columns = self._columns
         kind, argument, condition = columns.kinds[row], columns.arguments[row], columns.conditions[row]
         value = effect(kind, argument, condition, columns.results[row], True, None, None)

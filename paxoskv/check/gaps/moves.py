@@ -18,15 +18,24 @@ if TYPE_CHECKING:
 _VISITS_PER_CONFIGURATION: Final = 1000
 _WANTED_MAX: Final = 10_000
 _EFFECTIVE_MAX: Final = 1_000_000
+_LOOKS_OF_A_STATE: Final = 100
+"""So many looks at a mutation, or at another configuration, take about as long as a state, and count as one. Else a
+budget that takes half a minute where few outcomes are unknown would take hours where hundreds are."""
+
+Wanted = frozenset[bytes] | range | None
+"""Values, or lengths, that unknown mutations may have to bring about; None: any."""
+Effective = list[tuple[UnknownClass, Value, bool]]
+"""Unknown mutations with what they make of a value, and whether that is a stopgap: there only to be deleted."""
 
 
 @dataclass(slots=True, eq=False)
 class Hidden:
     """What unknown mutations that nobody saw can do in one gap."""
 
-    wanted: "frozenset[bytes] | range | None"
-    """Values, or lengths, that they may have to bring about; None: any."""
-    effective: dict[tuple[Value, bool, bool], list[tuple[UnknownClass, Value]]] = field(default_factory=dict)
+    wanted: Wanted
+    stopgaps_max: float
+    """How many of them are tried on one configuration."""
+    effective: dict[tuple[Value, bool, bool], Effective] = field(default_factory=dict)
     """By value, whether it is the numbered state's, and whether any other will do."""
     kept: int = 0
     """How many mutations these are together."""
@@ -54,11 +63,13 @@ class Moves:
         self._seen = chain.seen
         self._budget = budget
         self._left = budget
+        self._looks = 0
+        """That are not counted as states yet."""
         self._tick = tick
 
     def begin_again(self) -> None:
         """The whole budget is there again."""
-        self._left = self._budget
+        self._left, self._looks = self._budget, 0
 
     def pass_on(
         self, gap: int, content: Value, stop: int, *, careful: bool = False, present: bool = False
@@ -170,10 +181,11 @@ class Moves:
         return best
 
     def step(
-        self, gap: int, frontier: list[Configuration], pending: list[Loose], hidden: bool, width: int | None
+        self, gap: int, frontier: list[Configuration], pending: list[Loose], depth: float, width: int | None
     ) -> list[Configuration]:
         """Everything that can have happened in one gap: the configurations at the beginning of the next. With `width`,
-        which says how many of them are wanted, perhaps not everything.
+        which says how many of them are wanted, perhaps not everything; nor with a finite `depth`, the most mutations
+        that nobody saw.
         """
         due_deletes = due_absences = 0
         for loose in pending:
@@ -183,24 +195,29 @@ class Moves:
                 else:
                     due_absences |= loose.bit
         until = self._chain.finish_after(gap)
-        unseen = self.unseen(gap) if hidden else None
+        unseen = self.unseen(gap, depth) if depth else None
         visited = Antichain(self._layout.alike)
         after = Antichain(self._layout.alike)
         self.dead = []
         # What took fewer steps comes first: most of what takes more is no better than that, and is not even kept.
-        work: collections.deque[Configuration] = collections.deque()
-        fresh = frontier
+        work: collections.deque[tuple[Configuration, float]] = collections.deque()
+        fresh = [(each, depth) for each in frontier]
         columns = self._columns
         visits = 0
         while True:
-            for each in fresh:
+            for each, left in fresh:
                 now = self._see_absence(each, gap, pending) if each.content is None else each
                 if visited.add(now):
                     self._count()
-                    work.append(now)
+                    work.append((now, left))
             if not work:
                 break
-            now = work.popleft()
+            self._looks += len(pending) + visited.compared + after.compared
+            visited.compared = after.compared = 0
+            while self._looks >= _LOOKS_OF_A_STATE:
+                self._looks -= _LOOKS_OF_A_STATE
+                self._count()
+            now, left = work.popleft()
             fresh = []
             visits += 1
             if width is not None and visits > _VISITS_PER_CONFIGURATION * width:
@@ -223,9 +240,10 @@ class Moves:
                     continue
                 direct = now.direct and now.content is None
                 trail = (now.trail, gap, loose.row)
-                fresh.append(Configuration(None, direct, now.deletes | loose.bit, now.absences, now.used, trail))
-            if unseen is not None:
-                fresh.extend(self.hidden(now, gap, min(until, limit), bool(open_now), unseen))
+                gone = Configuration(None, direct, now.deletes | loose.bit, now.absences, now.used, trail)
+                fresh.append((gone, left))
+            if unseen is not None and left:
+                fresh += [(each, left - 1) for each in self.hidden(now, gap, min(until, limit), bool(open_now), unseen)]
         return after.members
 
     def _count(self) -> None:
@@ -280,6 +298,7 @@ class Moves:
                 return []
             return [Configuration(value, True, now.deletes, now.absences, now.used, now.trail)]  # type: ignore[arg-type]
         reached = []
+        self._looks += len(self._classes)
         for each in self._classes:
             if each.only_for not in (-1, gap + 1):
                 continue
@@ -306,9 +325,12 @@ class Moves:
     def _row_used(self, each: UnknownClass, used: int) -> int:
         return each.rows[((used >> each.offset) & each.mask).bit_count()]
 
-    def unseen(self, gap: int) -> Hidden | None:
-        """What `hidden` needs to know of a gap, None if there are no unknown mutations."""
-        return Hidden(self._wanted(gap)) if self._classes else None
+    def unseen(self, gap: int, depth: float = math.inf) -> Hidden | None:
+        """What `hidden` needs to know of a gap, None if there are no unknown mutations. With a finite `depth`, of what
+        so many of them can do, and one stopgap stands for all."""
+        if not self._classes:
+            return None
+        return Hidden(self._wanted(gap, depth), math.inf if depth == math.inf else 1)
 
     def hidden(self, now: Configuration, gap: int, limit: float, to_place: bool, hidden: Hidden) -> list[Configuration]:
         """Unknown mutations that nobody saw. `hidden` is one gap's."""
@@ -325,13 +347,18 @@ class Moves:
                 hidden.kept = len(known)
             hidden.effective[state] = known
         reached = []
-        for each, value in known:
+        stopgaps = hidden.stopgaps_max
+        for each, value, is_stopgap in known:
+            if is_stopgap and not stopgaps:
+                break
             count = ((used >> each.offset) & each.mask).bit_count()
             if count < len(each.rows) and each.starts[count] <= limit:
+                stopgaps -= is_stopgap
                 trail = (now.trail, gap, each.rows[count])
                 reached.append(
                     Configuration(value, False, now.deletes, now.absences, used | 1 << (each.offset + count), trail)
                 )
+        self._looks += len(reached)
         return reached
 
     def _leads_to_cas(self, value: bytes) -> bool:
@@ -351,34 +378,40 @@ class Moves:
         row = self._writers.get(following, NOBODY)
         return self._columns.kinds[row] == DELETE if row >= 0 else self._seen.get(following, NOT_SEEN) is None
 
-    def _effective(
-        self, content: Value, direct: bool, any_value: bool, gap: int, wanted: "frozenset[bytes] | range | None"
-    ) -> list[tuple[UnknownClass, Value]]:
-        """Unknown mutations that would change `content` to something of use, and to what."""
+    def _effective(self, content: Value, direct: bool, any_value: bool, gap: int, wanted: Wanted) -> Effective:
+        """Unknown mutations that would change `content` to something of use. With `any_value` stopgaps follow."""
+        self._looks += len(self._classes)
         version = self._numbers[gap] if direct else None
-        effective: list[tuple[UnknownClass, Value]] = []
+        until = self._chain.finish_after(gap)
+        effective: Effective = []
+        stopgaps: Effective = []
         for each in self._classes:
-            if each.only_for >= 0:
+            if each.only_for >= 0 or each.starts[0] > until:
                 continue
             value = effect(each.kind, each.argument, each.condition, None, False, content, version)
             if value is REFUSED or value == content:
                 continue
             assert value is None or isinstance(value, bytes)
-            # Any value will do where the key must be there only so that it can be deleted.
-            if value is not None and wanted is not None and not any_value:
-                if isinstance(wanted, range):
-                    fits = len(value) in wanted or self._leads_to_cas(value)
-                else:
-                    fits = value in wanted
-                if not fits:
-                    continue
-            if not (any_value or value is None or self._is_beginning(value, gap) or self._leads_to_cas(value)):
-                continue
-            effective.append((each, value))
-        return effective
+            if value is None or self._is_wanted(value, gap, wanted):
+                effective.append((each, value, False))
+            elif any_value:
+                stopgaps.append((each, value, True))
+        # First what will least be missed. What began long ago and has not shown yet hardly will; an increment suits any
+        # later number.
+        stopgaps.sort(key=lambda found: (found[0].kind == INCR, found[0].starts[0]))
+        return effective + stopgaps
 
-    def _wanted(self, gap: int) -> "frozenset[bytes] | range | None":
-        """Values (or lengths) that unknown mutations may have to bring about before the next state; None: any."""
+    def _is_wanted(self, value: bytes, gap: int, wanted: Wanted) -> bool:
+        """Whether the value may lead to what the next mutation finds."""
+        if isinstance(wanted, frozenset):
+            # Hindsight adds nothing to these, and knows nothing of the numbers on the way to another number.
+            return value in wanted
+        if (wanted is None or len(value) in wanted) and self._is_beginning(value, gap):
+            return True
+        return self._leads_to_cas(value)
+
+    def _wanted(self, gap: int, depth: float) -> Wanted:
+        """Before the next state, by `depth` unknown mutations at the most."""
         if gap + 1 == len(self._numbers):
             return frozenset()
         following = self._numbers[gap + 1]
@@ -418,15 +451,17 @@ class Moves:
                     return range(max(self._shortest_grown, result - len(argument) + 1))
                 else:
                     return None
-        return self._leading_to(first)
+        return self._leading_to(first, depth - 1)
 
-    def _leading_to(self, values: list[Value]) -> frozenset[bytes] | None:
-        """The values from which unknown mutations can lead to one of `values`, and these; None if they are too many."""
+    def _leading_to(self, values: list[Value], depth: float) -> frozenset[bytes] | None:
+        """The values from which up to `depth` unknown mutations can lead to one of `values`, and these; None if they
+        are too many."""
         wanted = {value for value in values if value is not None}
         fresh = list(wanted)
-        rounds = sum(len(each.rows) for each in self._classes)
+        rounds = int(min(depth, sum(len(each.rows) for each in self._classes)))
         for _ in range(rounds):
             before: list[bytes] = []
+            self._looks += len(fresh) * len(self._classes)
             for value in fresh:
                 for each in self._classes:
                     argument = each.argument

@@ -66,6 +66,8 @@ class Antichain:
     """Configurations of which none is as good as another in every respect."""
 
     def __init__(self, alike: Alike) -> None:
+        self.compared = 0
+        """How many of those at hand new ones were held against, at the most."""
         self._alike = alike
         self._by_state: dict[tuple[Value, bool, int], list[Configuration]] = {}
 
@@ -76,6 +78,7 @@ class Antichain:
         if rivals is None:
             self._by_state[state] = [new]
             return True
+        self.compared += len(rivals)
         for rival in rivals:
             if rival.used & ~new.used == 0 and new.absences & ~rival.absences == 0:
                 return False

@@ -2,6 +2,7 @@
 
 import bisect
 import itertools
+import math
 import operator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
 _GAPS_BETWEEN_PLACES: Final = 16
 _REPAIRS: Final = ((16, 4), (64, 8), (256, 16), (1024, 32), (4096, 64))
 """How far back to go when the plan fails, in gaps, and how many configurations then to follow."""
+_DEPTHS: Final = {1: (0, 1, 2, 3, 4, 8, math.inf), 4: (1, 2, 3, 4, 8, math.inf), 8: (2, 4, 8, math.inf)}
+"""By the number of configurations that are followed: how many mutations that nobody saw are tried in a gap, until one
+of these leads on. Whoever can do with few should, unless that has led to trouble."""
 
 _finish = operator.attrgetter("finish")
 
@@ -145,7 +149,10 @@ class Walk:
         self, gap: int, high: int, frontier: list[Configuration], members: list[Loose], exact: bool
     ) -> tuple[int, list[Configuration]]:
         """Walk through the gaps up to `high`, placing `members`. The gap reached, and what gets there."""
-        plan = None if exact else Plan(self._layout, gap, high, members)
+        plan = None
+        if not exact:
+            members = [self._layout.narrowed(loose) for loose in members]
+            plan = Plan(self._layout, gap, high, members)
         at = _Place(gap, frontier, [], 0, high, 0, 0)
         places = [at]
         width = 1
@@ -165,7 +172,7 @@ class Walk:
                     bisect.insort(pending, loose, key=_finish)
                     arriving += 1
             if plan is None:
-                after = self._moves.step(gap, at.frontier, pending, True, None)
+                after = self._moves.step(gap, at.frontier, pending, math.inf, None)
             else:
                 if width == 1:
                     coming = members[arriving].low if arriving < len(members) else high
@@ -177,11 +184,10 @@ class Walk:
                             places.append(at)
                         continue
                 after = self._moves.stride(gap, at.frontier[0], pending, wake, plan, at.credit) if width == 1 else []
-                if not after and width == 1:
-                    # Whoever can do without unknown mutations that nobody saw should, unless that led to trouble.
-                    after = self._moves.step(gap, at.frontier, pending, False, width)
-                if not after:
-                    after = self._moves.step(gap, at.frontier, pending, True, width)
+                for depth in _DEPTHS.get(width, (math.inf,)):
+                    if after:
+                        break
+                    after = self._moves.step(gap, at.frontier, pending, depth, width)
             if not after:
                 if plan is None:
                     return gap, []
