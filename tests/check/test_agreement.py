@@ -383,9 +383,9 @@ def test_a_walk_that_gives_up_has_not_filled_the_memory_before(monkeypatch: pyte
     assert peak < 5_000_000
 
 
-def crowded_history(kinds: tuple[str, ...], clients: int, seed: int) -> History:
+def crowded_history(kinds: tuple[str, ...], clients: int, seed: int, operations: int = 2000) -> History:
     """Of a store that is right and tells versions; a tenth of its calls were never answered."""
-    shape = Shape(2000, clients, kinds, 0, 1.0, False, 1.0, 0.1, 0.0, 0, (1, 1, 1, 7, -3), bytes_max=1000)
+    shape = Shape(operations, clients, kinds, 0, 1.0, False, 1.0, 0.1, 0.0, 0, (1, 1, 1, 7, -3), bytes_max=1000)
     return random_history(random.Random(seed), shape)
 
 
@@ -411,12 +411,18 @@ def test_hundreds_of_unanswered_mutations_of_all_kinds_leave_an_order_to_be_foun
     assert model.replay(list(history), found.order, model.initial_state(None, None)) == ""
 
 
+def test_a_gap_does_not_cost_a_look_at_each_unanswered_mutation() -> None:
+    short, long = (check(crowded_history(("get", "put", "cas"), 20, 1, calls)).keys[0] for calls in (2000, 16_000))
+    assert short.verdict is long.verdict is Verdict.OK
+    assert long.states < 12 * short.states
+
+
 def test_the_budget_bounds_the_work_also_where_each_state_takes_much(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For each sum that lost increments can make, all of them are tried; and no sum of even numbers is odd."""
+    """On each sum that lost increments can make, all lost appends are tried; and no sum of even numbers is odd."""
     tried = itertools.count()
     monkeypatch.setattr(moves, "effect", lambda *call: (next(tried), effect(*call))[1])
     operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(20)]
-    operations += [Operation(at, at, "cas", KEY, 0.0, None, "unknown", b"a", b"b%d" % at) for at in range(20, 1000)]
+    operations += [Operation(at, at, "append", KEY, 0.0, None, "unknown", b"a%d" % at) for at in range(20, 1000)]
     operations.append(Operation(1000, 1000, "put", KEY, -2.0, -1.0, "ok", b"0", None, None, 1))
     operations.append(Operation(1001, 1001, "get", KEY, 1.0, 2.0, "ok", None, None, b"12345", 2))
     assert check(History(operations), budget=2000).verdict is Verdict.UNKNOWN

@@ -18,7 +18,7 @@ sighting cannot be placed in any of its gaps. Otherwise all configurations are f
 is beyond doubt and with every unknown mutation still unused, which is the best that anything before can have left over;
 and if that is not enough, from the beginning.
 
-`layout` knows before the walk what has to be placed and where it can go. `plan` guesses where to delete, and
-`hindsight` what was there. `moves` are what can happen in one gap, `walk` goes from gap to gap, `proof` shows that
-there is no way, and `explain` says why.
+`layout` knows before the walk what has to be placed and where it can go, `index` which unknown mutations suit a value.
+`plan` guesses where to delete, and `hindsight` what was there. `moves` are what can happen in one gap, `walk` goes from
+gap to gap, `proof` shows that there is no way, and `explain` says why.
 """

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from paxoskv.check.alike import Alike
 from paxoskv.check.gaps import explain
+from paxoskv.check.gaps.index import Makers
 from paxoskv.check.gaps.parts import Loose, UnknownClass
 from paxoskv.check.history import CAS, DELETE, INCR, OK, PUT, SWAP
 from paxoskv.check.normal import NOBODY, NOT_SEEN
@@ -35,6 +36,9 @@ class Layout:
         self._seen = chain.seen
         self._place_loose()
         self._sort_unknowns()
+        self.makers = Makers(self.classes)
+        self._reserve()
+        self._first_start = min([each.starts[0] for each in self.classes], default=None)
         self._from_absent = {
             effect(each.kind, each.argument, each.condition, None, False, None, None) for each in self.classes
         }
@@ -86,14 +90,13 @@ class Layout:
             if self.alike.is_shown(kind, columns.arguments[first]):
                 self.telling |= self.classes[-1].mask << offset
             offset += len(rows)
-        self._reserve()
 
     def _reserve(self) -> None:
         """Keep unknown mutations for the states that nothing else can have made."""
         orphans = self._seen.keys() - self._writers.keys()
         orphans.discard(self._numbers[0])
         for number in sorted(orphans):
-            makers = [each for each in self.classes if each.can_make(self._seen[number])]
+            makers = self.makers.of(self._seen[number])
             if len(makers) > 1 or (makers and len(makers[0].rows) > 1):
                 continue
             if not makers or makers[0].only_for >= 0:
@@ -160,7 +163,5 @@ class Layout:
         return value is not REFUSED and self._seen.get(following, value) == value
 
     def any_unknown(self, gap: int) -> bool:
-        if not self.classes:
-            return False
-        limit = self._chain.finish_after(gap)
-        return any(each.starts[0] <= limit for each in self.classes)
+        """Whether a mutation of unknown outcome has begun by the end of a gap."""
+        return self._first_start is not None and self._first_start <= self._chain.finish_after(gap)

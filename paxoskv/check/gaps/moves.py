@@ -5,6 +5,7 @@ import math
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from paxoskv.check.gaps.index import Conditions, Takers
 from paxoskv.check.gaps.layout import Layout
 from paxoskv.check.gaps.parts import Antichain, Configuration, Loose, UnknownClass
 from paxoskv.check.gaps.plan import Plan
@@ -56,7 +57,10 @@ class Moves:
         self._classes = layout.classes
         # A number can become shorter when something is added to it.
         self._shortest_grown = 22 if any(each.kind == INCR for each in layout.classes) else 0
-        self._swapped = {each.condition for each in layout.classes if isinstance(each.condition, bytes)}
+        self._conditions = Conditions(layout.classes)
+        self._takers = Takers([each for each in layout.classes if each.only_for < 0])
+        """Of those that are kept for no state."""
+        self._unknowns = sum([len(each.rows) for each in layout.classes])
         self._columns = chain.columns
         self._numbers = chain.numbers
         self._writers = chain.writers
@@ -298,8 +302,11 @@ class Moves:
                 return []
             return [Configuration(value, True, now.deletes, now.absences, now.used, now.trail)]  # type: ignore[arg-type]
         reached = []
-        self._looks += len(self._classes)
-        for each in self._classes:
+        makers = (
+            self._takers.of(now.content, version) if seen is NOT_SEEN else self._layout.makers.of(self._seen[following])
+        )
+        self._looks += len(makers)
+        for each in makers:
             if each.only_for not in (-1, gap + 1):
                 continue
             used = self._use(each, now.used, until)
@@ -361,10 +368,6 @@ class Moves:
         self._looks += len(reached)
         return reached
 
-    def _leads_to_cas(self, value: bytes) -> bool:
-        """Whether an unknown cas may turn a value, or what grows from it, into something else."""
-        return any(each.startswith(value) for each in self._swapped)
-
     def _is_overwritten(self, gap: int) -> bool:
         """Whether the next mutation asks for no particular value."""
         row = self._writers.get(self._numbers[gap + 1], NOBODY) if gap + 1 < len(self._numbers) else NOBODY
@@ -380,13 +383,14 @@ class Moves:
 
     def _effective(self, content: Value, direct: bool, any_value: bool, gap: int, wanted: Wanted) -> Effective:
         """Unknown mutations that would change `content` to something of use. With `any_value` stopgaps follow."""
-        self._looks += len(self._classes)
         version = self._numbers[gap] if direct else None
         until = self._chain.finish_after(gap)
         effective: Effective = []
         stopgaps: Effective = []
-        for each in self._classes:
-            if each.only_for >= 0 or each.starts[0] > until:
+        takers = self._takers.of(content, version)
+        self._looks += len(takers)
+        for each in takers:
+            if each.starts[0] > until:
                 continue
             value = effect(each.kind, each.argument, each.condition, None, False, content, version)
             if value is REFUSED or value == content:
@@ -408,7 +412,7 @@ class Moves:
             return value in wanted
         if (wanted is None or len(value) in wanted) and self._is_beginning(value, gap):
             return True
-        return self._leads_to_cas(value)
+        return self._conditions.begin_with(value)
 
     def _wanted(self, gap: int, depth: float) -> Wanted:
         """Before the next state, by `depth` unknown mutations at the most."""
@@ -458,21 +462,13 @@ class Moves:
         are too many."""
         wanted = {value for value in values if value is not None}
         fresh = list(wanted)
-        rounds = int(min(depth, sum(len(each.rows) for each in self._classes)))
+        rounds = int(min(depth, self._unknowns))
         for _ in range(rounds):
             before: list[bytes] = []
-            self._looks += len(fresh) * len(self._classes)
             for value in fresh:
-                for each in self._classes:
-                    argument = each.argument
-                    if each.kind == CAS and argument == value and isinstance(each.condition, bytes):
-                        before.append(each.condition)
-                    elif each.kind == INCR and isinstance(argument, int):
-                        number = number_of(value)
-                        if number is not None:
-                            before.append(text_of(number - argument))
-                    elif each.kind == APPEND and isinstance(argument, bytes) and value.endswith(argument):
-                        before.append(value[: len(value) - len(argument)])
+                makers = self._layout.makers.of(value)
+                self._looks += len(makers) + 1
+                before += [source for each in makers if (source := _source(each, value)) is not None]
             fresh = [value for value in dict.fromkeys(before) if value not in wanted]
             if not fresh:
                 break
@@ -480,3 +476,15 @@ class Moves:
             if len(wanted) > _WANTED_MAX:
                 return None
         return frozenset(wanted)
+
+
+def _source(each: UnknownClass, value: bytes) -> bytes | None:
+    """What a mutation that has made `value` has found, if that has to be a certain value."""
+    argument = each.argument
+    if each.kind == INCR:
+        assert isinstance(argument, int)
+        return text_of(int(value) - argument)
+    if each.kind == APPEND:
+        assert isinstance(argument, bytes)
+        return value[: len(value) - len(argument)]
+    return each.condition if isinstance(each.condition, bytes) else None

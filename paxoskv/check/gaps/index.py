@@ -1,0 +1,67 @@
+"""Which mutations of unknown outcome can matter to a value, without a look at each: there can be as many as gaps."""
+
+import bisect
+import operator
+from collections import defaultdict
+from collections.abc import Iterable
+
+from paxoskv.check.gaps.parts import UnknownClass
+from paxoskv.check.history import APPEND, CAS, DELETE, INCR, Argument, Value
+from paxoskv.check.semantics import number_of
+
+_offset = operator.attrgetter("offset")
+
+
+class Makers:
+    """Classes by what they can leave behind."""
+
+    def __init__(self, classes: Iterable[UnknownClass]) -> None:
+        self._writing: dict[Argument, list[UnknownClass]] = defaultdict(list)
+        self._appending: dict[Argument, list[UnknownClass]] = defaultdict(list)
+        self._adding: list[UnknownClass] = []
+        for each in classes:
+            if each.kind == INCR:
+                self._adding.append(each)
+            elif each.kind == APPEND:
+                self._appending[each.argument].append(each)
+            else:
+                self._writing[None if each.kind == DELETE else each.argument].append(each)
+        self._lengths = {len(added) for added in self._appending if isinstance(added, bytes)}
+
+    def of(self, value: Value) -> list[UnknownClass]:
+        """Those that some state lets lead to `value`, in the order of their bits."""
+        found = list(self._writing.get(value, ()))
+        if value is not None:
+            if self._adding and number_of(value) is not None:
+                found += self._adding
+            for length in self._lengths:
+                if length <= len(value):
+                    found += self._appending.get(value[len(value) - length :], ())
+        return sorted(found, key=_offset)
+
+
+class Takers:
+    """Classes by what they demand."""
+
+    def __init__(self, classes: Iterable[UnknownClass]) -> None:
+        self._demanding: dict[Argument, list[UnknownClass]] = defaultdict(list)
+        """A value, or a version; 0 for a key that is absent, None for nothing."""
+        for each in classes:
+            self._demanding[0 if each.kind == CAS and each.condition is None else each.condition].append(each)
+
+    def of(self, value: Value, version: int | None) -> list[UnknownClass]:
+        """At least those that can take effect on `value`, which has that version if it is known."""
+        demands: set[Argument] = {None, 0 if value is None else value, version}
+        return sorted([each for demand in demands for each in self._demanding.get(demand, ())], key=_offset)
+
+
+class Conditions:
+    """The values that unknown cas demand."""
+
+    def __init__(self, classes: Iterable[UnknownClass]) -> None:
+        self._sorted = sorted({each.condition for each in classes if isinstance(each.condition, bytes)})
+
+    def begin_with(self, value: bytes) -> bool:
+        """Whether an unknown cas may turn a value, or what grows from it, into something else."""
+        at = bisect.bisect_left(self._sorted, value)
+        return at < len(self._sorted) and self._sorted[at].startswith(value)
