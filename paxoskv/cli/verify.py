@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import shlex
 import time
 from collections import Counter
 from pathlib import Path
@@ -11,12 +12,14 @@ from typing import TYPE_CHECKING
 import click
 
 from paxoskv.cli import Number, is_given, json_option, make_console, make_folder
-from paxoskv.cli.ending import run_until_sigterm
+from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
 from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
     from paxoskv.verify.run import Report
 
+# Above this share of its time, what goes through this process waits for it.
+_BUSY = 0.7
 _FAULTS = ("kill", "pause", "partition", "slow-link", "disk-stall", "clock")
 _KEYS_SHOWN_MAX = 3
 _EXIT_CODES = {"ok": 0, "illegal": 1, "unknown": 3}
@@ -94,8 +97,7 @@ def verify(
     faults and operations; real time still differs from run to run.
     """
     from paxoskv.verify.nemesis import WITHOUT_PROCESSES
-    from paxoskv.verify.run import Plan
-    from paxoskv.verify.run import verify as run
+    from paxoskv.verify.run import HISTORY_NAME, Plan, judge, record
 
     if endpoints:
         for name in ("nodes", "mode", "base_port"):
@@ -134,10 +136,19 @@ def verify(
             click.echo(f"{time.monotonic() - began:6.1f} s  {text}", err=True)
 
     try:
-        report = run_until_sigterm(run(plan, say))
+        recording = run_until_sigterm(record(plan, say))
     except BaseException:
         with contextlib.suppress(OSError):
             out.rmdir()  # If nothing came of it: the next one may have the name.
+        raise
+    try:
+        # Outside the loop, in which a signal only cancels a task at its next await.
+        with ended_by_sigterm():
+            report = judge(recording, say)
+    except KeyboardInterrupt:
+        click.echo(
+            f"not checked to its end; for a verdict: paxoskv check {shlex.quote(str(out / HISTORY_NAME))}", err=True
+        )
         raise
     if as_json:
         click.echo(json.dumps(report.to_json()))
@@ -156,9 +167,10 @@ def _show(report: "Report") -> None:
     from rich.table import Table
 
     from paxoskv.check.sentences import describe, quote
+    from paxoskv.verify.availability import SEVERAL
     from paxoskv.verify.run import REPORT_NAME
 
-    console = make_console()
+    console, recording = make_console(), report.recording
     outcomes = sorted({outcome for counts in report.outcomes.values() for outcome in counts})
     table = Table(title="operations")
     table.add_column("kind")
@@ -170,13 +182,19 @@ def _show(report: "Report") -> None:
         table.add_row(kind, *[f"{counts[outcome]:,}" for outcome in outcomes])
     table.add_row("all", *[f"{total[outcome]:,}" for outcome in outcomes])
     console.print(table)
-    if report.availability:
+    if recording.availability:
         table = Table(title="longest time without a success")
         for name in ("fault", "times", "clients of other nodes", "clients of that node"):
             table.add_column(name, justify="left" if name == "fault" else "right")
-        for kind, seen in sorted(report.availability.items()):
-            table.add_row(kind, str(seen.incidents), f"{seen.others_gap_s * 1000:,.0f} ms", f"{seen.own_gap_s:.2f} s")
+        for kind, seen in sorted(recording.availability.items(), key=lambda row: (row[0] == SEVERAL, row[0])):
+            gaps = [f"{gap_s * 1000:,.0f} ms" if gap_s else "-" for gap_s in (seen.others_gap_s, seen.own_gap_s)]
+            table.add_row(kind, str(seen.incidents), *gaps)
         console.print(table)
+        if recording.busy > _BUSY:
+            click.echo(
+                f"These times say little of the cluster: this process, which runs all clients and the links' proxies, "
+                f"was busy for {recording.busy:.0%} of the time. Give fewer --clients."
+            )
     result = report.result
     why = "the search ran out of budget" if result.answered else "no call was answered"
     words = {"ok": "linearizable", "illegal": "NOT linearizable", "unknown": f"undecided: {why}"}
@@ -191,9 +209,9 @@ def _show(report: "Report") -> None:
             click.echo(f"    {describe(operation)}")
     if len(wrong) > _KEYS_SHOWN_MAX:
         click.echo(f"and {len(wrong) - _KEYS_SHOWN_MAX} more keys, which the report shows")
-    for sentence in report.unmended:
+    for sentence in recording.unmended:
         click.echo(f"not mended, so there is no verdict: {sentence}")
-    if report.unread:
-        console.print(f"{report.unread} reads after the faults got no answer; see the logs of the nodes")
-    click.echo(f"seed {report.plan.seed}; history and summary are in {report.plan.out}")
-    click.echo(f"report: {report.plan.out / REPORT_NAME}")
+    if recording.unread:
+        console.print(f"{recording.unread} reads after the faults got no answer; see the logs of the nodes")
+    click.echo(f"seed {recording.plan.seed}; history and summary are in {recording.plan.out}")
+    click.echo(f"report: {recording.plan.out / REPORT_NAME}")

@@ -1,11 +1,17 @@
 """What clients noticed of the faults."""
 
+import bisect
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
+from typing import Final
 
 from paxoskv.verify.clients import ClientLog
 from paxoskv.verify.nemesis import Incident
+
+SEVERAL: Final = "several"
+"""In place of a kind of fault: more than one, which together may leave no majority."""
 
 
 @dataclass(slots=True)
@@ -20,30 +26,35 @@ class Availability:
 
 
 def availability(incidents: Sequence[Incident], logs: Sequence[ClientLog], began: float) -> dict[str, Availability]:
-    """By kind of fault, the longest time that a client went without a success while it lasted."""
+    """By kind of fault, the longest time that a client went without a success while it lasted. What met more than one
+    fault counts for SEVERAL alone."""
+    now = time.monotonic()
+    spans = [(each.start - began, (now if each.finish is None else each.finish) - began) for each in incidents]
     found: dict[str, Availability] = {}
-    for incident in incidents:
-        seen = found.setdefault(incident.kind, Availability())
-        seen.incidents += 1
-        start = incident.start - began
-        finish = (time.monotonic() if incident.finish is None else incident.finish) - began
-        for log in logs:
-            gap = _longest_gap(log.successes, start, finish)
-            if log.node in incident.nodes:
-                seen.own_gap_s = max(seen.own_gap_s, gap)
+    together: set[int] = set()
+    for incident, (start, finish) in zip(incidents, spans, strict=True):
+        found.setdefault(incident.kind, Availability()).incidents += 1
+        gaps = [(before, after, log.node) for log in logs for before, after in _gaps(log.successes, start, finish)]
+        first, last = min([gap[0] for gap in gaps], default=start), max([gap[1] for gap in gaps], default=finish)
+        near = [index for index, span in enumerate(spans) if span[0] <= last and first <= span[1]]
+        for before, after, node in gaps:
+            met = [index for index in near if spans[index][0] <= after and before <= spans[index][1]]
+            if len(met) > 1:
+                together.update(met)
+            seen = found.setdefault(SEVERAL if len(met) > 1 else incident.kind, Availability())
+            gap_s = after - max(before, start)
+            if any(node in incidents[index].nodes for index in met):
+                seen.own_gap_s = max(seen.own_gap_s, gap_s)
             else:
-                seen.others_gap_s = max(seen.others_gap_s, gap)
+                seen.others_gap_s = max(seen.others_gap_s, gap_s)
+    if together:
+        found[SEVERAL].incidents = len(together)
     return found
 
 
-def _longest_gap(successes: Sequence[float], start: float, finish: float) -> float:
-    """The longest time without a success that lies at least in part between `start` and `finish`."""
-    longest = 0.0
-    before = 0.0
-    for moment in successes:
-        if moment >= start and before <= finish:
-            longest = max(longest, moment - max(before, start))
-        before = moment
-    if before < finish:
-        longest = max(longest, finish - max(before, start))
-    return longest
+def _gaps(successes: Sequence[float], start: float, finish: float) -> Iterator[tuple[float, float]]:
+    """The times without a success that lie at least in part between `start` and `finish`. The last one of a client that
+    never succeeds again ends at `finish`."""
+    first, last = bisect.bisect_left(successes, start), bisect.bisect_right(successes, finish)
+    before = successes[first - 1] if first else 0.0
+    return pairwise([before, *successes[first:last], successes[last] if last < len(successes) else finish])

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from paxoskv import __version__, check
 from paxoskv.check.formats import jsonl
-from paxoskv.check.history import Fault
+from paxoskv.check.history import Fault, History
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.net import collector
 from paxoskv.server import config, launcher
@@ -36,6 +36,7 @@ FOREIGN_PREFIX: Final = b"paxoskv-verify/"
 """Of the keys that are used in a cluster which runs already."""
 # Between the last fault and the reading of every key.
 _CALM_S: Final = 1.0
+_PROGRESS_S: Final = 5.0
 
 
 @dataclass(slots=True)
@@ -59,38 +60,51 @@ class Plan:
 
 
 @dataclass(slots=True)
-class Report:
-    """Everything that the summary shows."""
+class Recording:
+    """What happened, before it is judged."""
 
     plan: Plan
     mode: str
     """Of the cluster, which may be one that was there."""
-    result: check.Result
-    outcomes: dict[str, Counter[str]]
-    """How many operations, by kind and outcome."""
+    history: History
     availability: dict[str, Availability]
+    busy: float
+    """The share of the time under load for which this process ran: all clients, and the proxies between the nodes."""
     unread: int
     """Reads after the faults that got no answer."""
     unmended: list[str]
     """What the faults left broken: then there is no verdict of ok, whatever the history says."""
     incidents: list[Incident]
+    interrupted: bool
+    began: float
+    """By the monotonic clock."""
+
+
+@dataclass(slots=True)
+class Report:
+    """Everything that the summary shows."""
+
+    recording: Recording
+    result: check.Result
+    outcomes: dict[str, Counter[str]]
+    """How many operations, by kind and outcome."""
     seconds: float
 
     @property
     def verdict(self) -> check.Verdict:
         """That on the history, but unknown in place of ok where something was left broken."""
-        if self.unmended and self.result.verdict is check.Verdict.OK:
+        if self.recording.unmended and self.result.verdict is check.Verdict.OK:
             return check.Verdict.UNKNOWN
         return self.result.verdict
 
     def to_json(self) -> dict[str, Any]:
         """summary.json."""
-        plan = self.plan
+        recording, plan = self.recording, self.recording.plan
         return {
             "version": __version__,
             "verdict": self.verdict.value,
             "seed": plan.seed,
-            "mode": self.mode,
+            "mode": recording.mode,
             "nodes": len(plan.endpoints) or plan.nodes,
             "clients": plan.clients,
             "keys": plan.keys,
@@ -105,22 +119,22 @@ class Report:
                     "longest_gap_s_clients_of_other_nodes": round(seen.others_gap_s, 3),
                     "longest_gap_s_clients_of_that_node": round(seen.own_gap_s, 3),
                 }
-                for kind, seen in self.availability.items()
+                for kind, seen in recording.availability.items()
             },
-            "faults": [dataclasses.asdict(incident) for incident in self.incidents],
-            "unread": self.unread,
-            "unmended": self.unmended,
+            "busy": round(recording.busy, 2),
+            "faults": [dataclasses.asdict(incident) for incident in recording.incidents],
+            "unread": recording.unread,
+            "unmended": recording.unmended,
             "violations": [key.sentence for key in self.result.violations],
             "check_s": round(self.result.seconds, 3),
             "report": str(plan.out / REPORT_NAME),
         }
 
 
-async def verify(plan: Plan, say: Callable[[str], None]) -> Report:
-    """Run the plan and write history, report and summary to its folder, which is there. Raises ConfigurationError and
-    NotReached.
+async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
+    """Run the plan and write the history to its folder, which is there. Raises ConfigurationError and NotReached.
 
-    When it is interrupted, what was recorded so far is written and checked all the same.
+    When it is interrupted, what was recorded so far is written all the same.
     """
     began = time.monotonic()
     cluster: LocalCluster | None = None
@@ -142,8 +156,9 @@ async def verify(plan: Plan, say: Callable[[str], None]) -> Report:
         await adversary.ask_leave()
     interrupted = False
     unread = 0
+    loaded_at, ran_s = time.monotonic(), time.process_time()
+    until = loaded_at + plan.duration_s
     try:
-        until = time.monotonic() + plan.duration_s
         with collector.suspended():
             async with asyncio.TaskGroup() as group:
                 group.create_task(adversary.run(until))
@@ -155,6 +170,7 @@ async def verify(plan: Plan, say: Callable[[str], None]) -> Report:
         interrupted = True
         say("interrupted; checking what was recorded so far")
     finally:
+        busy = (time.process_time() - ran_s) / (min(time.monotonic(), until) - loaded_at)
         if cluster is not None:
             await asyncio.shield(asyncio.to_thread(cluster.stop_all))
         for link in (links or {}).values():
@@ -173,27 +189,44 @@ async def verify(plan: Plan, say: Callable[[str], None]) -> Report:
     if plan.trace:
         say("merging the traces of the nodes")
         _write_trace(plan.out, adversary.incidents)
-    say(f"checking {len(history):,} operations")
     with (plan.out / HISTORY_NAME).open("w", encoding="utf-8") as file:
         jsonl.write(history, file)
-    result = check.check(history)
-    source = f"paxoskv verify, {mode}, seed {plan.seed}"
+    noticed = availability(adversary.incidents, clients.logs, recorder.began)
+    return Recording(
+        plan,
+        mode,
+        history,
+        noticed,
+        min(busy, 1.0),
+        unread,
+        adversary.unmended,
+        adversary.incidents,
+        interrupted,
+        began,
+    )
+
+
+def judge(recording: Recording, say: Callable[[str], None]) -> Report:
+    """Check the history, and write report and summary beside it."""
+    plan, history = recording.plan, recording.history
+    say(f"checking {len(history):,} operations")
+    judged: list[check.KeyVerdict] = []
+    said_at = time.monotonic()
+
+    def tick(_states: int) -> None:
+        nonlocal said_at
+        if time.monotonic() - said_at > _PROGRESS_S:
+            said_at = time.monotonic()
+            say(f"searching for an order of key {len(judged) + 1} of {len(history.keys)}")
+
+    result = check.check(history, on_key=judged.append, tick=tick)
+    source = f"paxoskv verify, {recording.mode}, seed {plan.seed}"
     check.write_html(plan.out / REPORT_NAME, history, result, source=source)
     outcomes: dict[str, Counter[str]] = {}
     for operation in history:
         outcomes.setdefault(operation.kind, Counter())[operation.outcome] += 1
-    report = Report(
-        plan,
-        mode,
-        result,
-        outcomes,
-        availability(adversary.incidents, clients.logs, recorder.began),
-        unread,
-        adversary.unmended,
-        adversary.incidents,
-        time.monotonic() - began,
-    )
-    summary = {**report.to_json(), "interrupted": interrupted}
+    report = Report(recording, result, outcomes, time.monotonic() - recording.began)
+    summary = {**report.to_json(), "interrupted": recording.interrupted}
     (plan.out / SUMMARY_NAME).write_text(json.dumps(summary, indent=2) + "\n", encoding="utf-8")
     return report
 

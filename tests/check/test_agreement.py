@@ -418,12 +418,12 @@ def test_a_gap_does_not_cost_a_look_at_each_unanswered_mutation() -> None:
 
 
 def test_the_budget_bounds_the_work_also_where_each_state_takes_much(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On each sum that lost increments can make, all lost appends are tried; and no sum of even numbers is odd."""
+    """No sum of even numbers is odd; and on each of them a thousand increments are tried, which overflow."""
     tried = itertools.count()
     monkeypatch.setattr(moves, "effect", lambda *call: (next(tried), effect(*call))[1])
     operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(20)]
-    operations += [Operation(at, at, "append", KEY, 0.0, None, "unknown", b"a%d" % at) for at in range(20, 1000)]
-    operations.append(Operation(1000, 1000, "put", KEY, -2.0, -1.0, "ok", b"0", None, None, 1))
+    operations += [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2**63 - at) for at in range(20, 1000)]
+    operations.append(Operation(1000, 1000, "put", KEY, -2.0, -1.0, "ok", b"1000", None, None, 1))
     operations.append(Operation(1001, 1001, "get", KEY, 1.0, 2.0, "ok", None, None, b"12345", 2))
     assert check(History(operations), budget=2000).verdict is Verdict.UNKNOWN
     assert next(tried) < 300 * 2000

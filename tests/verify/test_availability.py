@@ -2,7 +2,7 @@
 
 import time
 
-from paxoskv.verify.availability import availability
+from paxoskv.verify.availability import SEVERAL, availability
 from paxoskv.verify.clients import ClientLog
 from paxoskv.verify.nemesis import Incident
 
@@ -48,3 +48,16 @@ def test_kinds_are_counted_apart_and_the_longest_gap_stands() -> None:
     assert found["kill"].incidents == 2
     assert round(found["kill"].others_gap_s, 3) == 3.0
     assert round(found["clock"].own_gap_s, 3) == 1.0
+
+
+def test_what_two_faults_do_together_is_not_held_against_either() -> None:
+    """Of three nodes they leave no majority; that looked as if one kill had stopped the clients of another node."""
+    found = availability(
+        [incident("kill", 1, 10, 14), incident("pause", 2, 11, 13)],
+        [log(3, 9.9, 10.1, 10.9, 13.2, 13.3, 14.05), log(2, 9.9, 10.2, 10.8, 13.9, 14.1)],
+        BEGAN,
+    )
+    assert round(found["kill"].others_gap_s, 3) == 0.8
+    assert found["pause"].others_gap_s == found["pause"].own_gap_s == 0
+    assert found[SEVERAL].incidents == 2
+    assert (round(found[SEVERAL].others_gap_s, 3), round(found[SEVERAL].own_gap_s, 3)) == (2.3, 3.1)

@@ -6,11 +6,12 @@ from typing import Any, cast
 import pytest
 
 from paxoskv.check import Result, Verdict
+from paxoskv.check.history import History
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server.launcher import LocalCluster
 from paxoskv.verify import nemesis
 from paxoskv.verify.nemesis import Nemesis
-from paxoskv.verify.run import Plan, Report
+from paxoskv.verify.run import Plan, Recording, Report
 
 
 class Cluster:
@@ -59,7 +60,8 @@ def test_where_something_was_left_broken_there_is_no_verdict_of_ok() -> None:
     def verdict(found: Verdict, *unmended: str) -> Verdict:
         result = Result(found, [], 0, 0)
         plan = Plan(cast(Any, None))
-        return Report(plan, "paxos", result, {}, {}, 0, list(unmended), [], time.monotonic()).verdict
+        recording = Recording(plan, "paxos", History(), {}, 0.0, 0, list(unmended), [], False, time.monotonic())
+        return Report(recording, result, {}, 0.0).verdict
 
     assert verdict(Verdict.OK) is Verdict.OK
     assert verdict(Verdict.OK, "node 1 is not ready") is Verdict.UNKNOWN

@@ -1,6 +1,7 @@
 """A live cluster under faults, for a few seconds: what `make verify` does for a minute."""
 
 import json
+import signal
 import socket
 import subprocess
 import sys
@@ -75,6 +76,31 @@ def test_sigterm_has_what_was_recorded_so_far_written_and_judged(tmp_path: Path)
     assert process.returncode == 0
     assert json.loads(output)["verdict"] == "ok"
     assert json.loads((tmp_path / "out" / "summary.json").read_text())["interrupted"] is True
+    assert (tmp_path / "out" / "history.jsonl").stat().st_size
+
+
+_ENDLESS_CHECK = """
+import os, signal, sys
+from paxoskv import check
+from paxoskv.cli import main
+
+def endless(history, **options):
+    os.kill(os.getpid(), int(sys.argv[1]))
+    while True:
+        pass
+
+check.check = endless
+main(sys.argv[2:])
+"""
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_a_check_that_takes_long_is_ended_by_one_signal_and_can_be_taken_up(tmp_path: Path, number: int) -> None:
+    options = ["verify", "--nodes", "1", "--duration", "0.5", "--faults", "none", "--out", str(tmp_path / "out")]
+    with started([sys.executable, "-c", _ENDLESS_CHECK, str(int(number)), *options], stderr=subprocess.PIPE) as process:
+        _, said = process.communicate(timeout=60)
+    assert process.returncode == 130
+    assert f"paxoskv check {tmp_path / 'out' / 'history.jsonl'}" in str(said)
     assert (tmp_path / "out" / "history.jsonl").stat().st_size
 
 
