@@ -274,7 +274,7 @@ class PaxosEngine:
         refusals: list[Refusal] = []
         if message.prepare_keys:
             self.proposer.witness.prepared(message.prepare_keys)
-            self.proposer.solos.relaying.wants_keys(sender)
+            self.proposer.solos.relays.wants_keys(sender)
             accepted, registers, refusals, wait = acceptor.prepare(
                 message.prepare_keys, message.prepare_ballots, message.prepare_known
             )

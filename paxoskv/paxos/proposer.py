@@ -41,6 +41,7 @@ from paxoskv.paxos.chain import (
 )
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.evaluations import recall, remember
+from paxoskv.paxos.holder import Holder
 from paxoskv.paxos.initial import InitialBallots
 from paxoskv.paxos.messages import (
     Accepted,
@@ -93,6 +94,7 @@ class Proposer:
         self._batches: dict[int, Batch] = {}
         self.mail = RelayMail(context)
         self.relaying = Relaying(context, self.mail, self, read)
+        self._holder = Holder(records, self.mail, self)
         self.witness = Witness(context, self.chains)
         self.initial = InitialBallots(context)
         self._full_at = float("-inf")
@@ -122,7 +124,7 @@ class Proposer:
             ),
             0,
         )
-        self.solos = SoloOperations(context, self, self._batches, self.relaying, self._open)
+        self.solos = SoloOperations(context, self, self._batches, self.relaying, self._holder)
 
     # What comes in.
 
@@ -139,7 +141,7 @@ class Proposer:
         """Give its chain a mutation, or a read that a step has to settle. `record` is None when it cannot be read."""
         chain = self.chains.get(operation.key)
         if chain is None:
-            chain = self._open(operation.key, record)
+            chain = self.open(operation.key, record)
         chain.waiting.append(operation)
         if operation.deadline < chain.deadline:
             chain.deadline = operation.deadline
@@ -152,7 +154,7 @@ class Proposer:
         """Let a get go along with a step that is not sent yet (protocol.md section 4, last sentence)."""
         chain = self.chains.get(operation.key)
         if chain is None and record is not None and record.solo is not None and record.held:
-            chain = self._open(operation.key, record)
+            chain = self.open(operation.key, record)
         if chain is None or chain.phase != HOLDING or not chain.waiting:
             return False
         chain.waiting.append(operation)
@@ -161,52 +163,13 @@ class Proposer:
         return True
 
     def on_relays(self, sender: int, message: Relays) -> None:
-        """Take another node's operations, for keys that are held, or being prepared, at exactly its ballot."""
-        self.solos.relaying.wants_keys(sender)
-        resident = self._records.resident
-        taken = 0
-        for item in message.items:
-            chain = self.chains.get(item.key)
-            if chain is None and (record := resident.get(item.key)) is not None:
-                if self.solos.takes_relay(sender, item, record):
-                    taken += 1
-                    continue
-                if record.solo is not None or (
-                    record.held and ballots.ballot_of(record.accepted) == record.promised == item.ballot
-                ):
-                    chain = self._open(item.key, record)
-            if chain is None:
-                self._refuse_relay(sender, item.number, item.key, item.ballot)
-                continue
-            relayed = []
-            for entry in item.operations:
-                operation = Operation(entry.kind, item.key, entry.argument, entry.condition, expiry=entry.expiry)
-                operation.number = entry.number
-                operation.exposed = entry.exposed
-                relayed.append(operation)
-            self.take_relay(chain, item.ballot, RelayJob(sender, item.number, relayed))
-        self.counters["relays_taken"] += taken
-
-    def take_relay(self, chain: Chain, ballot: int, job: RelayJob) -> None:
-        """Have the chain see to what was relayed to that ballot, if it is the chain's."""
-        if chain.ballot != ballot or chain.phase not in (PREPARING, HOLDING):
-            self._refuse_relay(job.origin, job.number, chain.key, max(ballot, chain.ballot))
-        elif not chain.has_relay(job.origin, job.number):
-            self.counters["relays_taken"] += 1
-            chain.relayed.append(job)
-            if not chain.touched:
-                self.touch(chain)
-
-    def _refuse_relay(self, origin: int, number: int, key: bytes, ballot: int) -> None:
-        """NotHolder; with at least the relay's own ballot, so never 0, which would say that the list was taken. The own
-        record can be that empty, when the promise of that ballot was lost in a crash."""
-        self.counters["relays_refused"] += 1
-        record = self._records.resident.get(key)
-        self.mail.answer(origin, number, max(ballot, record.promised if record else 0), ())
+        """Operations of another node, for keys that it takes to be held here."""
+        self.solos.relays.wants_keys(sender)
+        self._holder.on_relays(sender, message.items, self.solos.takes_relay)
 
     def on_relay_answers(self, sender: int, message: RelayAnswers) -> None:
         """Results of what this node has relayed, or NotHolder."""
-        self.relaying.on_answers(sender, self.solos.relaying.on_answers(sender, message.items))
+        self.relaying.on_answers(sender, self.solos.relays.on_answers(sender, message.items))
 
     def on_accepted(self, sender: int, message: Accepted) -> bool:
         """Count a replica's acknowledgement. False when the number is not one of ours."""
@@ -287,15 +250,12 @@ class Proposer:
         """Its former incarnation's relays are nobody's any more, and those it had are lost."""
         self.solos.peer_restarted(peer)
         self.mail.forget(peer)
-        for chain in self.chains.values():
-            chain.relayed = [job for job in chain.relayed if job.origin != peer]
-            for flight in chain.flights:
-                flight.jobs = [job for job in flight.jobs if job.origin != peer]
+        self._holder.peer_restarted(peer)
         self.peer_lost(peer)
 
     def peer_lost(self, peer: int) -> None:
         """Do not wait for what was relayed there."""
-        self.solos.relaying.peer_lost(peer)
+        self.solos.relays.peer_lost(peer)
         self.relaying.peer_lost(peer)
 
     def peer_returned(self, peer: int) -> None:
@@ -306,7 +266,8 @@ class Proposer:
 
     # The life of a chain.
 
-    def _open(self, key: bytes, record: Record | None) -> Chain:
+    def open(self, key: bytes, record: Record | None) -> Chain:
+        """Begin a chain, which goes on from the record if that is held, and takes the solo operation on its key."""
         group = self._context.placement.replicas(key)
         chain = Chain(key, group, record)
         self.chains[key] = chain
@@ -559,7 +520,7 @@ class Proposer:
         """Take a higher round. A lost promise cannot be asked for again, and a ballot's steps can run out."""
         self._abandon(chain)
         self._prepare(chain)
-        self._give_back_relays(chain, chain.ballot)
+        self._holder.give_back(chain, chain.ballot)
 
     def hold(self, chain: Chain) -> None:
         """A quorum has promised: the base is what it has accepted highest; promises that come later do not count."""
@@ -771,7 +732,7 @@ class Proposer:
         """`kept`: the bit of the replica, where all that it has promised of this batch is on its disk."""
         record = self._records.resident.get(refusal.key)
         if record is not None and record.solos is not None and record.solos in (batch.solo_steps, batch.solo_prepares):
-            self._open(record.key, record)
+            self.open(record.key, record)
         flight = batch.flight(refusal.key)
         if flight is not None and (holding := flight.chain) is not None:
             if refusal.promised > holding.ballot or refusal.by_floor:
@@ -804,7 +765,7 @@ class Proposer:
         self._abandon(chain)
         chain.round_seen = max(chain.round_seen, ballots.round_of(promised))
         # A floor names nobody who could take them.
-        self._give_back_relays(chain, chain.ballot if by_floor else promised)
+        self._holder.give_back(chain, chain.ballot if by_floor else promised)
         in_doubt = []
         for flight in chain.take_flights():
             for operation, result in flight.answers:
@@ -826,16 +787,6 @@ class Proposer:
             self.relaying.relay(chain, promised)
         else:
             self.back_off(chain)
-
-    def _give_back_relays(self, chain: Chain, promised: int) -> None:
-        """Drop what was relayed here, and tell its origins, so that they need not wait for a time-out."""
-        jobs = chain.relayed
-        chain.relayed = []
-        for flight in chain.flights:
-            jobs = jobs + flight.jobs
-            flight.jobs = []
-        for job in jobs:
-            self.mail.answer(job.origin, job.number, promised, job.results)
 
     def back_off(self, chain: Chain) -> None:
         """Take the key, after a jittered pause that grows with every attempt, so that no two nodes duel for ever."""
@@ -972,7 +923,7 @@ class Proposer:
     @property
     def waiting(self) -> bool:
         """Something is on its way, or waits for that."""
-        return bool(self.chains or self._batches or self.solos.relaying.on_their_way)
+        return bool(self.chains or self._batches or self.solos.relays.on_their_way)
 
     def status(self) -> dict[str, Any]:
         """Counters and gauges."""

@@ -13,7 +13,7 @@ In a crowded node operations meet on their keys by chance, and chains for them w
 second one waits for the first, as if it had come later (`Record.follower`). With a third the key is a hot one.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final, Protocol
 
 from paxoskv.core.operations import OK, PUT, Operation
@@ -36,6 +36,7 @@ from paxoskv.paxos.batch import (
 )
 from paxoskv.paxos.chain import HOLDING, PREPARING, Chain, Flight, RelayJob, enter, lapse
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.holder import Holder
 from paxoskv.paxos.initial import InitialBallots
 from paxoskv.paxos.messages import Promised, RelayAnswer, RelayAnswers, RelayItem
 from paxoskv.paxos.records import Record
@@ -56,14 +57,14 @@ class Turn(Protocol):
     def outbox(self, group: ReplicaSet, kind: int) -> Outbox:
         """Where to put what these replicas are proposed. One that is full leaves, and anything may come of that."""
 
+    def open(self, key: bytes, record: Record | None) -> Chain:
+        """Begin a chain, which takes the solo operation on its key."""
+
     def touch(self, chain: Chain) -> None:
         """Look at the chain at the end of the turn."""
 
     def hold(self, chain: Chain) -> None:
         """A quorum has promised."""
-
-    def take_relay(self, chain: Chain, ballot: int, job: RelayJob) -> None:
-        """Have the chain see to it, or refuse it."""
 
     def last_round(self, record: Record | None) -> int:
         """Which a Prepare of that key has to exceed."""
@@ -78,9 +79,9 @@ class SoloOperations:
         turn: Turn,
         batches: dict[int, Batch],
         relaying: Relaying,
-        open_chain: Callable[[bytes, Record], Chain],
+        holder: Holder,
     ) -> None:
-        """`batches` are those on their way; `open_chain` begins a chain, which takes the solo operation on its key."""
+        """`batches` are those on their way."""
         self.arrived: list[Record] = []
         """Whose `solo` came in this turn."""
         self.promised: list[SoloPrepares] = []
@@ -89,8 +90,9 @@ class SoloOperations:
         self._turn = turn
         self._on_their_way = batches
         self._hints = relaying.hints
-        self._open = open_chain
-        self.relaying = SoloRelaying(context, relaying, turn.counters, open_chain, self._ended)
+        self._holder = holder
+        self._open = turn.open
+        self.relays = SoloRelaying(context, relaying, turn.counters, turn.open, self._ended)
 
     def follows(self, operation: Operation, record: Record) -> bool:
         """Let an operation wait for the solo operation on its key, if the node is crowded and no other one does."""
@@ -147,7 +149,7 @@ class SoloOperations:
         if held:
             self._step(held, AT_ONCE, 0)
         if others and self._context.in_flight > self._context.capacity.crowd:
-            others = self.relaying.relay(others)
+            others = self.relays.relay(others)
         if others:
             self._take(others)
 
@@ -367,7 +369,7 @@ class SoloOperations:
             _hand_over_step(solos, record, chain)
         elif isinstance(solos, SoloRelays):
             chain.unresolved.append(operation)
-            self.relaying.hand_over(solos, record, chain)
+            self.relays.hand_over(solos, record, chain)
         else:
             chain.waiting.append(operation)
             self._hand_over_prepare(solos, record, chain)
@@ -377,7 +379,7 @@ class SoloOperations:
     def _enqueue(self, chain: Chain, operation: Operation) -> None:
         """As if it came just now."""
         if operation.origin:
-            self._turn.take_relay(chain, operation.exposed, _job(operation))
+            self._holder.take(chain, operation.exposed, _job(operation))
         else:
             chain.waiting.append(operation)
             chain.deadline = min(chain.deadline, operation.deadline)
@@ -399,7 +401,7 @@ class SoloOperations:
     def tick(self) -> None:
         """Have chains for what is overdue, which see to the rest."""
         now, is_alone = self._context.now, self._context.is_alone
-        self.relaying.tick()
+        self.relays.tick()
         for batch in self._on_their_way.values():
             asking = batch.solo_prepares
             if asking is not None and (asking.wake <= now or asking.deadline <= now or is_alone):
@@ -418,7 +420,7 @@ class SoloOperations:
 
     def peer_restarted(self, peer: int) -> None:
         """Have chains for what it has relayed, which see that it is not answered."""
-        records = self.arrived + [record for sent in self.relaying.on_their_way for record in sent.numbers]
+        records = self.arrived + [record for sent in self.relays.on_their_way for record in sent.numbers]
         for batch in self._on_their_way.values():
             for solos in (batch.solo_prepares, batch.solo_steps):
                 records += solos.records() if solos is not None else ()

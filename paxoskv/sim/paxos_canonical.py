@@ -81,6 +81,7 @@ _IGNORED: Final = frozenset(
         "_flights_by_key",
         "_folding",
         "_handlers",
+        "_holder",
         "_load",
         "_on_their_way",
         "_open",
