@@ -82,6 +82,11 @@ def _operations(
     help="Paxos: how often a deleted key's home may have its tombstone forgotten.",
 )
 @click.option(
+    "--crowded",
+    is_flag=True,
+    help="Paxos: nodes relay plain puts to a key's holder, as under load. Node 1 has put 0 into every key.",
+)
+@click.option(
     "--timeouts",
     type=click.IntRange(0),
     default=0,
@@ -107,6 +112,7 @@ def explore(
     crashes: int,
     ticks: int,
     forgets: int,
+    crowded: bool,
     timeouts: int,
     begin: str,
     slow_disks: bool,
@@ -128,6 +134,7 @@ def explore(
         paxoskv explore --operations "1: put a x; 2: cas a y if x" --states 50000
         paxoskv explore --operations "1: incr a" --crashes 1 --slow-disks
         paxoskv explore --operations "1: incr a; 1: delete a" --forgets 1
+        paxoskv explore --operations "2: put a x; 3: put a y" --crowded
         paxoskv explore --mode raft --operations "1: incr a; 2: get a"
         paxoskv explore --mode raft --operations "1: incr a" --timeouts 1
         paxoskv explore --mode raft --begin cold --operations "" --timeouts 1
@@ -151,6 +158,8 @@ def explore(
         raise click.UsageError("--timeouts and --begin are about leaders: they need --mode raft")
     if mode == "raft" and forgets:
         raise click.UsageError("--forgets is about tombstones of --mode paxos")
+    if mode == "raft" and crowded:
+        raise click.UsageError("--crowded is about who holds a key in --mode paxos")
     if begin == "earlier-term" and nodes != 3:
         raise click.UsageError("--begin earlier-term is a story of three nodes")
 
@@ -169,6 +178,7 @@ def explore(
         states_max=states,
         mode=mode,
         forgets=forgets,
+        crowded=crowded,
         timeouts=timeouts,
         begin=begin,
     )

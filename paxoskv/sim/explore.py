@@ -14,12 +14,13 @@ from paxoskv import check
 from paxoskv.check.history import History
 from paxoskv.check.history import Operation as Checked
 from paxoskv.core import errors, operations
+from paxoskv.core.operations import Argument
 from paxoskv.core.results import Result
 from paxoskv.core.text import shown
 from paxoskv.sim.history import outcome_of
 from paxoskv.sim.paxos_world import PaxosWorld
 from paxoskv.sim.raft_world import RaftWorld
-from paxoskv.sim.world import Bounds, Step, World
+from paxoskv.sim.world import HELD, Bounds, Step, World
 from paxoskv.wire import peer
 from paxoskv.workload import Request
 
@@ -186,7 +187,7 @@ def _end(world: World, bounds: Bounds) -> str:
     try:
         world.settle()
         number = len(bounds.operations)
-        for key in sorted({request[1] for _, request in bounds.operations}):
+        for key in bounds.keys:
             for node in world.nodes:
                 world.submit(node, number, (operations.GET, key, None, None))
                 world.settle()
@@ -213,9 +214,13 @@ def _judge(events: tuple[tuple[int, Result | None], ...], bounds: Bounds) -> str
             assert number not in returns, "an operation is answered once"
             returns[number] = (moment, result)
     history = History()
-    keys = sorted({request[1] for _, request in bounds.operations})
+    keys = bounds.keys
     for number, start in calls.items():
-        if number < len(bounds.operations):
+        argument: Argument
+        condition: Argument
+        if number < 0:
+            kind, key, argument, condition = operations.PUT, keys[~number], HELD, None
+        elif number < len(bounds.operations):
             kind, key, argument, condition = bounds.operations[number][1]
         else:
             kind, argument, condition = operations.GET, None, None

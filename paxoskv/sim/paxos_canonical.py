@@ -17,9 +17,10 @@ import msgpack
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from paxoskv.core.operations import Operation
 from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.batch import Batch, SoloPrepares
+from paxoskv.paxos.batch import Batch, SoloPrepares, SoloRelays
 from paxoskv.paxos.chain import Chain, RelayJob
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.directed import Directed
@@ -46,6 +47,7 @@ from paxoskv.paxos.reader import KeyRead, ReadBatch, Reader
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.relaying import Relaying
 from paxoskv.paxos.repair import Repair
+from paxoskv.paxos.solo_relays import SoloRelaying
 from paxoskv.paxos.witness import Witness
 from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
 from paxoskv.wire import paxos, peer
@@ -58,7 +60,7 @@ _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, RelayAnswer
 
 # Attributes that nothing depends on which can still happen, and those by which the parts of an engine know each other.
 # Batches in flight know their set of replicas, and there is only one; effects are empty between turns; memory is large
-# enough, so nothing is ever evicted; values are small; nobody scans, makes checkpoints, or is crowded.
+# enough, so nothing is ever evicted; values are small; nobody scans, or makes checkpoints.
 _IGNORED: Final = frozenset(
     (
         "_acceptor",
@@ -100,7 +102,6 @@ _IGNORED: Final = frozenset(
         "_turn_bytes",
         "_unordered",
         "_vote",
-        "_wanted_at",
         "bytes",
         "counters",
         "dirty",
@@ -283,6 +284,7 @@ def _own_numbers(engine: PaxosEngine) -> Iterable[int]:
     proposer, reader = engine.proposer, engine.reader
     yield from proposer._batches
     yield from proposer.relaying.numbers
+    yield from proposer.solos.relays._records
     yield from reader._batches
     yield from reader._fetches
     yield from engine.directed._sent
@@ -317,9 +319,9 @@ class _Walk(Walk):
         """A dictionary whose keys are such numbers."""
         return tuple([(self.batch(number), self.of(item)) for number, item in by_number.items()])
 
-    def job(self, job: RelayJob) -> int:
-        """A number of the node that relayed it."""
-        self.numbers.append((job.origin, job.number))
+    def relay(self, origin: int, number: int) -> int:
+        """A number of the node that has relayed something."""
+        self.numbers.append((origin, number))
         return -len(self.numbers)
 
     def late(self, sequence: int) -> int:
@@ -385,6 +387,15 @@ def _kept(walk: _Walk, owner: Any, value: Any) -> Any:
     return tuple([_plain(item) for key in sorted(value) for _, item in sorted(value[key].items())])
 
 
+def _wanted_at(walk: _Walk, owner: Any, value: Any) -> Any:
+    # Only a crowded node looks at it.
+    return None if owner._context.capacity.crowd else walk.by_node(value)
+
+
+def _solo_relays(walk: _Walk, owner: Any, value: Any) -> Any:
+    return tuple([(walk.of(record), walk.batch(number)) for record, number in value.items()])
+
+
 def _round(walk: _Walk, owner: Any, value: Any) -> Any:
     if value is None:
         return None
@@ -406,7 +417,15 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (ReadBatch, "number"): _batch,
     (KeyRead, "fetch"): _batch,
     (Chain, "relay_number"): _batch,
-    (RelayJob, "number"): lambda walk, owner, value: walk.job(owner),
+    (RelayJob, "number"): lambda walk, owner, value: walk.relay(owner.origin, value),
+    (Operation, "reply"): lambda walk, owner, value: (
+        walk.relay(owner.origin, value) if owner.origin else walk.of(value)
+    ),
+    (SoloRelaying, "_wanted_at"): _wanted_at,
+    (SoloRelaying, "_avoided_until"): _by_node,
+    (SoloRelaying, "on_their_way"): lambda walk, owner, value: walk.of([each for each in value if each.numbers]),
+    (SoloRelays, "numbers"): _solo_relays,
+    (SoloRelays, "peer"): _node,
     (Forgetting, "_round"): _round,
     (Acceptor, "_floors"): lambda walk, owner, value: tuple([(walk.late(turn), floor) for turn, floor in value]),
     (Acceptor, "sequence"): _late,

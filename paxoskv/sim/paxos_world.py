@@ -1,6 +1,7 @@
 """States of the leaderless engine's exhaustive search."""
 
 from collections.abc import Collection, Iterator
+from itertools import permutations
 from typing import Any, ClassVar, Final
 
 from paxoskv.core import operations
@@ -11,7 +12,7 @@ from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.register import is_tombstone
 from paxoskv.sim import paxos_canonical
-from paxoskv.sim.world import FIRST, SETTLE_TICKS, Bounds, Ignored, Step, World
+from paxoskv.sim.world import FIRST, HELD, SETTLE_TICKS, Bounds, Ignored, Step, World
 from paxoskv.wire import paxos, peer
 
 _TICK_S: Final = 0.25
@@ -22,6 +23,17 @@ class PaxosWorld(World):
 
     codec: ClassVar[peer.Codec[Any]] = paxos.CODEC
 
+    def __init__(self, bounds: Bounds) -> None:
+        self._capacity = Capacity(tombstones=1, crowd=0) if bounds.crowded else Capacity(tombstones=1)
+        super().__init__(bounds)
+        if bounds.crowded:
+            # Numbered backwards from -1, so that what is asked later has the numbers that it has without them.
+            for index, key in enumerate(bounds.keys):
+                self.submit(1, ~index, (operations.PUT, key, HELD, None))
+                self.drain()
+            for number, other in permutations(self.nodes, 2):
+                self.nodes[number].engine.proposer.solos.relays.wants_keys(other)
+
     def build(self, number: int) -> PaxosEngine:
         placement = EveryNode(tuple(self.nodes))
         engine = PaxosEngine(
@@ -30,7 +42,7 @@ class PaxosWorld(World):
             placement,
             FIRST,
             timing=Timing(forget_s=0.0),
-            capacity=Capacity(tombstones=1),
+            capacity=self._capacity,
             stored=0,
         )
         engine.counters = Ignored()
@@ -45,7 +57,8 @@ class PaxosWorld(World):
             # A key's home is not as the others are where it has tombstones forgotten. And a reader chooses one of
             # several nodes to fetch a value from, and on its way chance always takes the first.
             return range(1, bounds.nodes + 1)
-        return {node for node, _ in bounds.operations}
+        asked = {node for node, _ in bounds.operations}
+        return asked | {1} if bounds.crowded else asked
 
     def passing(self) -> Iterator[Step]:
         if self.ticks:

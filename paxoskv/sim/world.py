@@ -26,6 +26,7 @@ _FRAME_BYTES_MAX: Final = 1 << 20
 _DEADLINE_S: Final = 1e6
 _OUTCOMES_MAX: Final = 50_000
 SETTLE_TICKS: Final = 200
+HELD: Final = b"0"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +42,8 @@ class Bounds:
     """How often time may pass: paxos: for everybody, by enough for everything that waits; raft: by a heartbeat."""
     forgets: int = 0
     """Paxos: how often a key's home may begin to have its tombstone forgotten."""
+    crowded: bool = False
+    """Paxos: every node does as it does under load, and the search begins where node 1 has put HELD into every key."""
     slow_disks: bool = False
     """A commit is a step of its own. Otherwise a row is on the disk at the end of its turn."""
     states_max: int = 200_000
@@ -53,6 +56,11 @@ class Bounds:
     """States that differ only in which is which of the nodes that no client asks are one."""
     begin: str = "elected"
     """Raft: where the search begins, see `sim.raft_world.BEGINNINGS`."""
+
+    @property
+    def keys(self) -> list[bytes]:
+        """Of the operations, sorted."""
+        return sorted({request[1] for _, request in self.operations})
 
 
 class Ignored(dict[str, int]):

@@ -19,6 +19,7 @@ from paxoskv.sim.world import Bounds, World
 # Nobody asks at node 3, where this key has its home.
 INCR = (operations.INCR, b"b", 1, None)
 GET = (operations.GET, b"b", None, None)
+PUT = (operations.PUT, b"b", b"x", None)
 # And this one at node 1.
 INCR_OF_1 = (operations.INCR, b"a", 1, None)
 GET_OF_1 = (operations.GET, b"a", None, None)
@@ -38,6 +39,8 @@ READER_AND_CRASH = Bounds(((1, INCR_OF_1), (2, GET_OF_1)), crashes=1, slow_disks
         Bounds(((1, DELETE_OF_1),), forgets=1),
         Bounds(((1, INCR_OF_1), (2, GET_OF_1)), slow_disks=True),
         Bounds(((1, INCR_OF_1),), losses=1, ticks=1, slow_disks=True),
+        Bounds(((2, PUT), (3, (operations.PUT, b"b", b"y", None))), crowded=True),
+        Bounds(((2, PUT),), crowded=True, crashes=1, slow_disks=True),
     ],
     ids=[
         "one increment",
@@ -47,6 +50,8 @@ READER_AND_CRASH = Bounds(((1, INCR_OF_1), (2, GET_OF_1)), crashes=1, slow_disks
         "forgotten",
         "read by another",
         "the own disk is late",
+        "crowded: two relays meet",
+        "crowded: a crash",
     ],
 )
 def test_no_state_within_the_bounds_violates_anything(bounds: Bounds) -> None:
@@ -70,6 +75,13 @@ def test_search_finds_an_initial_ballot_that_is_none(name: str, other: int) -> N
     assert found.violation
 
 
+def test_a_crowded_node_relays_to_the_holder_without_asking_for_promises() -> None:
+    bounds = Bounds(((2, PUT),), crowded=True)
+    world = begin(bounds)
+    world.submit(2, 0, PUT)
+    assert [step.text.split()[:4] for step in steps(world, bounds) if step.target] == [["2", "to", "1:", "Relay"]]
+
+
 def test_the_same_bounds_have_the_same_states() -> None:
     bounds = Bounds(((1, INCR),), duplicates=1)
     first, second = explore(bounds), explore(bounds)
@@ -85,6 +97,7 @@ def test_the_same_bounds_have_the_same_states() -> None:
         ("promise check skipped on accept", DUEL),
         ("read without finishing the write it saw", READERS),
         ("everything revealed before its commit", READER_AND_CRASH),
+        ("no lineage for puts that are relayed without a chain", Bounds(((2, PUT),), crowded=True, duplicates=1)),
     ],
 )
 def test_search_alone_finds_a_broken_cluster_and_the_way_there(name: str, bounds: Bounds) -> None:
@@ -129,8 +142,9 @@ def test_neither_calls_nor_returns_have_an_order_among_themselves_but_one_to_eac
         Bounds(((1, INCR),), losses=1),
         Bounds(((1, INCR),), crashes=1),
         Bounds(((1, INCR),), slow_disks=True),
+        Bounds(((2, PUT),), crowded=True, duplicates=1),
     ],
-    ids=["a duplicate", "a loss", "a crash", "slow disks"],
+    ids=["a duplicate", "a loss", "a crash", "slow disks", "crowded"],
 )
 def test_what_is_left_out_of_an_identity_hides_no_outcome(bounds: Bounds) -> None:
     """Fewer states, and from them the same histories as from states that are told apart by every byte."""
@@ -254,11 +268,12 @@ def test_not_going_on_from_deliveries_that_change_nothing_hides_no_outcome(bound
     [
         Bounds(((1, INCR),), duplicates=1, crashes=1, slow_disks=True),
         Bounds(((1, INCR), (2, INCR)), nodes=4),
+        Bounds(((2, PUT), (2, INCR)), nodes=4, crowded=True, ticks=1, duplicates=1),
         Bounds((), mode="raft", begin="cold", timeouts=2, crashes=1, slow_disks=True),
         Bounds(((1, INCR), (1, GET)), mode="raft", timeouts=2, ticks=2, crashes=1, slow_disks=True),
         Bounds(((1, INCR), (1, GET)), mode="raft", nodes=5, timeouts=2, duplicates=2),
     ],
-    ids=["paxos", "paxos: four nodes", "raft: elections", "raft: an operation", "raft: five nodes"],
+    ids=["paxos", "paxos: four nodes", "paxos: crowded", "raft: elections", "raft: an operation", "raft: five nodes"],
 )
 def test_who_is_called_what_makes_no_difference(bounds: Bounds) -> None:
     """Whatever happens to one cluster, and the same to another whose nodes have other names: they are alike."""
