@@ -303,12 +303,12 @@ def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
     """
     beside = path.with_name(JOURNAL)
     try:
-        length = meta["journal_bytes"]
+        length, salt = meta["journal_bytes"], zlib.crc32(meta["uuid"].encode())
         if not meta["incarnation"]:
-            # A start that was cut off may have left some of it, in which there are no records either.
+            # A start that was cut off may have left some of it, in which there are no rows either.
             descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
             try:
-                journal.extend(descriptor, 0, journal.EXTENTS)
+                journal.create(descriptor, salt, journal.EXTENTS)
             finally:
                 os.close(descriptor)
             sync(path.parent)
@@ -316,7 +316,7 @@ def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
         # If it is longer, the node was killed while the journal grew, and nobody knows what of that is on the disk.
         if (size := beside.stat().st_size) < length:
             raise refusal(beside, f"is cut off (it has {size} bytes, and had {length} at least)")
-        found = Journal(zlib.crc32(meta["uuid"].encode()), meta["trimmed"], length // journal.EXTENT_BYTES)
+        found = Journal(salt, meta["trimmed"], length // journal.EXTENT_BYTES)
         if wrong := found.read(beside, max(meta["trimmed"], meta["journaled"])):
             raise refusal(beside, f"is damaged ({wrong})")
         # What was found will be acted upon. Whoever wrote the newest may have ended before it was synced.

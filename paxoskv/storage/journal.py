@@ -10,7 +10,7 @@ has to say nothing but which one it is.
 
 **A start** looks at all blocks. One record is on its way at a time, and the next one begins when it is on the disk. So
 only the newest can be torn, and was reported to nobody; where an older one is missing, the disk has forgotten
-something.
+something. A new file has a record 0, without rows, so one without any record has been wiped.
 """
 
 import os
@@ -172,13 +172,15 @@ class Journal:
                 for record in _records(file.read(EXTENT_BYTES), self.salt):
                     places[record.id] = record._replace(offset=extent * EXTENT_BYTES + record.offset)
                     self._newest[extent] = max(self._newest[extent], record.id)
-                    if record.id > self.last_id:
+                    if record.id >= self.last_id:
                         self.last_id = record.id
                         # Never in the place of the newest one, needed or not: it tells that nothing is lost.
                         self._extent, self._at = extent, record.offset + _room(record.size)
         self.newest = places.get(self.last_id)
         if self.last_id < newest:
             return f"its records end with {self.last_id or 'none'}, and there were {newest}"
+        if self.newest is None:
+            return "nothing in it can be read"
         for number in range(self.trimmed + 1, self.last_id + 1):
             if number not in places:
                 return f"its record {number} cannot be read, and there are later ones"
@@ -228,6 +230,13 @@ def groups(path: Path, records: Sequence[Record], salt: int) -> Iterator[list[by
             if len(parts) == count:
                 yield msgpack.unpackb(b"".join(parts), use_list=True)
                 parts.clear()
+
+
+def create(descriptor: int, salt: int, extents: int) -> None:
+    """Make a file a journal of so many extents that has record 0, and have that on the disk. Raises OSError."""
+    extend(descriptor, 0, extents)
+    os.pwrite(descriptor, Journal(salt, -1, extents).head(b"", 0, 1), 0)
+    os.fsync(descriptor)
 
 
 def extend(descriptor: int, begin: int, count: int) -> None:

@@ -24,7 +24,7 @@ SALT = 7
 
 
 def extend(path: Path, begin: int, count: int) -> None:
-    with path.open("r+b" if path.exists() else "wb") as file:
+    with path.open("r+b") as file:
         journal.extend(file.fileno(), begin, count)
 
 
@@ -41,7 +41,8 @@ class Life:
         """How often the file became shorter."""
         self.groups: dict[int, list[bytes]] = {}
         """Those that were reported, by their last record."""
-        extend(path, 0, self.extents)
+        with path.open("wb") as file:
+            journal.create(file.fileno(), SALT, self.extents)
 
     def start(self) -> Journal:
         found = Journal(SALT, self.trimmed, self.extents)
@@ -125,7 +126,7 @@ def test_a_gap_is_no_torn_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     for number in range(20):
         life.write(found, [b"%d" % number], torn=False)
     with life.path.open("r+b") as file:
-        file.seek(3 * BLOCK_BYTES)
+        file.seek(4 * BLOCK_BYTES)
         file.write(bytes(BLOCK_BYTES))
     assert Journal(SALT, 3, life.extents).read(life.path, 0) == "its record 4 cannot be read, and there are later ones"
     assert Journal(SALT, 4, life.extents).read(life.path, 0) == ""
@@ -157,8 +158,9 @@ def test_a_record_that_is_damaged_after_it_was_found_is_not_replayed(tmp_path: P
         life.write(found, [b"%d" % number], torn=False)
     records = life.start().found
     with life.path.open("r+b") as file:
+        file.seek(BLOCK_BYTES)
         first, second = file.read(BLOCK_BYTES), file.read(BLOCK_BYTES)
-        file.seek(0)
+        file.seek(BLOCK_BYTES)
         file.write(second if now == "another one" else first.replace(b"0", b"1"))
     with pytest.raises(ValueError, match="the checksum of its record 1 is wrong"):
         list(groups(life.path, records, SALT))

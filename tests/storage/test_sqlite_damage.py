@@ -211,8 +211,8 @@ async def test_the_sentence_names_file_table_and_row(closed: Path) -> None:
 
 
 def in_record(number: int, offset: int = 40) -> Callable[[Path], None]:
-    """A flipped bit in a record; each has a block."""
-    return lambda folder: flip(folder / datafile.JOURNAL, (number - 1) * journal.BLOCK_BYTES + offset, 2)
+    """A flipped bit in a record; each has a block, record 0 the first."""
+    return lambda folder: flip(folder / datafile.JOURNAL, number * journal.BLOCK_BYTES + offset, 2)
 
 
 JOURNALS: dict[str, tuple[Callable[[Path], None], str]] = {
@@ -251,6 +251,18 @@ async def test_what_was_trimmed_tells_that_a_killed_nodes_journal_is_gone(killed
     in_record(len(ROWS) + 1)(folder)
     with pytest.raises(StorageError, match="its records end with 12, and there were 13"):
         await SqliteStorage.open(folder, NODE)
+
+
+async def test_a_journal_that_was_wiped_in_a_nodes_first_life_is_not_taken_for_a_new_one(tmp_path: Path) -> None:
+    """No start and no checkpoint has told the data file of any record. A node alone began empty, without a word."""
+    storage = await SqliteStorage.open(tmp_path / "first", NODE)
+    unused, wiped = (copied(tmp_path / "first", tmp_path / name) for name in ("unused", "wiped"))
+    await storage.close()
+    await (await SqliteStorage.open(unused, NODE)).close()
+    path = wiped / datafile.JOURNAL
+    path.write_bytes(bytes(path.stat().st_size))
+    with pytest.raises(StorageError, match="nothing in it can be read"):
+        await SqliteStorage.open(wiped, NODE)
 
 
 async def test_the_last_record_damaged_is_taken_for_a_torn_one_after_a_crash(killed: Path) -> None:
