@@ -288,13 +288,14 @@ class Client:
         loop = self._start()
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         deadline = loop.time() + seconds
+        unanswered = f"no node answered the scan within {seconds:g} s"
         avoid: set[Link] = set()
         error: PaxosKVError | None = None
         while True:
             self._check_open()
             left = deadline - loop.time()
             if left <= 0:
-                raise error or Unavailable(f"no node answered the scan within {seconds:g} s")
+                raise error or Unavailable(unanswered)
             link = self._pick(cursor or start, avoid, operations.GET)
             if link is None or link.connection is None:
                 if avoid:
@@ -308,7 +309,7 @@ class Client:
             if status == operations.OK:
                 return items, following
             if status == LOST:
-                error = Unavailable(f"{link.address}: {answers.text_of(reason)}; the scan can be begun again")
+                error = Unavailable(f"{unanswered}; asked last was {link.address}: {answers.text_of(reason)}")
             else:
                 error = answers.error_of(status, reason, 0, link.address)
                 if not error.retryable:

@@ -101,9 +101,9 @@ class Storage(Protocol):
         before `end` (None: to the last one); never that of the empty key. With `heads`, their first HEAD_BYTES, or
         more.
 
-        Answers some 256 KiB of them, or one, or none if a good many in a row are lower, having looked at no more than
-        `limit`, which is 1 or above; and the last key that was looked at, None at the end. Not delayed by commits.
-        Raises StorageError when the file is found damaged.
+        Answers some 256 KiB of them with their keys, or one, or none if a good many in a row are lower, having looked
+        at no more than `limit`, which is 1 or above; and the last key that was looked at, None at the end. Not delayed
+        by commits. Raises StorageError when the file is found damaged.
         """
         ...
 

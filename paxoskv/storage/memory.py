@@ -171,7 +171,7 @@ class MemoryStorage:
             if records[key] >= floor:
                 record = records[key][:HEAD_BYTES] if heads else records[key]
                 found.append((key, record))
-                size += len(record)
+                size += len(key) + len(record)
         return found, None
 
     async def fold(self, records: Sequence[Saved]) -> None:

@@ -18,7 +18,7 @@ import errno
 import os
 import sqlite3
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -133,6 +133,8 @@ class SqliteStorage:
         self._grow_at = 0.0
         """The journal is not to grow before: there was no room."""
         self._shrink_at = time.monotonic() + SHRINK_S
+        self._key_bytes = 1
+        """The mean length of the keys that were last read in their order."""
         self._journal: Journal
         self._journal_file = -1
         """To make it longer and shorter by. Open all the time, since there may be no descriptor left when it has to
@@ -371,10 +373,11 @@ class SqliteStorage:
     async def list_keys(self) -> AsyncIterator[list[bytes]]:
         after = b""
         while True:
+            rows = self._rows_for_keys(KEYS_ROWS)
             [(text,)] = await self._read(
                 f"""SELECT group_concat({_GUARDED}) FROM
-                    (SELECT key, guard FROM records WHERE key > ? ORDER BY key LIMIT {KEYS_ROWS})""",
-                (after,),
+                    (SELECT key, guard FROM records WHERE key > ? ORDER BY key LIMIT ?)""",
+                (after, rows),
             )
             keys = self._checked(text)
             for key in keys:
@@ -382,15 +385,27 @@ class SqliteStorage:
                     # A page that leads astray: what it led to before would be taken for absent.
                     raise datafile.damaged_row(self._path, "records", datafile.named_key(key))
                 after = key
+            self._saw_keys(keys)
             yield keys
-            if len(keys) < KEYS_ROWS:
+            if len(keys) < rows:
                 return
+
+    def _rows_for_keys(self, most: int) -> int:
+        """How many to ask for, if their keys are like the last ones. SQLite cannot be told to stop at so many bytes,
+        and what it has read beyond them is read again for the next page."""
+        return max(1, min(most, SCAN_BYTES // self._key_bytes))
+
+    def _saw_keys(self, keys: Collection[bytes]) -> None:
+        if keys:
+            self._key_bytes = sum(map(len, keys)) // len(keys)
 
     async def scan(
         self, start: bytes, end: bytes | None, floor: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         limit = SCAN_ROWS_MAX if limit is None else min(limit, SCAN_ROWS_MAX)
-        found, size, goes_on = await self._page(start or b"\0", end, min(limit, SCAN_ROWS), floor, heads)
+        rows = self._rows_for_keys(min(limit, SCAN_ROWS))
+        found, size, goes_on = await self._page(start or b"\0", end, rows, floor, heads)
+        self._saw_keys(found)
         if goes_on and len(found) < limit and size < SCAN_BYTES // 2:
             limit = min(limit, len(found) * SCAN_BYTES // max(size, 1))
             more, _, goes_on = await self._page(next(reversed(found)) + b"\0", end, limit - len(found), floor, heads)
@@ -406,8 +421,8 @@ class SqliteStorage:
     async def _page(
         self, start: bytes, end: bytes | None, rows: int, floor: bytes, heads: bool
     ) -> tuple[dict[bytes, bytes | None], int, bool]:
-        """The first keys from `start` on, up to SCAN_BYTES of records, with those that are short, and the heads of
-        others where those are enough. How many bytes are wanted of all. And whether there may be more."""
+        """The first keys from `start` on, up to SCAN_BYTES of them and their records, with those that are short, and
+        the heads of others where those are enough. How many bytes are wanted of all. And whether there may be more."""
         # SQLite must not see long records: it would read all of them for each page that holds one. So their length is
         # taken where they stand, and `end` is looked at here, since SQLite compares a bound with whole rows, records
         # and all.
@@ -436,10 +451,10 @@ class SqliteStorage:
             before = key
             if is_short or heads or read[:HEAD_BYTES] < floor[:HEAD_BYTES]:
                 found[key] = read if is_short else read[:HEAD_BYTES]
-                size += len(read)
+                size += len(key) + len(read)
             else:
                 found[key] = None
-                size += int(length)
+                size += len(key) + int(length)
         return found, size, count == rows
 
     async def _check_removed(self, start: bytes, rows: int) -> None:

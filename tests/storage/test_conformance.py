@@ -588,6 +588,16 @@ async def test_what_is_removed_while_a_scan_is_under_way_is_no_damage(kit: Any) 
         await scanning
 
 
+async def test_long_keys_count_for_the_size_of_a_page(kit: Any) -> None:
+    """A page of 2,048 was read for each that the engine made of 250 of them, or of four."""
+    storage = await kit.open()
+    await storage.fold([((b"%03d" % number).ljust(16_384, b"k"), b"v") for number in range(100)])
+    records, last = await storage.scan(b"", None, b"")
+    assert 8 <= len(records) <= 32
+    assert last == max(records)[0]
+    assert sum([len(keys) async for keys in storage.list_keys()]) == 100
+
+
 async def test_a_scan_leaves_out_what_is_below_its_floor(kit: Any) -> None:
     storage = await kit.open()
     await storage.fold([(b"a", b"1"), (b"b", b"3"), (b"c", b"2x")])
