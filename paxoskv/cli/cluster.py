@@ -47,7 +47,8 @@ _POLL_S = 0.1
     "--replace",
     type=click.IntRange(1, 255),
     metavar="ID",
-    help="Put a new node in the place of this one, whose data is lost. Needs a majority of the others.",
+    multiple=True,
+    help="Put a new node in the place of this one, whose data is lost; once for each. A majority has to stay.",
 )
 @click.option("--cache-bytes", type=Size(), envvar="PAXOSKV_CACHE_BYTES", help="As for `paxoskv serve`.")
 @click.option("--fault-injection", is_flag=True, envvar="PAXOSKV_FAULT_INJECTION", help="As for `paxoskv serve`.")
@@ -64,7 +65,7 @@ def cluster(
     folder: Path,
     base_port: int | None,
     mode: str | None,
-    replace: int | None,
+    replace: tuple[int, ...],
     cache_bytes: int | None,
     fault_injection: bool,
     trace: Path | None,
@@ -88,17 +89,17 @@ def cluster(
     if trace is not None:
         _make(trace)
         options += ["--trace", str(trace)]
-    if replace is not None:
+    if replace:
         launcher.check_is_as_asked(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode)
-        new = launcher.replace(folder, replace)
-        _say(
-            as_json,
-            f"node {new} takes the place of node {replace}, and copies what the others have; until it votes, as "
-            "`paxoskv status` shows, all of them are needed",
-            event="replaced",
-            node=replace,
-            by=new,
-        )
+        for old, new in launcher.replace(folder, replace).items():
+            _say(
+                as_json,
+                f"node {new} takes the place of node {old}, and copies what the others have; until it votes, as "
+                "`paxoskv status` shows, a majority has to be found among them",
+                event="replaced",
+                node=old,
+                by=new,
+            )
     had_folder, is_new = folder.exists(), not os.path.exists(folder / launcher.CONFIG_NAME)
     local = launcher.LocalCluster(launcher.prepare(folder, nodes, base_port, mode), options)
     stopping = False

@@ -84,7 +84,8 @@ class Size(click.ParamType[int]):
 @click.option(
     "--operations-max",
     # Each may need two of the steps that a ballot has, and operations of one key come from all nodes.
-    type=click.IntRange(1, STEP_MAX // 8),
+    # One Redis command of many keys has as many under way as the least.
+    type=click.IntRange(1024, STEP_MAX // 8),
     metavar="N",
     default=65_536,
     show_default=True,

@@ -11,7 +11,7 @@ import socket
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -68,13 +68,34 @@ def prepare(folder: Path, nodes: int | None, base_port: int | None, mode: str | 
     missing = _without_data(found)
     # One that takes another's place may not have been started yet.
     lost = [number for number in missing if found.epoch == 1 or _log_path(found, number).exists()]
-    if lost and len(missing) < len(found.nodes):
+    # Where none has any, the first start may have failed.
+    if lost and (len(missing) < len(found.nodes) or any(_was_ready(found, number) for number in lost)):
         raise ConfigurationError(
             f"the data of node {' and '.join(map(str, lost))} is gone from {folder}, and an empty disk under an old id "
-            f"would break the promises that it made; bring the folder back, or give --replace {lost[0]}, which puts a "
-            "new node in its place"
+            f"would break the promises that it made; bring the folder back, or {_way_out(found, lost)}"
         )
     return found
+
+
+def _way_out(found: ClusterConfig, lost: Collection[int]) -> str:
+    """Where these nodes' data cannot be brought back."""
+    if _majority_stays(found, lost):
+        options = " ".join(f"--replace {number}" for number in lost)
+        return f"give {options}, which puts a new node in {'its' if len(lost) == 1 else 'each'} place"
+    return f"give another --dir to begin anew: no majority of its {len(found.nodes)} is left for new nodes to copy from"
+
+
+def _majority_stays(found: ClusterConfig, lost: Collection[int]) -> bool:
+    return 2 * len(lost) < len(found.nodes)
+
+
+def _was_ready(configuration: ClusterConfig, number: int) -> bool:
+    """Whether the node's log says that it has served."""
+    try:
+        with _log_path(configuration, number).open("rb") as log:
+            return any(b"event=ready" in line for line in log)
+    except OSError:
+        return False
 
 
 def check_is_as_asked(found: ClusterConfig, nodes: int | None, base_port: int | None, mode: str | None) -> None:
@@ -95,51 +116,53 @@ def check_is_as_asked(found: ClusterConfig, nodes: int | None, base_port: int | 
         raise ConfigurationError(f"{folder} holds a cluster in {found.mode} mode, not {mode}; give another --dir")
 
 
-def replace(folder: Path, number: int) -> int:
-    """Put a new node in the place of one whose disk is lost, in the configuration in `folder`; answers its id.
+def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
+    """Put new nodes in the places of some whose disks are lost, in the configuration in `folder`; answers the new ids
+    by the old ones.
 
     Raises ConfigurationError, and has changed nothing then, when there is no such node, or nothing wrong with it, when
-    the cluster runs, the others would not take the new one, or the file was written in a way that this does not know.
+    the cluster runs, the others would not take the new ones, or the file was written in a way that this does not know.
     """
     path = folder / CONFIG_NAME
     found = config.load(path)
-    found.node(number)
+    lost = sorted({found.node(number).id for number in numbers})
     LocalCluster(found).check_ports()
-    new = max(found.nodes) + 1
-    nodes = tuple(sorted({*found.nodes, new} - {number}))
-    for other in found.nodes.values():
-        if other.id == number:
+    new = {number: max(found.nodes) + place for place, number in enumerate(lost, 1)}
+    nodes = tuple(sorted([new.get(number, number) for number in found.nodes]))
+    for number in lost:
+        data = found.nodes[number].data
+        with contextlib.suppress(StorageError):
             identity = Identity(found.cluster, number, found.mode, tuple(sorted(found.nodes)), found.epoch)
-        else:
+            datafile.check(data / datafile.FILE, identity)
+            raise ConfigurationError(
+                f"the data of node {number} is there, and whole; if another node is to take its place all the same, "
+                f"remove {data}"
+            )
+    named = f"node {' and '.join(map(str, lost))}"
+    if not _majority_stays(found, lost):
+        raise ConfigurationError(f"{named} cannot be replaced; bring the folder back, or {_way_out(found, lost)}")
+    for other in found.nodes.values():
+        if other.id not in new:
             identity = Identity(found.cluster, other.id, found.mode, nodes, found.epoch + 1)
-        try:
-            datafile.check(other.data / datafile.FILE, identity)
-        except StorageError as error:
-            if other.id != number:
-                raise ConfigurationError(f"node {number} cannot be replaced now: {error}") from None
-        else:
-            if other.id == number:
-                raise ConfigurationError(
-                    f"the data of node {number} is there, and whole; if another node is to take its place all the "
-                    f"same, remove {other.data}"
-                )
+            try:
+                datafile.check(other.data / datafile.FILE, identity)
+            except StorageError as error:
+                raise ConfigurationError(f"{named} cannot be replaced now: {error}") from None
     text = path.read_text(encoding="utf-8-sig")
-    for pattern, replacement in (
-        (r"(?m)^(epoch *= *)\d+", rf"\g<1>{found.epoch + 1}"),
-        (rf"(?m)^(id *= *){number}\b", rf"\g<1>{new}"),
-        (rf'(?m)^(data *= *)"node-{number}"', rf'\g<1>"node-{new}"'),
-    ):
-        text = re.sub(pattern, replacement, text)
+    text = re.sub(r"(?m)^(epoch *= *)\d+", rf"\g<1>{found.epoch + 1}", text)
+    for number, successor in new.items():
+        text = re.sub(rf"(?m)^(id *= *){number}\b", rf"\g<1>{successor}", text)
+        text = re.sub(rf'(?m)^(data *= *)"node-{number}"', rf'\g<1>"node-{successor}"', text)
     written = path.with_suffix(".new")
     written.write_text(text, encoding="utf-8")
     datafile.sync(written)
     changed = config.load(written)
-    if (changed.epoch, tuple(sorted(changed.nodes))) != (found.epoch + 1, nodes) or (
-        changed.nodes[new].data == found.nodes[number].data
+    if (changed.epoch, tuple(sorted(changed.nodes))) != (found.epoch + 1, nodes) or any(
+        changed.nodes[successor].data == found.nodes[number].data for number, successor in new.items()
     ):
         written.unlink()
         raise ConfigurationError(
-            f"{path} is not as this command writes it; count its epoch up there, and give node {number} another id and "
+            f"{path} is not as this command writes it; count its epoch up there, and give {named} another id and "
             "data folder (docs/operating.md)"
         )
     written.rename(path)

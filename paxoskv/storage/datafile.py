@@ -339,7 +339,7 @@ def _create(path: Path, identity: Identity) -> None:
     try:
         for name in (new.name, new.name + "-wal", new.name + "-shm", new.name + "-journal"):
             path.with_name(name).unlink(missing_ok=True)
-        with contextlib.closing(sqlite3.connect(new, isolation_level=None)) as connection:
+        with contextlib.closing(sqlite3.connect(uri(new), uri=True, isolation_level=None)) as connection:
             connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
             connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
             connection.execute(f"PRAGMA user_version = {FORMAT}")

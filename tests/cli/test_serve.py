@@ -122,7 +122,7 @@ def test_a_node_can_be_run_by_the_environment_alone(tmp_path: Path, file: Path, 
         "PAXOSKV_ADVERTISE_PEER": "outside.example:2",
         "PAXOSKV_CACHE_BYTES": "64k",
         "PAXOSKV_JOURNAL_BYTES": "1m",
-        "PAXOSKV_OPERATIONS_MAX": "1000",
+        "PAXOSKV_OPERATIONS_MAX": "2000",
         "PAXOSKV_LOG_LEVEL": "debug",
         "PAXOSKV_FAULT_INJECTION": "1",
     }

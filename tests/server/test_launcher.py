@@ -104,7 +104,7 @@ def with_data(folder: Path, nodes: int, *numbers: int) -> config.ClusterConfig:
 
 def test_a_new_node_takes_the_place_and_the_ports_of_one_that_is_lost(tmp_path: Path) -> None:
     before = with_data(tmp_path, 3, 1, 3)
-    assert launcher.replace(tmp_path, 2) == 4
+    assert launcher.replace(tmp_path, [2]) == {2: 4}
     after = prepare(tmp_path, 3, None, None)
     assert (after.epoch, set(after.nodes)) == (2, {1, 3, 4})
     assert after.node(4).client == before.node(2).client
@@ -115,12 +115,47 @@ def test_a_new_node_takes_the_place_and_the_ports_of_one_that_is_lost(tmp_path: 
     assert "the data of node 4 is gone" in refusal(tmp_path)
 
 
+def test_two_of_five_are_replaced_together(tmp_path: Path) -> None:
+    """One after the other they could not be: each was refused for the other's sake."""
+    with_data(tmp_path, 5, 1, 3, 5)
+    assert "give --replace 2 --replace 4, which" in refusal(tmp_path)
+    assert launcher.replace(tmp_path, [4, 2, 4]) == {2: 6, 4: 7}
+    after = prepare(tmp_path, 5, None, None)
+    assert (after.epoch, set(after.nodes), after.node(7).data) == (2, {1, 3, 5, 6, 7}, tmp_path / "node-7")
+
+
+@pytest.mark.parametrize(("nodes", "left"), [(1, ()), (2, (1,)), (3, (2,)), (3, ())])
+def test_where_no_majority_is_left_nothing_is_replaced_or_begun_anew(
+    tmp_path: Path, nodes: int, left: tuple[int, ...]
+) -> None:
+    lost = sorted(set(with_data(tmp_path, nodes, *left).nodes) - set(left))
+    (tmp_path / f"node-{lost[0]}.log").write_text("level=info event=ready\n")
+    assert "give another --dir to begin anew: no majority" in refusal(tmp_path)
+    with pytest.raises(ConfigurationError, match="no majority"):
+        launcher.replace(tmp_path, lost)
+
+
+def test_a_first_start_that_failed_is_in_nobodys_way(tmp_path: Path) -> None:
+    found = with_data(tmp_path, 1)
+    (tmp_path / "node-1.log").write_text("Error: there is no room\n")
+    assert prepare(tmp_path, None, None, None) == found
+
+
+def test_a_relative_folder_may_begin_like_a_uri(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    (data := Path("file:y")).mkdir()
+    datafile.prepare(data / datafile.FILE, Identity("c", 1, "paxos", (1,), 1))
+    assert [path.name for path in tmp_path.iterdir()] == ["file:y"]
+
+
 def test_a_power_cut_while_a_node_is_replaced_leaves_the_old_configuration_or_the_new(tmp_path: Path) -> None:
     root = tmp_path / "disk"
     path = with_data(root, 3, 1, 3).path
     before = path.read_text()
     disk = Disk(root)
-    program = "import sys, pathlib; from paxoskv.server import launcher; launcher.replace(pathlib.Path(sys.argv[1]), 2)"
+    program = (
+        "import sys, pathlib; from paxoskv.server.launcher import replace; replace(pathlib.Path(sys.argv[1]), [2])"
+    )
     shim = compiled_shim(power_cut.SOURCE.read_text(), tmp_path)
     assert disk.run(shim, [sys.executable, "-c", program, str(root)]) == 0
     after = path.read_text()
@@ -139,7 +174,7 @@ def test_what_cannot_be_replaced_is_refused_before_anything_is_changed(tmp_path:
 
     def objection(number: int) -> str:
         with pytest.raises(ConfigurationError) as refused:
-            launcher.replace(tmp_path, number)
+            launcher.replace(tmp_path, [number])
         assert found.path.read_text() == before
         return str(refused.value)
 
