@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final, cast
 
+from paxoskv.core.address import Address
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, PUT, SETRANGE, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
@@ -685,4 +686,4 @@ def _finished(_results: list[Result], _protocol: int) -> bytes:
 
 
 def _address(name: object) -> str:
-    return f"{name[0]}:{name[1]}" if isinstance(name, tuple) else "?"
+    return str(Address(name[0], name[1])) if isinstance(name, tuple) else "?"

@@ -20,7 +20,7 @@ from paxoskv.net.unread import Unread
 from paxoskv.redis import connection as connections
 from paxoskv.redis.commands import keyspace
 from paxoskv.redis.commands.table import One, Plan
-from paxoskv.redis.connection import RedisConnection, has_hung_up
+from paxoskv.redis.connection import RedisConnection, _address, has_hung_up
 from paxoskv.redis.line import CALLS_SHARED, COMMANDS_A_ROUND
 from paxoskv.redis.session import Sessions
 
@@ -157,6 +157,10 @@ async def door() -> AsyncIterator[Door]:
     await door.start()
     yield door
     await door.stop()
+
+
+def test_addresses_are_written_as_redis_writes_them() -> None:
+    assert [_address(name) for name in (("127.0.0.1", 7), ("::1", 7, 0, 0))] == ["127.0.0.1:7", "[::1]:7"]
 
 
 async def solo(door: Door, command: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
