@@ -21,6 +21,7 @@ from paxoskv.check import checker
 from paxoskv.check.checker import check
 from paxoskv.check.formats import read, write
 from paxoskv.check.gaps import moves
+from paxoskv.check.gaps.walk import Walk
 from paxoskv.check.history import History, Operation
 from paxoskv.check.normal import NormalForm
 from paxoskv.check.search import Search
@@ -138,6 +139,23 @@ def test_neither_a_file_nor_another_order_of_its_lines_changes_a_verdict() -> No
         rng.shuffle(lines)
         again = read(io.BytesIO("".join(lines).encode()))
         assert check(again).verdict is check(history).verdict, seed
+
+
+def test_no_gap_of_a_right_history_is_shown_to_be_impossible(monkeypatch: pytest.MonkeyPatch) -> None:
+    """That is tried only where a guess has failed, which in short histories it hardly does."""
+    find_order = Walk.find_order
+
+    def and_try_every_gap(walk: Walk) -> list[int]:
+        order = find_order(walk)
+        for gap in range(len(walk._numbers)):
+            walk._proof.of_one_gap(gap)
+        return order
+
+    monkeypatch.setattr(Walk, "find_order", and_try_every_gap)
+    for seed in range(1500):
+        rng = random.Random(seed)
+        history = random_history(rng, replace(random_shape(rng), versions=1.0, spoilt=0, defect=""))
+        assert check(history).verdict is not Verdict.ILLEGAL, seed
 
 
 def test_a_refused_delete_is_not_taken_for_one_that_took_effect() -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from paxoskv.check.gaps import explain
 from paxoskv.check.gaps.layout import Layout
 from paxoskv.check.gaps.moves import Moves
-from paxoskv.check.gaps.parts import Antichain, Configuration
+from paxoskv.check.gaps.parts import Antichain, Configuration, Loose
 from paxoskv.check.history import DELETE, Value
 from paxoskv.check.normal import NOT_SEEN
 from paxoskv.check.semantics import REFUSED, effect
@@ -39,12 +39,18 @@ class Proof:
             if loose.low <= gap <= loose.high and loose.high - loose.low <= _GAPS_MAX:
                 for each in range(loose.low, loose.high + 1):
                     relaxed = self._relax(each)
-                    if relaxed is None or (
-                        any(value is not None for value in relaxed[0]) if loose.is_delete else None in relaxed[0]
-                    ):
+                    if relaxed is None or self._suits(loose, relaxed[0]):
                         break
                 else:
                     explain.stuck(self._chain, self._layout.members(loose.low), loose)
+
+    def _suits(self, loose: Loose, contents: list[Value]) -> bool:
+        """Whether it can have found one of these."""
+        if not loose.is_delete:
+            return None in contents
+        # One whose store does not tell may have found nothing.
+        tells = self._columns.results[loose.row] is not None or self._columns.conditions[loose.row] is not None
+        return not tells or any(value is not None for value in contents)
 
     def _relax(self, gap: int) -> tuple[list[Value], bool] | None:
         """What a key can at most have held in a gap, and whether the gap can be left, if every delete and every unknown
