@@ -36,7 +36,7 @@ from paxoskv.storage.membership import Membership
 FILE = "paxoskv.db"
 JOURNAL = "paxoskv.journal"
 LOCK = "lock"
-FORMAT = 8
+FORMAT = 9
 APPLICATION_ID = 0x50584B56
 """`PXKV`, in the header of the file, so that a stranger's SQLite file is told from ours."""
 PAGE_BYTES = 4096
