@@ -32,6 +32,8 @@ READY_S_MAX: Final = 180.0
 journal took more than a minute."""
 STOP_S_MAX: Final = 20.0
 CONFIG_NAME: Final = "cluster.toml"
+BEGUN_NAME: Final = ".begun"
+"""Beside it, once a node has had data: a cluster that has lost all of it does not look like a new one."""
 # What is one node's own, and must not come to all of them by the environment.
 _ONE_NODE_VARIABLES: Final = frozenset(
     "PAXOSKV_" + name
@@ -69,7 +71,7 @@ def prepare(folder: Path, nodes: int | None, base_port: int | None, mode: str | 
     # One that takes another's place may not have been started yet.
     lost = [number for number in missing if found.epoch == 1 or _log_path(found, number).exists()]
     # Where none has any, the first start may have failed.
-    if lost and (len(missing) < len(found.nodes) or any(_was_ready(found, number) for number in lost)):
+    if lost and (len(missing) < len(found.nodes) or (folder / BEGUN_NAME).exists()):
         raise ConfigurationError(
             f"the data of node {' and '.join(map(str, lost))} is gone from {folder}, and an empty disk under an old id "
             f"would break the promises that it made; bring the folder back, or {_way_out(found, lost)}"
@@ -87,15 +89,6 @@ def _way_out(found: ClusterConfig, lost: Collection[int]) -> str:
 
 def _majority_stays(found: ClusterConfig, lost: Collection[int]) -> bool:
     return 2 * len(lost) < len(found.nodes)
-
-
-def _was_ready(configuration: ClusterConfig, number: int) -> bool:
-    """Whether the node's log says that it has served."""
-    try:
-        with _log_path(configuration, number).open("rb") as log:
-            return any(b"event=ready" in line for line in log)
-    except OSError:
-        return False
 
 
 def check_is_as_asked(found: ClusterConfig, nodes: int | None, base_port: int | None, mode: str | None) -> None:
@@ -313,6 +306,8 @@ class LocalCluster:
             if time.monotonic() - began > timeout_s:
                 raise ConfigurationError(f"node {number} is not ready after {timeout_s:.0f} s; see {node.log_path}")
             time.sleep(0.01)
+        with contextlib.suppress(OSError):  # A full disk is no reason not to serve.
+            self.config.path.with_name(BEGUN_NAME).touch()
         return time.monotonic() - began
 
     def start_all(self) -> None:

@@ -17,6 +17,7 @@ from cli.conftest import PROGRAM, program
 from harness.processes import running_cluster, started
 
 import paxoskv.sync
+from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import config
 from paxoskv.server.launcher import answers, free_base_port, prepare
 
@@ -102,6 +103,14 @@ def test_a_signal_without_a_name_ends_one_node_and_not_all(tmp_path: Path) -> No
         os.kill(pid, signal.SIGRTMIN + 1)
         assert f"killed by signal {signal.SIGRTMIN + 1}; the others go on" in cluster.until("node 2 was")
         assert cluster.end()[0] == 0
+
+
+def test_a_cluster_that_has_lost_all_its_data_does_not_begin_empty(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, nodes=1):
+        pass
+    shutil.rmtree(tmp_path / "node-1")
+    with pytest.raises(ConfigurationError, match="the data of node 1 is gone"):
+        prepare(tmp_path, None, None, None)
 
 
 def test_a_replacement_with_a_wrong_option_changes_nothing(tmp_path: Path) -> None:

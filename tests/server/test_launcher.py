@@ -129,7 +129,7 @@ def test_where_no_majority_is_left_nothing_is_replaced_or_begun_anew(
     tmp_path: Path, nodes: int, left: tuple[int, ...]
 ) -> None:
     lost = sorted(set(with_data(tmp_path, nodes, *left).nodes) - set(left))
-    (tmp_path / f"node-{lost[0]}.log").write_text("level=info event=ready\n")
+    (tmp_path / launcher.BEGUN_NAME).touch()
     assert "give another --dir to begin anew: no majority" in refusal(tmp_path)
     with pytest.raises(ConfigurationError, match="no majority"):
         launcher.replace(tmp_path, lost)
