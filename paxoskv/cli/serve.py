@@ -84,7 +84,7 @@ class Size(click.ParamType[int]):
 @click.option(
     "--operations-max",
     # Each may need two of the steps that a ballot has, and operations of one key come from all nodes.
-    # One Redis command of many keys has as many under way as the least.
+    # With fewer than 1,024, a Redis command of many keys would fail half done on a node that is idle.
     type=click.IntRange(1024, STEP_MAX // 8),
     metavar="N",
     default=65_536,

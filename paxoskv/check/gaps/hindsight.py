@@ -19,7 +19,7 @@ def hindsight(chain: "Chain", layout: Layout) -> list[bytes | None]:
     columns, seen, numbers = chain.columns, chain.seen, chain.numbers
     only_appends = all(each.kind == APPEND for each in layout.classes)
     reserved = {each.only_for: each.rows[0] for each in layout.classes}
-    swaps = _Swaps(layout)
+    unknown_cas = _UnknownCas(layout)
     following: Value = None
     found: list[bytes | None] = [None]
     for position in range(len(numbers) - 1, 0, -1):
@@ -29,7 +29,7 @@ def hindsight(chain: "Chain", layout: Layout) -> list[bytes | None]:
         if kind == APPEND:
             added, length = columns.arguments[row], columns.results[row]
             before = _before(seen.get(number, following), added, length, number in seen)
-            following = before or _before(swaps.replaced_by(following), added, length, False)
+            following = before or _before(unknown_cas.replaced_by(following), added, length, False)
         elif kind == INCR:
             result, amount = columns.results[row], columns.arguments[row]
             following = text_of(result - amount) if isinstance(result, int) and isinstance(amount, int) else None
@@ -43,7 +43,7 @@ def hindsight(chain: "Chain", layout: Layout) -> list[bytes | None]:
     return found
 
 
-class _Swaps:
+class _UnknownCas:
     """Unknown cas: where one has taken effect, its condition tells what was there."""
 
     def __init__(self, layout: Layout) -> None:
