@@ -6,7 +6,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos.chain import PREPARING, Chain, Flight
-from paxoskv.paxos.messages import Evaluated, Proposals, RelayItem
+from paxoskv.paxos.messages import Evaluated, Proposals
 from paxoskv.paxos.records import Record
 
 # How a batch and the own acceptor go together.
@@ -80,15 +80,13 @@ class SoloPrepares:
 class SoloRelays:
     """The solo operations that one turn has relayed to one peer."""
 
-    __slots__ = ("bytes", "deadline", "numbers", "peer", "sent_at", "unsent")
+    __slots__ = ("deadline", "numbers", "peer", "sent_at")
 
     def __init__(self, peer: int, now: float) -> None:
         self.peer = peer
         self.sent_at = now
         self.numbers: dict[Record, int] = {}
         """Of the relays that have neither an answer nor a chain."""
-        self.unsent: list[RelayItem] = []
-        self.bytes = 0
         self.deadline = _NEVER
         """The first of the operations'."""
 

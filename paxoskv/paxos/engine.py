@@ -36,6 +36,8 @@ from paxoskv.paxos.messages import (
     Pages,
     Promised,
     Proposals,
+    PutAnswers,
+    PutRelays,
     Reads,
     Refusal,
     Refused,
@@ -145,6 +147,8 @@ class PaxosEngine:
             Registers: self._on_registers,
             Relays: self._on_relays,
             RelayAnswers: self._on_relay_answers,
+            PutRelays: self._on_put_relays,
+            PutAnswers: self._on_put_answers,
             Evaluations: self._on_evaluations,
             Pages: self._on_pages,
             Page: self._on_page,
@@ -355,6 +359,12 @@ class PaxosEngine:
 
     def _on_relay_answers(self, sender: int, message: Any) -> None:
         self.proposer.on_relay_answers(sender, message)
+
+    def _on_put_relays(self, sender: int, message: Any) -> None:
+        self.proposer.on_put_relays(sender, message)
+
+    def _on_put_answers(self, sender: int, message: Any) -> None:
+        self.proposer.on_put_answers(sender, message)
 
     def _on_evaluations(self, sender: int, message: Any) -> None:
         self.proposer.witness.on_evaluations(message)

@@ -4,7 +4,7 @@
 hears at once, so that it need not wait for a time-out.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 from paxoskv.core.operations import Operation
@@ -39,28 +39,19 @@ class Holder:
         self._mail = mail
         self._chains = chains
 
-    def on_relays(
-        self, sender: int, items: Iterable[RelayItem], takes_solo: Callable[[int, RelayItem, Record], bool]
-    ) -> None:
-        """Take those for keys that are held, or being prepared, at exactly their ballot. `takes_solo` is asked first
-        where a key has no chain."""
+    def on_relays(self, sender: int, items: Iterable[RelayItem]) -> None:
+        """Take those for keys that are held, or being prepared, at exactly their ballot."""
         chains, resident = self._chains.chains, self._records.resident
-        taken = 0
         for item in items:
             chain = chains.get(item.key)
             if chain is None and (record := resident.get(item.key)) is not None:
-                if takes_solo(sender, item, record):
-                    taken += 1
-                    continue
-                if record.solo is not None or (
-                    record.held and ballots.ballot_of(record.accepted) == record.promised == item.ballot
-                ):
+                is_held = record.held and ballots.ballot_of(record.accepted) == record.promised == item.ballot
+                if is_held or record.solo is not None:
                     chain = self._chains.open(item.key, record)
             if chain is None:
                 self._refuse(sender, item.number, item.key, item.ballot)
             else:
                 self.take(chain, item.ballot, RelayJob(sender, item.number, _operations_of(item)))
-        self._chains.counters["relays_taken"] += taken
 
     def take(self, chain: Chain, ballot: int, job: RelayJob) -> None:
         """Have the chain see to what was relayed to that ballot, if it is the chain's."""

@@ -47,6 +47,8 @@ from paxoskv.paxos.messages import (
     Accepted,
     Promised,
     Proposals,
+    PutAnswers,
+    PutRelays,
     Refusal,
     Refused,
     RelayAnswers,
@@ -165,11 +167,21 @@ class Proposer:
     def on_relays(self, sender: int, message: Relays) -> None:
         """Operations of another node, for keys that it takes to be held here."""
         self.solos.relays.wants_keys(sender)
-        self._holder.on_relays(sender, message.items, self.solos.takes_relay)
+        self._holder.on_relays(sender, message.items)
+
+    def on_put_relays(self, sender: int, message: PutRelays) -> None:
+        """The same of plain puts, which mostly need no chain."""
+        self.solos.relays.wants_keys(sender)
+        self._holder.on_relays(sender, self.solos.take_relays(sender, message, self._records.resident))
 
     def on_relay_answers(self, sender: int, message: RelayAnswers) -> None:
         """Results of what this node has relayed, or NotHolder."""
-        self.relaying.on_answers(sender, self.solos.relays.on_answers(sender, message.items))
+        self.solos.relays.expect(sender, message.items)
+        self.relaying.on_answers(sender, message.items)
+
+    def on_put_answers(self, sender: int, message: PutAnswers) -> None:
+        """Plain puts that this node has relayed are chosen."""
+        self.relaying.on_answers(sender, self.solos.relays.on_answers(sender, message))
 
     def on_accepted(self, sender: int, message: Accepted) -> bool:
         """Count a replica's acknowledgement. False when the number is not one of ours."""

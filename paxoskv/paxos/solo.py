@@ -13,6 +13,7 @@ In a crowded node operations meet on their keys by chance, and chains for them w
 second one waits for the first, as if it had come later (`Record.follower`). With a third the key is a hot one.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final, Protocol
 
@@ -38,7 +39,7 @@ from paxoskv.paxos.chain import HOLDING, PREPARING, Chain, Flight, RelayJob, ent
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.holder import Holder
 from paxoskv.paxos.initial import InitialBallots
-from paxoskv.paxos.messages import Promised, RelayAnswer, RelayAnswers, RelayItem
+from paxoskv.paxos.messages import Promised, PutAnswers, PutRelays, RelayItem, put_relay
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.relaying import Relaying
 from paxoskv.paxos.solo_relays import SoloRelaying
@@ -105,27 +106,28 @@ class SoloOperations:
         self._turn.counters["followers"] += 1
         return True
 
-    def takes_relay(self, sender: int, item: RelayItem, record: Record) -> bool:
-        """Take a plain put that is exposed for the first time, for a key that has no chain, without making one."""
-        entry, context = item.operations[0], self._context
-        if (
-            len(item.operations) > 1
-            or entry.kind != PUT
-            or entry.condition is not None
-            or entry.expiry
-            or not entry.exposed == item.ballot == record.promised
-            or item.ballot & ballots.NODE_MAX != context.node
+    def take_relays(self, sender: int, message: PutRelays, resident: dict[bytes, Record]) -> list[RelayItem]:
+        """Take those that need no chain, since their keys are held at their ballots and have none; the others."""
+        context = self._context
+        node, deadline = context.node, context.now + context.timing.patience_s_max
+        others: list[RelayItem] = []
+        for number, key, ballot, operation_number, value in zip(
+            message.numbers, message.keys, message.ballots, message.operations, message.values, strict=True
         ):
-            return False
-        deadline = context.now + context.timing.patience_s_max
-        operation = Operation(PUT, record.key, entry.argument, None, deadline, item.number, entry.expiry)
-        operation.origin, operation.number, operation.exposed = sender, entry.number, entry.exposed
-        if not record.held or record.solo is not None:
-            return self.follows(operation, record)
-        record.solo = operation
-        record.busy = True
-        self.arrived.append(record)
-        return True
+            record = resident.get(key)
+            if record is not None and ballot == record.promised and ballot & ballots.NODE_MAX == node:
+                operation = Operation(PUT, record.key, value, None, deadline, number)
+                operation.origin, operation.number, operation.exposed = sender, operation_number, ballot
+                if record.held and record.solo is None:
+                    record.solo = operation
+                    record.busy = True
+                    self.arrived.append(record)
+                    continue
+                if self.follows(operation, record):
+                    continue
+            others.append(put_relay(number, key, ballot, operation_number, value))
+        self._turn.counters["relays_taken"] += len(message.keys) - len(others)
+        return others
 
     def _ended(self, record: Record) -> None:
         """The solo operation is answered: on with its follower."""
@@ -329,7 +331,7 @@ class SoloOperations:
         solos, batch.solo_steps = batch.solo_steps, None
         assert solos is not None
         context = self._context
-        relayed: dict[int, list[RelayAnswer]] = {}
+        relayed: defaultdict[int, dict[int, int]] = defaultdict(dict)
         for record, (operation, version, _, result) in solos.rows.items():
             if record.solo is not operation:
                 continue
@@ -342,11 +344,11 @@ class SoloOperations:
             record.held = record.accepted == version and record.promised == version >> ballots.STEP_BITS
             if operation.origin:
                 assert type(operation.reply) is int
-                relayed.setdefault(operation.origin, []).append(RelayAnswer(operation.reply, 0, 0, (result,)))
+                relayed[operation.origin][operation.reply] = version
             else:
                 context.answer(operation, result)
-        for origin, answers in relayed.items():
-            context.send(origin, RelayAnswers(tuple(answers)))
+        for origin, versions in relayed.items():
+            context.send(origin, PutAnswers(tuple(versions), tuple(versions.values())))
 
     def give_chains(self, records: Iterable[Record]) -> None:
         """To the solo operations on these keys, as far as there are any."""

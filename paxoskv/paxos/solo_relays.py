@@ -11,12 +11,13 @@ Like other solo operations they get a chain as soon as anything else happens.
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from paxoskv.core.operations import OK, PUT
+from paxoskv.core.operations import OK
+from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.batch import SoloRelays
 from paxoskv.paxos.chain import Chain, is_plain_put
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import RelayAnswer, RelayedOperation, RelayItem, Relays
+from paxoskv.paxos.messages import PutAnswers, PutRelays, RelayAnswer, put_answer
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.relaying import Relaying
 from paxoskv.paxos.relays import MESSAGE_BYTES_MAX, OPERATION_BYTES
@@ -73,17 +74,29 @@ class SoloRelaying:
 
     def relay(self, records: list[Record]) -> list[Record]:
         """Relay the solo operations on these keys, as far as they are better off at their holders; the others."""
-        context = self._context
-        sending = {peer: SoloRelays(peer, context.now) for peer in self._holders()}
-        if not sending:
-            return records
         others: list[Record] = []
+        by_holder: dict[int, list[Record]] = {peer: [] for peer in self._holders()}
+        if not by_holder:
+            return records
+        for record in records:
+            by_holder.get(record.promised & ballots.NODE_MAX, others).append(record)
+        for peer, theirs in by_holder.items():
+            if theirs:
+                self._relay_to(peer, theirs, others)
+        for counter in ("relays_sent", "solo_relays"):
+            self._counters[counter] += len(records) - len(others)
+        return others
+
+    def _relay_to(self, peer: int, records: list[Record], others: list[Record]) -> None:
+        """In one message. What is not relayed is added to `others`."""
+        context = self._context
+        solos = SoloRelays(peer, context.now)
+        room = MESSAGE_BYTES_MAX
+        rows: list[tuple[int, bytes, int, int, bytes]] = []
         for record in records:
             operation, ballot = record.solo, record.promised
-            solos = sending.get(ballot & ballots.NODE_MAX)
             if (
-                solos is None
-                or operation is None
+                operation is None
                 or operation.number
                 or not is_plain_put(operation)
                 or record.accepted - (ballot << ballots.STEP_BITS) >= STEPS_MAX
@@ -93,10 +106,10 @@ class SoloRelaying:
             key, value = record.key, operation.argument
             assert type(value) is bytes
             size = len(key) + len(value) + OPERATION_BYTES
-            if solos.bytes + size > MESSAGE_BYTES_MAX:
+            if size > room:
                 others.append(record)
                 continue
-            solos.bytes += size
+            room -= size
             operation.number = context.next_operation()
             operation.exposed = ballot
             number = solos.numbers[record] = context.next_batch()
@@ -104,42 +117,43 @@ class SoloRelaying:
             record.solos = solos
             if operation.deadline < solos.deadline:
                 solos.deadline = operation.deadline
-            relayed = RelayedOperation(operation.number, ballot, PUT, value, None, operation.expiry)
-            solos.unsent.append(RelayItem(number, key, ballot, (relayed,)))
-        for peer, solos in sending.items():
-            if solos.unsent:
-                context.send(peer, Relays(tuple(solos.unsent)))
-                solos.unsent = []
-                self.on_their_way.append(solos)
-        for counter in ("relays_sent", "solo_relays"):
-            self._counters[counter] += len(records) - len(others)
-        return others
+            rows.append((number, key, ballot, operation.number, value))
+        if rows:
+            context.send(peer, PutRelays(*zip(*rows, strict=True)))
+            self.on_their_way.append(solos)
 
-    def on_answers(self, sender: int, answers: Iterable[RelayAnswer]) -> list[RelayAnswer]:
-        """End what went well; the other answers, which are to chains by now."""
+    def on_answers(self, sender: int, message: PutAnswers) -> list[RelayAnswer]:
+        """End those that have no chain; the answers to the others."""
         context = self._context
         others: list[RelayAnswer] = []
+        for number, version in zip(message.numbers, message.versions, strict=True):
+            record = self._records.get(number)
+            if record is None:
+                others.append(put_answer(number, version))
+                continue
+            solos, operation = record.solos, record.solo
+            assert type(solos) is SoloRelays
+            assert operation is not None
+            if solos.peer == sender:
+                del self._records[number], solos.numbers[record]
+                context.answer(operation, Result(OK, None, version))
+                self._ended(record)
+        return others
+
+    def expect(self, sender: int, answers: Iterable[RelayAnswer]) -> None:
+        """Have chains for those of which the holder has more to say than `PutAnswers` can, or had a chain itself."""
         for answer in answers:
             record = self._records.get(answer.number)
             if record is None:
-                others.append(answer)
                 continue
-            solos, operation, results = record.solos, record.solo, answer.results
+            solos, operation = record.solos, record.solo
             assert type(solos) is SoloRelays
             assert operation is not None
-            if solos.peer != sender:
-                continue
-            if answer.promised or len(results) != 1 or results[0].status != OK or results[0].value is not None:
+            if solos.peer == sender:
                 if answer.promised == operation.exposed:
                     # Nobody took it. So it is with all keys after a restart, and with those that have left memory.
                     self._avoid(sender)
                 self._open(record.key, record)
-                others.append(answer)
-                continue
-            del self._records[solos.numbers.pop(record)]
-            context.answer(operation, results[0])
-            self._ended(record)
-        return others
 
     def _avoid(self, peer: int) -> None:
         context = self._context

@@ -35,12 +35,15 @@ from paxoskv.paxos.messages import (
     Message,
     Promised,
     Proposals,
+    PutAnswers,
+    PutRelays,
     Reads,
     Refused,
     Registers,
     RelayAnswers,
     Relays,
     Versions,
+    spelled_out,
 )
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.reader import KeyRead, ReadBatch, Reader
@@ -55,8 +58,8 @@ from paxoskv.wire import paxos, peer
 if TYPE_CHECKING:
     from paxoskv.sim.world import World
 
-_REQUESTS: Final = (Proposals, Reads, Fetches, Relays, Forgets)
-_ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, RelayAnswers, Forgotten)
+_REQUESTS: Final = (Proposals, Reads, Fetches, Relays, PutRelays, Forgets)
+_ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, RelayAnswers, PutAnswers, Forgotten)
 
 # Attributes that nothing depends on which can still happen, and those by which the parts of an engine know each other.
 # Batches in flight know their set of replicas, and there is only one; effects are empty between turns; memory is large
@@ -246,6 +249,8 @@ class _Shape:
     def _part(self, message: Message) -> tuple[Any, ...]:
         if isinstance(message, Evaluations):
             return (_kind(message), _plain(message.items))
+        if isinstance(message, PutRelays | PutAnswers):
+            return (_kind(message), self._part(spelled_out(message)))
         requester = self.source if isinstance(message, _REQUESTS) else self.target
         if isinstance(message, Fetches | Registers | Relays | RelayAnswers):
             self.numbers += [(requester, item.number) for item in message.items]

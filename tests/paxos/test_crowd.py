@@ -8,7 +8,7 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Timing
-from paxoskv.paxos.messages import Proposals, RelayAnswers, Relays
+from paxoskv.paxos.messages import Proposals, PutAnswers, PutRelays, RelayAnswers
 from paxoskv.paxos.solo_relays import STEPS_MAX
 
 KEY = b"k"
@@ -56,7 +56,7 @@ def test_a_put_goes_to_the_holder_and_takes_no_chain_at_either_end() -> None:
     cluster = shared()
     operation = put(b"a")
     cluster.submit(2, operation)
-    assert sent(cluster, 2) == {Relays}
+    assert sent(cluster, 2) == {PutRelays}
     cluster.exchange(1, 2, 3)
     record = cluster.engine(1).records.resident[KEY]
     result = cluster.result(operation)
@@ -65,6 +65,42 @@ def test_a_put_goes_to_the_holder_and_takes_no_chain_at_either_end() -> None:
     assert [cluster.engine(node).proposer.counters["solos_given_chains"] for node in (1, 2)] == [0, 0]
     assert not cluster.engine(2).records.resident[KEY].busy
     assert value(cluster) == b"a"
+
+
+def test_each_put_of_a_message_is_answered_with_its_own_version() -> None:
+    cluster = shared()
+    done(cluster, 1, put(b"a step ahead of the other key"))
+    both = [put(b"a"), put(b"b", b"other")]
+    cluster.submit(2, *both)
+    assert len(cluster.of(2, 1, PutRelays)) == 1
+    cluster.exchange(1, 2, 3)
+    resident = cluster.engine(1).records.resident
+    assert [result and result.version for result in map(cluster.result, both)] == [
+        resident[operation.key].accepted for operation in both
+    ]
+
+
+@pytest.mark.parametrize("node", [1, 2], ids=["at the holder", "at the origin"])
+def test_a_put_that_gets_a_chain_at_one_end_alone_is_answered_without_a_takeover(node: int) -> None:
+    cluster = shared()
+    operation = put(b"a")
+    cluster.submit(2, operation)
+    cluster.deliver(*cluster.of(2, 1))
+    cluster.submit(node, *[Operation(operations.APPEND, KEY, text, deadline=LATER) for text in (b"b", b"c")])
+    assert cluster.engine(node).proposer.counters["solos_given_chains"] == 1
+    cluster.exchange(1, 2, 3)
+    assert is_ok(cluster, operation)
+    assert (holder(cluster), value(cluster)) == (1, b"abc")
+
+
+def test_only_who_was_asked_answers() -> None:
+    cluster = shared()
+    operation = put(b"a")
+    cluster.submit(2, operation)
+    [relay] = cluster.of(2, 1)
+    assert isinstance(relay.message, PutRelays)
+    cluster.engine(2).receive(3, [PutAnswers(relay.message.numbers, (1,))], cluster.now)
+    assert not operation.done
 
 
 def test_who_is_not_crowded_depends_on_nobody() -> None:
@@ -155,7 +191,7 @@ def test_nothing_more_goes_to_who_does_not_know_that_it_holds_its_keys() -> None
     cluster.deliver(*cluster.of(2, 1))
     cluster.deliver(*cluster.of(1, 2))
     cluster.submit(2, put(b"a", b"other"))
-    assert Relays not in sent(cluster, 2)
+    assert PutRelays not in sent(cluster, 2)
 
 
 def test_a_relay_that_comes_twice_takes_effect_once() -> None:
@@ -193,7 +229,7 @@ def test_what_a_former_incarnation_has_relayed_is_not_answered(follows: bool) ->
     cluster.crash(2)
     cluster.restart(2)
     cluster.exchange(1, 3)
-    assert not cluster.of(1, 2, RelayAnswers)
+    assert not cluster.of(1, 2, RelayAnswers) + cluster.of(1, 2, PutAnswers)
 
 
 def test_a_second_operation_waits_for_the_first_and_a_third_makes_a_chain_of_all() -> None:
