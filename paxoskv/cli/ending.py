@@ -37,9 +37,11 @@ def run_until_sigterm(main: Coroutine[Any, Any, T]) -> T:
 
     def on_terminate(number: int, frame: object) -> None:
         task = tasks.pop() if tasks else None
-        if task is None:
+        if task is None or task.done():
             raise KeyboardInterrupt
-        task.get_loop().call_soon_threadsafe(task.cancel)
+        # At once, since a task that awaits nothing more would end as if nothing had happened. The loop may be asleep.
+        task.cancel()
+        task.get_loop().call_soon_threadsafe(lambda: None)
 
     before = signal.signal(signal.SIGTERM, on_terminate)
     try:

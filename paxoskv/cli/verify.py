@@ -135,20 +135,17 @@ def verify(
         if not as_json:
             click.echo(f"{time.monotonic() - began:6.1f} s  {text}", err=True)
 
+    history = out / HISTORY_NAME
     try:
         recording = run_until_sigterm(record(plan, say))
-    except BaseException:
-        with contextlib.suppress(OSError):
-            out.rmdir()  # If nothing came of it: the next one may have the name.
-        raise
-    try:
         # Outside the loop, in which a signal only cancels a task at its next await.
         with ended_by_sigterm():
             report = judge(recording, say)
-    except KeyboardInterrupt:
-        click.echo(
-            f"not checked to its end; for a verdict: paxoskv check {shlex.quote(str(out / HISTORY_NAME))}", err=True
-        )
+    except BaseException as error:
+        if isinstance(error, KeyboardInterrupt) and history.exists():
+            click.echo(f"not checked to its end; for a verdict: paxoskv check {shlex.quote(str(history))}", err=True)
+        with contextlib.suppress(OSError):
+            out.rmdir()  # If nothing came of it: the next one may have the name.
         raise
     if as_json:
         click.echo(json.dumps(report.to_json()))

@@ -171,10 +171,33 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         say("interrupted; checking what was recorded so far")
     finally:
         busy = (time.process_time() - ran_s) / (min(time.monotonic(), until) - loaded_at)
-        if cluster is not None:
-            await asyncio.shield(asyncio.to_thread(cluster.stop_all))
-        for link in (links or {}).values():
-            await link.stop()
+        try:
+            # First, since a signal ends this at its next await.
+            _write_history(plan.out, recorder, adversary.incidents)
+        finally:
+            if cluster is not None:
+                await asyncio.shield(asyncio.to_thread(cluster.stop_all))
+            for link in (links or {}).values():
+                await link.stop()
+    if plan.trace:
+        say("merging the traces of the nodes")
+        _write_trace(plan.out, adversary.incidents)
+    return Recording(
+        plan,
+        mode,
+        recorder.history,
+        availability(adversary.incidents, clients.logs, recorder.began),
+        min(busy, 1.0),
+        unread,
+        adversary.unmended,
+        adversary.incidents,
+        interrupted,
+        began,
+    )
+
+
+def _write_history(out: Path, recorder: CallRecorder, incidents: Sequence[Incident]) -> None:
+    """With the faults. All of it or nothing: a part of a linearizable history need not be one."""
     history = recorder.history
     history.faults = [
         Fault(
@@ -184,26 +207,12 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
             incident.nodes[0] if len(incident.nodes) == 1 else None,
             incident.text,
         )
-        for incident in adversary.incidents
+        for incident in incidents
     ]
-    if plan.trace:
-        say("merging the traces of the nodes")
-        _write_trace(plan.out, adversary.incidents)
-    with (plan.out / HISTORY_NAME).open("w", encoding="utf-8") as file:
+    unfinished = out / f"{HISTORY_NAME}.part"
+    with unfinished.open("w", encoding="utf-8") as file:
         jsonl.write(history, file)
-    noticed = availability(adversary.incidents, clients.logs, recorder.began)
-    return Recording(
-        plan,
-        mode,
-        history,
-        noticed,
-        min(busy, 1.0),
-        unread,
-        adversary.unmended,
-        adversary.incidents,
-        interrupted,
-        began,
-    )
+    unfinished.replace(out / HISTORY_NAME)
 
 
 def judge(recording: Recording, say: Callable[[str], None]) -> Report:

@@ -79,29 +79,67 @@ def test_sigterm_has_what_was_recorded_so_far_written_and_judged(tmp_path: Path)
     assert (tmp_path / "out" / "history.jsonl").stat().st_size
 
 
-_ENDLESS_CHECK = """
+_SIGNALLED = """
 import os, signal, sys
 from paxoskv import check
+from paxoskv.check.formats import jsonl
 from paxoskv.cli import main
+from paxoskv.server.launcher import LocalCluster
+
+def signal_in(owner, name, times=1):
+    real = getattr(owner, name)
+
+    def signalled(*arguments, **options):
+        for _ in range(times):
+            os.kill(os.getpid(), int(sys.argv[1]))
+        return real(*arguments, **options)
+
+    setattr(owner, name, signalled)
 
 def endless(history, **options):
-    os.kill(os.getpid(), int(sys.argv[1]))
     while True:
         pass
 
 check.check = endless
-main(sys.argv[2:])
+eval(sys.argv[2])
+main(sys.argv[3:])
 """
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_check_that_takes_long_is_ended_by_one_signal_and_can_be_taken_up(tmp_path: Path, number: int) -> None:
-    options = ["verify", "--nodes", "1", "--duration", "0.5", "--faults", "none", "--out", str(tmp_path / "out")]
-    with started([sys.executable, "-c", _ENDLESS_CHECK, str(int(number)), *options], stderr=subprocess.PIPE) as process:
+def signalled(out: Path, number: int, when: str) -> str:
+    """What a verification says that has a signal then, and whose check would never end."""
+    options = ["verify", "--nodes", "1", "--duration", "0.5", "--faults", "none", "--out", str(out)]
+    command = [sys.executable, "-c", _SIGNALLED, str(int(number)), when, *options]
+    with started(command, stderr=subprocess.PIPE) as process:
         _, said = process.communicate(timeout=60)
     assert process.returncode == 130
-    assert f"paxoskv check {tmp_path / 'out' / 'history.jsonl'}" in str(said)
-    assert (tmp_path / "out" / "history.jsonl").stat().st_size
+    [node] = config.load(out / run.CLUSTER_NAME / "cluster.toml").nodes.values()
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection((node.client.host, node.client.port))
+    return str(said)
+
+
+@pytest.mark.parametrize(
+    ("number", "when"),
+    [
+        (signal.SIGINT, "signal_in(check, 'check')"),
+        (signal.SIGTERM, "signal_in(check, 'check')"),
+        (signal.SIGTERM, "signal_in(jsonl, 'write')"),
+        (signal.SIGINT, "signal_in(LocalCluster, 'stop_all')"),
+    ],
+)
+def test_one_signal_after_the_load_ends_it_and_the_check_can_be_taken_up(
+    tmp_path: Path, number: int, when: str
+) -> None:
+    history = tmp_path / "out" / run.HISTORY_NAME
+    assert f"paxoskv check {history}" in signalled(tmp_path / "out", number, when)
+    assert history.stat().st_size
+
+
+def test_a_part_of_a_history_is_not_left_for_a_whole_one(tmp_path: Path) -> None:
+    """Without the writes that its reads have seen, it would not be linearizable."""
+    assert "paxoskv check" not in signalled(tmp_path / "out", signal.SIGINT, "signal_in(jsonl, 'write', 2)")
+    assert not (tmp_path / "out" / run.HISTORY_NAME).exists()
 
 
 def test_a_folder_with_a_former_verification_is_left_alone(tmp_path: Path) -> None:
