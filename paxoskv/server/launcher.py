@@ -73,10 +73,16 @@ def prepare(folder: Path, nodes: int | None, base_port: int | None, mode: str | 
     # Where none has any, the first start may have failed.
     if lost and (len(missing) < len(found.nodes) or (folder / BEGUN_NAME).exists()):
         raise ConfigurationError(
-            f"the data of node {' and '.join(map(str, lost))} is gone from {folder}, and an empty disk under an old id "
+            f"the data of {_named(lost)} is gone from {folder}, and an empty disk under an old id "
             f"would break the promises that it made; bring the folder back, or {_way_out(found, lost)}"
         )
     return found
+
+
+def _named(numbers: Collection[int]) -> str:
+    """As in "node 3" and "nodes 1, 2 and 3"."""
+    *others, last = map(str, numbers)
+    return f"nodes {', '.join(others)} and {last}" if others else f"node {last}"
 
 
 def _way_out(found: ClusterConfig, lost: Collection[int]) -> str:
@@ -131,7 +137,7 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
                 f"the data of node {number} is there, and whole; if another node is to take its place all the same, "
                 f"remove {data}"
             )
-    named = f"node {' and '.join(map(str, lost))}"
+    named = _named(lost)
     if not _majority_stays(found, lost):
         raise ConfigurationError(f"{named} cannot be replaced; bring the folder back, or {_way_out(found, lost)}")
     for other in found.nodes.values():

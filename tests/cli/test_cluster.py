@@ -243,6 +243,9 @@ def test_the_lost_data_of_a_node_is_not_silently_begun_anew(tmp_path: Path) -> N
         cluster.until("all 3 nodes ready")
     shutil.rmtree(tmp_path / "node-3")
     assert f"the data of node 3 is gone from {tmp_path}" in refusal("--dir", str(tmp_path))
+    for number in (1, 2):
+        shutil.rmtree(tmp_path / f"node-{number}")
+    assert "the data of nodes 1, 2 and 3 is gone" in refusal("--dir", str(tmp_path))
 
 
 @pytest.mark.parametrize("arguments", [["--nodes", "0"], ["--nodes", "10"], ["--cache-bytes", "much"], []])
