@@ -21,6 +21,7 @@ from paxoskv.cli.serve import Size, serve
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record
+from paxoskv.redis.commands.table import WINDOW
 from paxoskv.server import config
 from paxoskv.server.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.storage import datafile
@@ -103,6 +104,14 @@ def test_nothing_runs_or_is_judged_without_its_asserts(command: str, file: Path)
     assert (done.returncode, done.stdout) == (2, "")
     assert "refuses to run under python -O: its invariants are asserts; drop the -O\n" in done.stderr
     assert not (file.parent / "node-1").exists()
+
+
+def test_a_node_has_room_for_a_step_of_any_redis_command(file: Path) -> None:
+    """With less, an MSET would fail half done on a node that is idle."""
+    command = [*PROGRAM, "serve", "--config", str(file), "--node", "1", "--operations-max", str(WINDOW - 1)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 2
+    assert "--operations-max" in done.stderr
 
 
 def test_every_option_is_an_environment_variable_of_its_name() -> None:
