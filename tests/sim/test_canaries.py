@@ -54,9 +54,9 @@ BEGIN = {
     "an initial ballot begins twice": 27,
     "a scan is blind for what storage does not have": 13,
     "a scan is blind for what is new since it began": 13,
-    "promise not persisted": 505,
+    "promise not persisted": 1278,
     "no lineage for puts that are relayed without a chain": 160,
-    "a relay that has waited goes on from a key that is held no more": 51,
+    "a relay that has waited goes on from a key that is held no more": 64,
     "no lineage in a takeover": 6,
     "a scan shows what a minority has": 8,
 }
