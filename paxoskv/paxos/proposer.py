@@ -176,12 +176,11 @@ class Proposer:
 
     def on_relay_answers(self, sender: int, message: RelayAnswers) -> None:
         """Results of what this node has relayed, or NotHolder."""
-        self.solos.relays.expect(sender, message.items)
-        self.relaying.on_answers(sender, message.items)
+        self.relaying.on_answers(sender, self.solos.relays.on_answers(sender, message.items))
 
     def on_put_answers(self, sender: int, message: PutAnswers) -> None:
         """Plain puts that this node has relayed are chosen."""
-        self.relaying.on_answers(sender, self.solos.relays.on_answers(sender, message))
+        self.relaying.on_answers(sender, self.solos.relays.on_chosen(sender, message.numbers, message.versions))
 
     def on_accepted(self, sender: int, message: Accepted) -> bool:
         """Count a replica's acknowledgement. False when the number is not one of ours."""

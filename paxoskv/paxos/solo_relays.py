@@ -8,7 +8,7 @@ lineage tells all (5), so that nothing is lost where the holder does not answer 
 Like other solo operations they get a chain as soon as anything else happens.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from paxoskv.core.operations import OK
@@ -17,7 +17,7 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.batch import SoloRelays
 from paxoskv.paxos.chain import Chain, is_plain_put
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import PutAnswers, PutRelays, RelayAnswer, put_answer
+from paxoskv.paxos.messages import PutRelays, RelayAnswer, put_answer
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.relaying import Relaying
 from paxoskv.paxos.relays import MESSAGE_BYTES_MAX, OPERATION_BYTES
@@ -122,11 +122,11 @@ class SoloRelaying:
             context.send(peer, PutRelays(*zip(*rows, strict=True)))
             self.on_their_way.append(solos)
 
-    def on_answers(self, sender: int, message: PutAnswers) -> list[RelayAnswer]:
-        """End those that have no chain; the answers to the others."""
+    def on_chosen(self, sender: int, numbers: Sequence[int], versions: Sequence[int]) -> list[RelayAnswer]:
+        """The puts of these relays are chosen. End those that have no chain; the answers to the others."""
         context = self._context
         others: list[RelayAnswer] = []
-        for number, version in zip(message.numbers, message.versions, strict=True):
+        for number, version in zip(numbers, versions, strict=True):
             record = self._records.get(number)
             if record is None:
                 others.append(put_answer(number, version))
@@ -140,20 +140,27 @@ class SoloRelaying:
                 self._ended(record)
         return others
 
-    def expect(self, sender: int, answers: Iterable[RelayAnswer]) -> None:
-        """Have chains for those of which the holder has more to say than `PutAnswers` can, or had a chain itself."""
+    def on_answers(self, sender: int, answers: Iterable[RelayAnswer]) -> list[RelayAnswer]:
+        """End what went well, though it had a chain at its holder; the other answers, which are to chains by now."""
+        others: list[RelayAnswer] = []
         for answer in answers:
             record = self._records.get(answer.number)
             if record is None:
-                continue
-            solos, operation = record.solos, record.solo
-            assert type(solos) is SoloRelays
-            assert operation is not None
-            if solos.peer == sender:
+                others.append(answer)
+            elif answer.results and answer == put_answer(answer.number, answer.results[0].version):
+                self.on_chosen(sender, (answer.number,), (answer.results[0].version,))
+            else:
+                solos, operation = record.solos, record.solo
+                assert type(solos) is SoloRelays
+                assert operation is not None
+                if solos.peer != sender:
+                    continue
                 if answer.promised == operation.exposed:
                     # Nobody took it. So it is with all keys after a restart, and with those that have left memory.
                     self._avoid(sender)
                 self._open(record.key, record)
+                others.append(answer)
+        return others
 
     def _avoid(self, peer: int) -> None:
         context = self._context

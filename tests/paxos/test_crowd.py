@@ -87,9 +87,10 @@ def test_a_put_that_gets_a_chain_at_one_end_alone_is_answered_without_a_takeover
     cluster.submit(2, operation)
     cluster.deliver(*cluster.of(2, 1))
     cluster.submit(node, *[Operation(operations.APPEND, KEY, text, deadline=LATER) for text in (b"b", b"c")])
-    assert cluster.engine(node).proposer.counters["solos_given_chains"] == 1
     cluster.exchange(1, 2, 3)
     assert is_ok(cluster, operation)
+    assert cluster.engine(node).proposer.counters["solos_given_chains"] == 1
+    assert cluster.engine(3 - node).proposer.counters["solos_given_chains"] == 0
     assert (holder(cluster), value(cluster)) == (1, b"abc")
 
 
