@@ -87,10 +87,11 @@ def cluster(
     if cache_bytes is not None:
         options += ["--cache-bytes", str(cache_bytes)]
     if trace is not None:
-        _make(trace)
         options += ["--trace", str(trace)]
     if replace:
         launcher.check_is_as_asked(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode)
+        if trace is not None:
+            _make(trace)  # Or it could fail when the nodes are replaced already.
         for old, new in launcher.replace(folder, replace).items():
             _say(
                 as_json,
@@ -112,6 +113,8 @@ def cluster(
     signal.signal(signal.SIGINT, on_signal)
     try:
         local.check_ports()
+        if trace is not None:
+            _make(trace)  # Not before: it may lie in the cluster's folder, which had to be empty.
     except ConfigurationError:
         if is_new:
             # Nothing was started on it, so another --base-port may be given for the same folder.

@@ -257,6 +257,13 @@ def test_bad_usage_exits_with_2(tmp_path: Path, arguments: list[str]) -> None:
     assert not (tmp_path / "data").exists()
 
 
+def test_traces_may_go_into_the_folder_of_a_new_cluster(tmp_path: Path) -> None:
+    folder, base = tmp_path / "data", str(free_base_port(1))
+    with running("--nodes", "1", "--dir", str(folder), "--base-port", base, "--trace", str(folder / "t")) as cluster:
+        cluster.until("all 1 nodes ready")
+    assert os.listdir(folder / "t") == ["node-1.jsonl"]
+
+
 def test_a_cluster_toml_of_ones_own_is_started_as_it_is(tmp_path: Path) -> None:
     base = free_base_port(1)
     text = config.render("mine", "paxos", [(5, f"127.0.0.1:{base + 1}", f"127.0.0.1:{base + 101}", "five")])
