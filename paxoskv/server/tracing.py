@@ -34,10 +34,11 @@ from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Storage
-from paxoskv.trace.events import VERSION, Events
+from paxoskv.trace.events import BEGINNING, VERSION, Events
 from paxoskv.wire import peer
 
 _KEYS_REMEMBERED: Final = 100_000
+_BEGINNING_BYTES: Final = 64
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
@@ -63,7 +64,7 @@ def _check_is_trace(path: Path) -> None:
     """Raises OSError where there is something that lines of a trace would spoil, such as a cluster.toml."""
     if path.is_file() and path.stat().st_size:
         with path.open("rb") as file:
-            if file.read(1) != b"{":
+            if not BEGINNING.match(file.read(_BEGINNING_BYTES)):
                 raise OSError(errno.EEXIST, "it is there, and no trace", str(path))
 
 

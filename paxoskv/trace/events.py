@@ -1,10 +1,13 @@
 """The events of a trace, and how they are written. Who drives an engine calls these."""
 
 import json
+import re
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 VERSION: Final = 1
+BEGINNING: Final = re.compile(rb'\{"t":[-+.e0-9]+,"e":"')
+"""Of every line that `Events` writes."""
 
 Fields = dict[str, Any]
 

@@ -126,18 +126,29 @@ def test_a_file_keeps_to_its_bound_and_what_is_new(tmp_path: Path) -> None:
     assert numbers == list(range(numbers[0], 1000))
 
 
-@pytest.mark.parametrize("torn", ["", '{"t":1,"e":"com', "{" * 10_000])
+@pytest.mark.parametrize("torn", ["", '{"t":1,"e":"com', '{"t":1e-09,"e":"' + "{" * 10_000])
 def test_a_line_that_a_killed_process_left_unfinished_is_cut_off(tmp_path: Path, torn: str) -> None:
     path = tmp_path / "trace.jsonl"
-    path.write_text('{"a":1}\n' + torn)
+    whole = '{"t":0.5,"e":"begin"}\n'
+    path.write_text(whole + torn)
     file = TraceFile(path, 1 << 20, lambda: None)
     file.write('{"b":2}')
     file.end_turn()
     file.close()
-    assert path.read_text() == '{"a":1}\n{"b":2}\n'
+    assert path.read_text() == whole + '{"b":2}\n'
     path.write_text(torn)
     TraceFile(path, 1 << 20, lambda: None).close()
     assert path.read_text() == ""
+
+
+@pytest.mark.parametrize("content", [b'{"precious": 1}', b'{"t":1,"value":2}\n', b"{\x9c\x01\x02PXKJ" + bytes(4096)])
+def test_what_only_begins_as_a_trace_does_is_left_as_it_is(tmp_path: Path, content: bytes) -> None:
+    """As does one journal in 256, which was cut off at its last line break."""
+    path = tmp_path / "precious"
+    path.write_bytes(content)
+    with pytest.raises(OSError, match="no trace"):
+        TraceFile(path, 1 << 20, lambda: None)
+    assert path.read_bytes() == content
 
 
 def test_a_full_disk_ends_the_trace_and_not_the_node(capfd: pytest.CaptureFixture[str]) -> None:
