@@ -4,7 +4,6 @@ import difflib
 import itertools
 import json
 import math
-import os
 import re
 import sys
 from collections.abc import Callable
@@ -124,9 +123,9 @@ def _print_value(options: dict[str, Any], value: bytes | None, fields: dict[str,
         sys.stdout.buffer.flush()
 
 
-def _absent(key: str, options: dict[str, Any]) -> None:
+def _absent(name: bytes, options: dict[str, Any]) -> None:
     if not options["as_json"]:
-        click.echo(f"{_line(os.fsencode(key))} is absent", err=True)
+        click.echo(f"{_line(name)} is absent", err=True)
     raise SystemExit(NOT_THERE)
 
 
@@ -186,7 +185,7 @@ def get(key: str, **options: Any) -> None:
         value, version = kv.get(name)
     _print_value(options, value, {"version": version, "found": value is not None})
     if value is None:
-        _absent(key, options)
+        _absent(name, options)
 
 
 @click.command(short_help="Set a key.", cls=_ValueCommand)
@@ -228,13 +227,13 @@ def expire(key: str, ttl: float, if_version: int | None, **options: Any) -> None
     (name,) = _arguments(key)
     with _client(options) as kv:
         version = kv.expire(name, ttl, if_version=if_version)
-    _print_lifetime_set(options, key, version)
+    _print_lifetime_set(options, name, version)
 
 
-def _print_lifetime_set(options: dict[str, Any], key: str, version: int) -> None:
+def _print_lifetime_set(options: dict[str, Any], name: bytes, version: int) -> None:
     _print(options, {"version": version, "found": version != 0}, str(version) if version else None)
     if not version:
-        _absent(key, options)
+        _absent(name, options)
 
 
 @click.command(short_help="Have a key live until it is deleted.")
@@ -251,7 +250,7 @@ def persist(key: str, if_version: int | None, **options: Any) -> None:
     (name,) = _arguments(key)
     with _client(options) as kv:
         version = kv.persist(name, if_version=if_version)
-    _print_lifetime_set(options, key, version)
+    _print_lifetime_set(options, name, version)
 
 
 @click.command(short_help="Print how long a key will live.")
@@ -273,9 +272,9 @@ def ttl(key: str, **options: Any) -> None:
         return
     _print(options, {"seconds": None, "found": seconds is not None})
     if seconds is None:
-        _absent(key, options)
+        _absent(name, options)
     if not options["as_json"]:
-        click.echo(f"{_line(os.fsencode(key))} does not expire", err=True)
+        click.echo(f"{_line(name)} does not expire", err=True)
     raise SystemExit(NOT_THERE)
 
 
@@ -344,7 +343,7 @@ def delete(key: str, if_version: int | None, **options: Any) -> None:
         found = kv.delete(name, if_version=if_version)
     _print(options, {"found": found})
     if not found:
-        _absent(key, options)
+        _absent(name, options)
 
 
 @click.command(short_help="Set a key if it has a certain value.", cls=_ValueCommand)

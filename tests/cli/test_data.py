@@ -82,6 +82,7 @@ def test_conditions_on_versions(paxoskv: Call) -> None:
 def test_what_is_absent_is_said_on_standard_error_and_exits_with_1(paxoskv: Call, command: str) -> None:
     result = paxoskv(command, "nowhere")
     assert (result.exit_code, result.stdout, result.stderr) == (NOT_THERE, "", "nowhere is absent\n")
+    assert paxoskv(command, "-", stdin=b"nowhere").stderr == "nowhere is absent\n"
     assert paxoskv(command, "no\udcffwhere").stderr == "no\\xffwhere is absent\n"
     result = paxoskv(command, "nowhere", "--json")
     assert result.exit_code == NOT_THERE
