@@ -20,7 +20,7 @@ from paxoskv.redis import replies
 from paxoskv.redis.commands import find
 from paxoskv.redis.commands.strings import answer_ok, answer_value
 from paxoskv.redis.commands.table import Call, Command, One, Plan, Refusal, failure, too_large, wrong_number
-from paxoskv.redis.commands.transactions import HEARD, NOT_CARRIED_OUT
+from paxoskv.redis.commands.transactions import HEARD, NOT_CARRIED_OUT, abort
 from paxoskv.redis.host import Host
 from paxoskv.redis.order import EXCLUSIVE, OPERATION_S_MAX, UNDER_WAY, Order
 from paxoskv.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
@@ -421,7 +421,10 @@ class RedisConnection(asyncio.Protocol):
                 return True
         except Refusal as refused:
             reason = str(refused)
-            if command and command[0].lower() in _HTTP:
+            name = command[0].lower() if command else b""
+            if name == b"exec" and len(command) > 1:
+                reason = abort(session, reason)
+            elif name in _HTTP:
                 # A browser was talked into it: what comes next could be anything.
                 self._ended = True
                 reason = "ERR this is no web server"

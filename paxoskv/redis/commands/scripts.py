@@ -217,10 +217,14 @@ class _Loaded:
 
 _LOADED: Final = _Loaded()
 _FLAGS: Final = "noscript stale skip_monitor no_mandatory_keys movablekeys"
+_NO_SCRIPT: Final = "NOSCRIPT No matching script. Please use EVAL."
+_DIGEST_BYTES: Final = 40
 _KEYS_AND_VALUES: Final = "numkeys:integer [key...] [arg...]"
 
 
 def _run(session: Session, name: str, arguments: Arguments) -> One | Plan:
+    if name == "EVALSHA" and len(arguments[0]) != _DIGEST_BYTES:
+        raise Refusal(_NO_SCRIPT)
     count = integer(arguments[1])
     if count > len(arguments) - 2:
         raise Refusal("ERR Number of keys can't be greater than number of args")
@@ -228,7 +232,7 @@ def _run(session: Session, name: str, arguments: Arguments) -> One | Plan:
         raise Refusal("ERR Number of keys can't be negative")
     found = _LOADED.find(arguments[0] if name == "EVALSHA" else _LOADED.load(arguments[0], name))
     if found is None:
-        raise Refusal("NOSCRIPT No matching script. Please use EVAL.")
+        raise Refusal(_NO_SCRIPT)
     script, values = found
     if count != 1:
         raise Refusal(f"ERR {name} is not supported for {count} keys: every key stands for itself here")

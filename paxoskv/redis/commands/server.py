@@ -26,7 +26,7 @@ from paxoskv.redis.commands.table import (
     Refusal,
     command,
     container,
-    find,
+    look_up,
     shown,
 )
 from paxoskv.redis.session import Session
@@ -110,9 +110,9 @@ def _named(arguments: Arguments) -> list[Command | None]:
     _check_count(arguments)
     found: list[Command | None] = []
     for argument in arguments:
-        name, _, own = argument.decode("latin-1").lower().partition("|")
+        name, bar, own = argument.decode("latin-1").lower().partition("|")
         parent = TABLE.get(name)
-        found.append(parent.subcommands.get(own) if parent is not None and own else parent)
+        found.append(parent.subcommands.get(own) if parent is not None and bar else parent)
     return found or list(TABLE.values())
 
 
@@ -128,6 +128,7 @@ _NAME_BYTES_MAX: Final = 64
 _PATTERN_BYTES_MAX: Final = 256
 # Or of patterns of them, in one command.
 _NAMES_MAX: Final = 256
+_COUNT_DIGITS_MAX: Final = 20
 
 
 @command("command|count", 2, _ANY, NO_KEY, "server", "2.8.13", "How many there are.")
@@ -173,13 +174,18 @@ def command_list(session: Session, arguments: Arguments) -> bytes:
 @command("command|getkeys", -4, _ANY, NO_KEY, "server", "2.8.13", "The keys of a command.", "command [arg...]")
 def command_getkeys(session: Session, arguments: Arguments) -> bytes:
     try:
-        found = find(arguments)
-    except Refusal as refusal:
-        wrong = "number of arguments" in str(refusal)
-        text = "Invalid number of arguments specified for command" if wrong else "Invalid command specified"
-        raise Refusal(f"ERR {text}") from None
+        found = look_up(arguments)
+    except Refusal:
+        raise Refusal("ERR Invalid command specified") from None
     if not found.first_key:
         raise Refusal("ERR The command has no key arguments")
+    if not found.fits(len(arguments)):
+        raise Refusal("ERR Invalid number of arguments specified for command")
+    if "movablekeys" in found.flags:
+        # How many there are stands before them.
+        count, rest = arguments[found.first_key - 1], arguments[found.first_key :]
+        is_right = count.isdigit() and len(count) < _COUNT_DIGITS_MAX and int(count) <= len(rest)
+        return replies.bulks(rest[: int(count)] if is_right else ())
     return replies.bulks(found.keys(arguments[found.words :]))
 
 

@@ -238,19 +238,25 @@ def find(arguments: Sequence[bytes]) -> Command:
     count = len(arguments)
     if found is not None and (count == found.arity or -count <= found.arity < 0):
         return found
+    found = look_up(arguments)
+    if not found.fits(count):
+        raise Refusal(wrong_number(found.name))
+    return found
+
+
+def look_up(arguments: Sequence[bytes]) -> Command:
+    """The same, however many others there are."""
     name = arguments[0].decode("latin-1").lower()
     found = TABLE.get(name)
     if found is None:
         if name in _REFUSED:
             raise Refusal(f"ERR {name.upper()} is not supported: {_REFUSED[name]}")
         raise Refusal(_unknown(arguments))
-    if found.subcommands and count > 1:
+    if found.subcommands and len(arguments) > 1:
         own = arguments[1].decode("latin-1").lower()
         if own not in found.subcommands:
             raise Refusal(f"ERR unknown subcommand '{shown(arguments[1], 128)}'. Try {name.upper()} HELP.")
         found = found.subcommands[own]
-    if not found.fits(count):
-        raise Refusal(wrong_number(found.name))
     return found
 
 

@@ -41,6 +41,12 @@ def exec_(session: Session, arguments: Arguments) -> bytes:
     raise Refusal(f"EXECABORT Transaction discarded because of previous errors. Nothing of it was done: {_REASON}")
 
 
+def abort(session: Session, reason: str) -> str:
+    """An EXEC is refused for that reason, and ends the transaction all the same. What it is answered."""
+    session.in_transaction = False
+    return f"EXECABORT Transaction discarded because of: {reason.removeprefix('ERR ')}"
+
+
 @command("discard", 1, _FLAGS, NO_KEY, "transactions", "2.0.0", "Ends a transaction.")
 def discard(session: Session, arguments: Arguments) -> bytes:
     if not session.in_transaction:
