@@ -113,8 +113,6 @@ def cluster(
     signal.signal(signal.SIGINT, on_signal)
     try:
         local.check_ports()
-        if trace is not None:
-            _make(trace)  # Not before: it may lie in the cluster's folder, which had to be empty.
     except ConfigurationError:
         if is_new:
             # Nothing was started on it, so another --base-port may be given for the same folder.
@@ -122,6 +120,8 @@ def cluster(
             if not had_folder:
                 folder.rmdir()
         raise
+    if trace is not None:
+        _make(trace)  # Not before: it may lie in the cluster's folder, which had to be empty.
     try:
         for number in local.config.nodes:
             local.start(number)
