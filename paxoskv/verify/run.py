@@ -136,6 +136,8 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
 
     When it is interrupted, what was recorded so far is written all the same.
     """
+    if (plan.out / CLUSTER_NAME).exists() or (plan.out / HISTORY_NAME).exists():
+        raise ConfigurationError(f"{plan.out} holds a former verification; give another --out, or remove it")
     began = time.monotonic()
     cluster: LocalCluster | None = None
     links: proxy.Links | None = None
@@ -171,17 +173,12 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         say("interrupted; checking what was recorded so far")
     finally:
         busy = (time.process_time() - ran_s) / (min(time.monotonic(), until) - loaded_at)
+        ending = asyncio.create_task(_end(plan, recorder, adversary.incidents, cluster, links, say))
         try:
-            # First, since a signal ends this at its next await.
-            _write_history(plan.out, recorder, adversary.incidents)
-        finally:
-            if cluster is not None:
-                await asyncio.shield(asyncio.to_thread(cluster.stop_all))
-            for link in (links or {}).values():
-                await link.stop()
-    if plan.trace:
-        say("merging the traces of the nodes")
-        _write_trace(plan.out, adversary.incidents)
+            await asyncio.shield(ending)
+        except asyncio.CancelledError:
+            await ending  # A signal now spares the check, and loses nothing.
+            raise
     return Recording(
         plan,
         mode,
@@ -194,6 +191,25 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         interrupted,
         began,
     )
+
+
+async def _end(
+    plan: Plan,
+    recorder: CallRecorder,
+    incidents: Sequence[Incident],
+    cluster: LocalCluster | None,
+    links: proxy.Links | None,
+    say: Callable[[str], None],
+) -> None:
+    """Stop what was started, and write what was recorded."""
+    if cluster is not None:
+        await asyncio.to_thread(cluster.stop_all)
+    for link in (links or {}).values():
+        await link.stop()
+    _write_history(plan.out, recorder, incidents)
+    if plan.trace:
+        say("merging the traces of the nodes")
+        _write_trace(plan.out, incidents)
 
 
 def _write_history(out: Path, recorder: CallRecorder, incidents: Sequence[Incident]) -> None:
@@ -266,8 +282,6 @@ def _fault_events(incident: Incident) -> Iterator[Event]:
 async def _start(plan: Plan) -> tuple[LocalCluster, proxy.Links]:
     """A fresh cluster, whose nodes reach each other through proxies."""
     folder = plan.out / CLUSTER_NAME
-    if folder.exists():
-        raise ConfigurationError(f"{plan.out} holds a former verification; give another --out, or remove it")
     configuration = launcher.prepare(
         folder, plan.nodes, plan.base_port or launcher.free_base_port(plan.nodes), plan.mode
     )

@@ -108,7 +108,7 @@ main(sys.argv[3:])
 
 def signalled(out: Path, number: int, when: str) -> str:
     """What a verification says that has a signal then, and whose check would never end."""
-    options = ["verify", "--nodes", "1", "--duration", "0.5", "--faults", "none", "--out", str(out)]
+    options = ["verify", "--nodes", "1", "--duration", "0.5", "--faults", "none", "--out", str(out), "--trace"]
     command = [sys.executable, "-c", _SIGNALLED, str(int(number)), when, *options]
     with started(command, stderr=subprocess.PIPE) as process:
         _, said = process.communicate(timeout=60)
@@ -134,6 +134,7 @@ def test_one_signal_after_the_load_ends_it_and_the_check_can_be_taken_up(
     history = tmp_path / "out" / run.HISTORY_NAME
     assert f"paxoskv check {history}" in signalled(tmp_path / "out", number, when)
     assert history.stat().st_size
+    assert (tmp_path / "out" / run.TRACE_NAME).stat().st_size
 
 
 def test_a_part_of_a_history_is_not_left_for_a_whole_one(tmp_path: Path) -> None:
@@ -142,9 +143,10 @@ def test_a_part_of_a_history_is_not_left_for_a_whole_one(tmp_path: Path) -> None
     assert not (tmp_path / "out" / run.HISTORY_NAME).exists()
 
 
-def test_a_folder_with_a_former_verification_is_left_alone(tmp_path: Path) -> None:
-    (tmp_path / "cluster").mkdir()
-    done = verify("--out", str(tmp_path))
+@pytest.mark.parametrize(("left", "options"), [("cluster", []), ("history.jsonl", ["--endpoints", "127.0.0.1:1"])])
+def test_a_folder_with_a_former_verification_is_left_alone(tmp_path: Path, left: str, options: list[str]) -> None:
+    (tmp_path / left).touch()
+    done = verify("--out", str(tmp_path), *options)
     assert done.returncode == 2
     assert "former verification" in done.stderr
 
