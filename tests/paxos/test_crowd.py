@@ -9,6 +9,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.messages import Proposals, PutAnswers, PutRelays, RelayAnswers
+from paxoskv.paxos.relays import MESSAGE_BYTES_MAX
 from paxoskv.paxos.solo_relays import STEPS_MAX
 
 KEY = b"k"
@@ -92,6 +93,12 @@ def test_a_put_that_gets_a_chain_at_one_end_alone_is_answered_without_a_takeover
     assert cluster.engine(node).proposer.counters["solos_given_chains"] == 1
     assert cluster.engine(3 - node).proposer.counters["solos_given_chains"] == 0
     assert (holder(cluster), value(cluster)) == (1, b"abc")
+
+
+def test_what_one_message_has_no_room_for_takes_its_key() -> None:
+    cluster = shared()
+    cluster.submit(2, *[put(bytes(MESSAGE_BYTES_MAX // 2), key) for key in (KEY, b"other")])
+    assert sent(cluster, 2) == {PutRelays, Proposals}
 
 
 def test_only_who_was_asked_answers() -> None:
