@@ -17,6 +17,8 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 
 PAGE_KEYS_MAX: Final = 2048
+FEW_KEYS: Final = 256
+"""So many heads cost storage about as much as a page's bytes of values, so to ask for them alone is never a loss."""
 LIMIT_MAX: Final = 2**63 - 1
 _RUN_KEYS: Final = 8192
 # Gets of one page that are under way at a time: values may be large.
@@ -160,6 +162,18 @@ Found = Callable[[list[bytes], dict[bytes, bytes], bytes | None], None]
 """Takes a page of one node: keys in order, what storage has of some, and the key to go on from, None at the end."""
 
 
+class _Wanted(NamedTuple):
+    """A page, as `LocalPages.page` was asked for it."""
+
+    start: bytes
+    end: bytes | None
+    limit: int | None
+    found: Found
+    heads: bool
+    hopeful: bool
+    """Values are wanted, but storage is asked for heads, in the hope that all of the records are in memory."""
+
+
 class LocalPages:
     """Pages of this node's own keys."""
 
@@ -168,14 +182,14 @@ class LocalPages:
         self._records = records
         self._ask = ask
         self._number = 0
-        self._asked: dict[int, tuple[bytes, bytes | None, int | None, Found]] = {}
-        self._waiting: deque[tuple[bytes, bytes | None, int | None, Found, bool]] = deque()
+        self._asked: dict[int, _Wanted] = {}
+        self._waiting: deque[_Wanted] = deque()
         self._saved: dict[int, Found] = {}
-        self.ready: deque[
-            tuple[int, bytes, bytes | None, int | None, Found, Sequence[tuple[bytes, bytes]], bytes | None]
-        ] = deque()
+        self.ready: deque[tuple[int, _Wanted, Sequence[tuple[bytes, bytes]], bytes | None]] = deque()
         """What storage has brought, for `advance` to go through."""
         self._used_at = 0.0
+        self._was_in_memory = False
+        """All of the last page was."""
 
     def saved(self, start: bytes, found: Found, limit: int | None = None) -> None:
         """The same of what storage has, alone: cheaper, and blind for keys that were never saved."""
@@ -199,7 +213,8 @@ class LocalPages:
         self._used_at = now
         if len(self._waiting) >= _PAGES_WAITING_MAX:
             return
-        self._waiting.append((start, end, limit, found, heads))
+        hopeful = self._was_in_memory and not heads and limit is not None and limit <= FEW_KEYS
+        self._waiting.append(_Wanted(start, end, limit, found, heads, hopeful))
         self._begin()
 
     def _begin(self) -> None:
@@ -213,11 +228,11 @@ class LocalPages:
             # Before storage is asked: what is saved while it answers is in the order then.
             order = records.order = KeyOrder(records.unsaved())
         while self._waiting and len(self._asked) < _PAGES_MAX:
-            start, end, limit, found, heads = self._waiting.popleft()
+            wanted = self._waiting.popleft()
             self._number += 1
             order.asked = self._number
-            self._asked[self._number] = start, end, limit, found
-            self._ask(Scan(start, end, b"", self._number, limit, heads))
+            self._asked[self._number] = wanted
+            self._ask(Scan(wanted.start, wanted.end, b"", self._number, wanted.limit, wanted.heads or wanted.hopeful))
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], beyond: bytes | None) -> None:
         """Storage has answered."""
@@ -227,7 +242,7 @@ class LocalPages:
             return
         asked = self._asked.pop(number, None)
         if asked is not None:
-            self.ready.append((number, *asked, records, beyond))
+            self.ready.append((number, asked, records, beyond))
 
     def advance(self) -> None:
         """Once a turn."""
@@ -236,7 +251,8 @@ class LocalPages:
             return
         resident = self._records.resident
         while self.ready:
-            number, start, end, limit, found, records, beyond = self.ready.popleft()
+            number, wanted, records, beyond = self.ready.popleft()
+            start, end, limit, found, _, hopeful = wanted
             blobs = dict(records)
             until = end if beyond is None else after(beyond)
             most = PAGE_KEYS_MAX if limit is None else min(limit, PAGE_KEYS_MAX)
@@ -247,6 +263,10 @@ class LocalPages:
                     # What storage had may be older than a record that was saved, and has left memory, meanwhile.
                     blobs.pop(key, None)
                     unsaved.append(key)
+            self._was_in_memory = all(map(resident.__contains__, blobs))
+            if hopeful and not self._was_in_memory:
+                self._waiting.appendleft(wanted._replace(hopeful=False))
+                continue
             goes_on = until if beyond is not None else None
             # No key is in both, and both are in order, which the sort makes use of.
             keys = sorted([*unsaved, *blobs])
@@ -256,7 +276,7 @@ class LocalPages:
             if limit is not None and len(keys) > limit:
                 goes_on = keys[limit]
                 del keys[limit:]
-            found(keys, blobs, goes_on)
+            found(keys, {} if hopeful else blobs, goes_on)
         if self._waiting:
             self._begin()
 

@@ -221,7 +221,7 @@ class Evaluations(Fields, tag=16):
 
 class Pages(Fields, tag=10):
     """Which keys from `start` on, and before `end` (None: all), do you have, as far as a page goes, and no more than
-    `limit`? A page goes further if it is `keys_only`, as the asker's own page does then."""
+    `limit`? A page goes further if it is `keys_only`: no values are read for it."""
 
     number: Number
     start: bytes

@@ -12,7 +12,7 @@ from typing import Any
 from paxoskv.core import errors
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Assembly, LocalPages, ScanOperation
+from paxoskv.core.scan import FEW_KEYS, Assembly, LocalPages, ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
@@ -68,12 +68,13 @@ class Scanner:
         group = context.placement.replicas(operation.key)
         scan.wake = context.now + context.patience(context.timing.resend_s, scan.attempt)
         scan.attempt += 1
+        # Others send versions alone. Without a limit they read values all the same, to end where the own page does.
+        keys_only = operation.keys_only or (operation.limit is not None and operation.limit <= FEW_KEYS)
         for node in group.nodes:
             if node in scan.answers:
                 continue
             if node != context.node:
-                asked = Pages(scan.number, operation.key, operation.end, operation.limit, operation.keys_only)
-                context.send(node, asked)
+                context.send(node, Pages(scan.number, operation.key, operation.end, operation.limit, keys_only))
             elif scan.attempt == 1 and not context.joining:
                 self.read(
                     operation.key,

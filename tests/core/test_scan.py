@@ -107,6 +107,29 @@ def test_the_order_does_not_grow_for_ever_where_somebody_always_scans() -> None:
     assert records.order.size < 40_000
 
 
+def test_storage_reads_no_values_while_short_pages_turn_out_to_be_in_memory() -> None:
+    records = Records(1 << 20)
+    records.add(Record(b"a"))
+    asked: list[Scan] = []
+    pages = LocalPages(records, asked.append)
+    found: list[tuple[list[bytes], dict[bytes, bytes]]] = []
+
+    def heads_asked_for(stored: bytes, limit: int | None = 5) -> list[bool]:
+        pages.page(b"", None, lambda keys, blobs, _: found.append((keys, blobs)), 1.0, limit)
+        heads = []
+        while asked:
+            scan = asked.pop()
+            heads.append(scan.heads)
+            pages.scanned(scan.number, [(stored, b"head" if scan.heads else b"whole")], None)
+            pages.advance()
+        return heads
+
+    assert [heads_asked_for(b"a"), heads_asked_for(b"a", None), heads_asked_for(b"a")] == [[False], [False], [True]]
+    assert found[-1] == ([b"a"], {})
+    assert [heads_asked_for(b"b"), heads_asked_for(b"b")] == [[True, False], [False]]
+    assert found[-2:] == [([b"b"], {b"b": b"whole"})] * 2
+
+
 def test_what_was_saved_and_left_memory_before_a_page_began_is_taken_from_storage() -> None:
     """Each key that was unsaved when somebody scanned first was read by itself for as long as anybody scanned. With
     100,000 that were written, scanned, saved and evicted, each scan took ten times as long as the first. What is saved

@@ -107,7 +107,7 @@ def test_a_limited_page_is_no_longer_and_no_replica_looks_further(checkpointed: 
     cluster.scan(2, asked)
     assert [scan.limit for scan in cluster.nodes[2].scans] == [5]
     deliver_all(cluster, Pages)
-    assert [scan.limit for scan in cluster.nodes[1].scans] == [5]
+    assert [(scan.limit, scan.heads) for scan in cluster.nodes[1].scans] == [(5, True)]
     for number in cluster.nodes:
         cluster.load(number)
     pages = [packet.message for packet in cluster.packets if isinstance(packet.message, Page)]
