@@ -30,6 +30,7 @@ from paxoskv.storage.connection import Connection, Gate
 from paxoskv.storage.contract import Identity, Saved
 from paxoskv.storage.health import Health
 from paxoskv.storage.journal import Journal
+from paxoskv.storage.listing import SHORT_BYTES_MAX, Listing
 from paxoskv.storage.membership import Membership
 from paxoskv.storage.writer import Writer
 
@@ -54,8 +55,6 @@ SCAN_ROWS = 256
 """So many records are looked at for a page of a scan, and up to"""
 SCAN_ROWS_MAX = LOAD_ROWS_MAX
 """so many, if they are like these and fit: each page is a round trip for who scans, and a fight for the GIL."""
-SHORT_BYTES_MAX = 1 << 10
-"""Records up to this length are read with all others of a page. Longer ones have a head."""
 _GUARDED = "hex(key) || ':' || ifnull(guard, '')"
 REPLAY_BYTES = 4 << 20
 TEND_S = 1.0
@@ -127,6 +126,7 @@ class SqliteStorage:
         self._appended = False
 
         self._one_fold = asyncio.Lock()
+        self._listing = Listing(self._read)
         # Held for each SELECT, and for the RESTART, which a reader would defeat.
         self._reading = asyncio.Lock()
         self._files: list[tuple[Path, tuple[int, int]]] = []
@@ -423,20 +423,11 @@ class SqliteStorage:
     ) -> tuple[dict[bytes, bytes | None], int, bool]:
         """The first keys from `start` on, up to SCAN_BYTES of them and their records, with those that are short, and
         the heads of others where those are enough. How many bytes are wanted of all. And whether there may be more."""
-        # SQLite must not see long records: it would read all of them for each page that holds one. So their length is
-        # taken where they stand, and `end` is looked at here, since SQLite compares a bound with whole rows, records
-        # and all.
-        [(text, count)] = await self._read(
-            f"""SELECT group_concat(hex(key) || ':' || crc || ':' || size || ':' || part), count(*) FROM
-                (SELECT key, ifnull(crc, '') AS crc, ifnull(length(record), 0) AS size, CASE
-                    WHEN length(record) <= {SHORT_BYTES_MAX} THEN hex(record) ELSE hex(head) END AS part
-                    FROM records WHERE key >= ? ORDER BY key LIMIT ?)""",
-            (start, rows),
-        )
+        listed = await self._listing.rows(start, rows)
         found: dict[bytes, bytes | None] = {}
         size = 0
         before = b""
-        for item in text.split(",") if text is not None else ():
+        for item in listed:
             name, crc, length, part = item.split(":")
             key = bytes.fromhex(name)
             if end is not None and key >= end:
@@ -455,7 +446,7 @@ class SqliteStorage:
             else:
                 found[key] = None
                 size += len(key) + int(length)
-        return found, size, count == rows
+        return found, size, len(listed) == rows
 
     async def _check_removed(self, start: bytes, rows: int) -> None:
         """What was listed was not found a moment later: removed meanwhile, unless it stands where its key is not
