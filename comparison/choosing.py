@@ -102,7 +102,8 @@ def _hot_key(results: Results) -> str:
 
 
 def _first(results: Results, pairs: list[tuple[str, float]]) -> str:
-    return " and ".join(results.title(name) for name, value in pairs if value == pairs[0][1])
+    """All whose figure reads as the first one's."""
+    return " and ".join(results.title(name) for name, value in pairs if significant(value) == significant(pairs[0][1]))
 
 
 def _distance(results: Results) -> str:
