@@ -94,6 +94,11 @@ def slowed(milliseconds: float) -> list[str]:
     """What to run a node by, so that its disk takes so much longer. Raises Missing."""
     if not shutil.which("strace"):
         raise Missing("a slow disk needs strace; on Debian: apt-get install strace")
-    delay = f"inject=fsync,fdatasync:delay_enter={int(milliseconds * 1000)}"
+    rules = (
+        "trace=fsync,fdatasync,io_uring_setup",
+        f"inject=fsync,fdatasync:delay_enter={int(milliseconds * 1000)}",
+        # What goes by an io_uring cannot be delayed. Refused one, paxoskv calls fdatasync as the others do.
+        "inject=io_uring_setup:error=ENOSYS",
+    )
     # -D: the node is our child, not strace's.
-    return ["strace", "-D", "-f", "-q", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", delay]
+    return ["strace", "-D", "-f", "-q", "--seccomp-bpf", "-o", "/dev/null", *[f"--{rule}" for rule in rules]]
