@@ -18,7 +18,7 @@ from paxoskv.core.results import Result
 
 PAGE_KEYS_MAX: Final = 2048
 FEW_KEYS: Final = 256
-"""So many heads cost storage about as much as a page's bytes of values, so to ask for them alone is never a loss."""
+"""Up to so many keys, heads are asked for where they may do. More could be far beyond where values end a page."""
 LIMIT_MAX: Final = 2**63 - 1
 _RUN_KEYS: Final = 8192
 # Gets of one page that are under way at a time: values may be large.
