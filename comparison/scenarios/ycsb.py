@@ -1,6 +1,7 @@
 """The core workloads of YCSB (Cooper et al., 2010), with its zipf constant of 0.99."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 from comparison import plots
@@ -13,6 +14,10 @@ from comparison.systems.contract import System
 
 _CLIENTS: Final = 64
 _VALUE_BYTES: Final = 1000
+# So often the other records are written between E's and its scans: more than a journal of ours holds. Until a
+# checkpoint has them they are scanned in memory alone, which no store that has lived for a while can do.
+_REWRITES: Final = 4
+_SCANNED: Final = "scan/"
 _WORKLOADS: Final[dict[str, dict[str, Any]]] = {
     "A": {"read_ratio": 0.5, "distribution": "zipf"},
     "B": {"read_ratio": 0.95, "distribution": "zipf"},
@@ -20,7 +25,7 @@ _WORKLOADS: Final[dict[str, dict[str, Any]]] = {
     "D": {"read_ratio": 0.95, "distribution": "latest"},
     "F": {"read_ratio": 0.5, "distribution": "zipf", "op": "rmw"},
     # Last, and of records of its own, since D has inserted some, as YCSB loads its table anew before E.
-    "E": {"read_ratio": 0.95, "distribution": "zipf", "op": "scan", "prefix": "scan/", "fill": True},
+    "E": {"read_ratio": 0.95, "distribution": "zipf", "op": "scan", "prefix": _SCANNED},
 }
 _WORDS: Final = {
     "A": "half reads, half updates",
@@ -42,7 +47,7 @@ def _missing(system: type[System], has: Callable[[Point], bool]) -> list[str]:
 
 class Ycsb(Scenario):
     name = "ycsb"
-    measurements, other_s = (7, 7), (10.0, 8.0)
+    measurements, other_s = (7, 7), (16.0, 14.0)
     title = "YCSB"
     question = "How many operations a second of the YCSB core workloads do 64 clients get?"
 
@@ -50,10 +55,14 @@ class Ycsb(Scenario):
         pace, system = turn.pace, turn.system
         missing = _missing(type(system), turn.has)
         turn.start()
+        filling = Load(seconds=0.1, fill=True, value_size=_VALUE_BYTES)
         if missing != ["E"]:
-            system.drive(Load(seconds=pace.pick(1.0, 0.5), fill=True, value_size=_VALUE_BYTES))
+            system.drive(replace(filling, seconds=pace.pick(1.0, 0.5)))
         for name in missing:
             turn.say(name)
+            if name == "E":
+                for load in (replace(filling, prefix=_SCANNED), *[filling] * _REWRITES):
+                    system.drive(load)
             found = system.drive(Load(_CLIENTS, pace.seconds, value_size=_VALUE_BYTES, **_WORKLOADS[name]))
             turn.keep({"workload": name}, found)
 
@@ -97,6 +106,7 @@ class Ycsb(Scenario):
         parts = ["10,000 records of 1,000 bytes, zipf with 0.99."]
         if any(results.select(self.name, workload="E")):
             parts.append("E: a scan is of 1 to 100 records from one on, in the order of their keys, and one operation.")
+            parts.append(f"{10 * _REWRITES} MB of other records are written between its records and its scans.")
             found = [
                 f"{results.title(system)} {keys:.0f}"
                 for system in systems
