@@ -411,7 +411,11 @@ class SqliteStorage:
             more, _, goes_on = await self._page(next(reversed(found)) + b"\0", end, limit - len(found), floor, heads)
             found.update(more)
         if long := [key for key, record in found.items() if record is None]:
-            found.update(await self.load(long))
+            loaded = await self.load(long)
+            if len(loaded) < len(long):
+                # They have grown since they were listed, to more than a load brings. One alone it always does.
+                return await self.scan(start, end, floor, len(found) // 2, heads)
+            found.update(loaded)
             if None in found.values():
                 await self._check_removed(start, len(found))
         # The floor is not for SQLite to look at: what is damaged could seem to lie below it, and be missed.

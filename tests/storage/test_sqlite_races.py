@@ -1,0 +1,104 @@
+"""A read of SqliteStorage is several statements, and a checkpoint can come between any two.
+
+The simulator's disk and the memory twin answer in one step, so only these tests see that.
+"""
+
+import random
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+
+import pytest
+
+from paxoskv.core.limits import HEAD_BYTES
+from paxoskv.core.scan import after
+from paxoskv.storage import sqlite
+from paxoskv.storage.sqlite import SqliteStorage
+
+
+def between_statements(
+    storage: SqliteStorage, monkeypatch: pytest.MonkeyPatch, then: Callable[[], Awaitable[None]]
+) -> None:
+    """Have `then` awaited after each statement that reads, but for its own."""
+    read = storage._read
+    is_inside = False
+
+    async def interrupted(sql: str, parameters: Sequence[Any]) -> list[Any]:
+        nonlocal is_inside
+        rows = await read(sql, parameters)
+        if not is_inside:
+            is_inside = True
+            await then()
+            is_inside = False
+        return rows
+
+    monkeypatch.setattr(storage, "_read", interrupted)
+    monkeypatch.setattr(storage._listing, "_read", interrupted)
+
+
+async def scan_all(storage: SqliteStorage, limit: int | None = None, heads: bool = False) -> list[tuple[bytes, bytes]]:
+    found: list[tuple[bytes, bytes]] = []
+    start: bytes | None = b""
+    while start is not None:
+        records, last = await storage.scan(start, None, b"", limit, heads)
+        found += records
+        start = None if last is None else after(last)
+    return found
+
+
+async def test_a_page_has_all_of_its_keys_though_their_records_grow_meanwhile(
+    sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """What no longer fitted into one load was taken for removed: a follower's snapshot lacked it for good."""
+    storage = await sqlite_kit.open()
+    growing = [b"a%02d" % number for number in range(12)]
+    await storage.fold([(key, bytes(17_000)) for key in [*growing, b"untouched"]])
+    changes = [(key, bytes(1 << 20)) for key in growing]
+
+    async def grow() -> None:
+        await storage.fold(changes)
+        changes.clear()
+
+    between_statements(storage, monkeypatch, grow)
+    assert [key for key, _ in await scan_all(storage)] == [*growing, b"untouched"]
+
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_whatever_a_checkpoint_does_meanwhile_reads_find_what_was_there(
+    sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    """Each key that is there all the time, once, with a record that it had; and nothing looks like damage."""
+    for name, value in (("SCAN_BYTES", 60_000), ("SCAN_ROWS", 4), ("KEYS_ROWS", 3), ("LOAD_BYTES_MAX", 70_000)):
+        monkeypatch.setattr(sqlite, name, value)
+    rng = random.Random(seed)
+    storage = await sqlite_kit.open()
+    keys = [b"%02d" % number for number in range(16)]
+    stored: dict[bytes, bytes | None] = {}
+    had: defaultdict[bytes, set[bytes | None]] = defaultdict(set)
+
+    async def change(count: int = 6) -> None:
+        for key in (changed := rng.sample(keys, count)):
+            size = rng.choice((0, 50, 2000, 2000, 17_000, 80_000) if key < b"04" else (50, 2000, 17_000, 80_000))
+            stored[key] = rng.randbytes(size) or None
+            had[key].add(stored[key])
+        await storage.fold([(key, stored[key]) for key in changed])
+
+    await change(len(keys))
+    between_statements(storage, monkeypatch, change)
+    for way in ("scan", "short scan", "heads", "list", "load"):
+        had.update({key: {stored[key]} for key in keys})
+        found: list[tuple[bytes, bytes | None]] = []
+        if way == "list":
+            listed = [key async for some in storage.list_keys() for key in some]
+        elif way == "load":
+            while len(found) < len(keys):
+                found += (await storage.load([key for key in keys if key not in dict(found)])).items()
+            listed = sorted(dict(found))
+        else:
+            found += await scan_all(storage, 3 if way == "short scan" else None, way == "heads")
+            listed = [key for key, _ in found]
+        assert listed == sorted(set(listed)), way
+        assert [key for key in keys if key not in listed and None not in had[key]] == [], way
+        size = HEAD_BYTES if way == "heads" else None
+        for key, record in found:
+            assert (record and record[:size]) in {each and each[:size] for each in had[key]}, way
