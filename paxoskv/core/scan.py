@@ -21,8 +21,10 @@ FEW_KEYS: Final = 256
 """Up to so many keys, heads are asked for where they may do. More could be far beyond where values end a page."""
 LIMIT_MAX: Final = 2**63 - 1
 _RUN_KEYS: Final = 8192
-# Gets of one page that are under way at a time: values may be large.
+# Gets of one page that are under way at a time. Values may be large, so they are few at first, then four times as many.
+_GETS_FIRST: Final = 4
 _GETS_MAX: Final = 64
+_ITEM_BYTES: Final = 32
 # Of this node's own keys: those that storage is asked for at a time, and those that wait for that. What comes on top of
 # them is forgotten: the disk hangs then.
 _PAGES_MAX: Final = 1024
@@ -316,8 +318,10 @@ class Assembly:
         self._get = get
         self._answer = answer
         self._waits = 0
-        self._known: dict[bytes, tuple[bytes | None, int, int]] = {}
+        self._gets_max = _GETS_FIRST
+        self._items: list[Item] = []
         self._size = 0
+        """Of those, and of all values that were fetched, wanted or not."""
 
     def advance(self) -> None:
         """Go on, until gets are to be waited for or the page is done."""
@@ -326,33 +330,44 @@ class Assembly:
             return
         while self._left and not self._waits:
             window: list[bytes] = []
-            while self._left and len(window) < _GETS_MAX and self._size <= self._page_bytes:
+            while self._left and len(window) < self._gets_max and self._size <= self._page_bytes:
                 key, known = self._left.popleft()
                 if known is None:
                     window.append(key)
                 else:
                     self._take(key, *known)
             self._waits = len(window)
+            self._gets_max = min(4 * self._gets_max, _GETS_MAX)
             for key in window:
                 self._get(Operation(operations.GET, key, deadline=operation.deadline, reply=Inner(self._answered)))
             if self._size > self._page_bytes and self._left:
                 self._following = self._left[0][0]
                 self._left.clear()
         if not self._waits:
-            keys_only = operation.keys_only
-            operation.items = [
-                Item(key, None if keys_only else value, version, expires_at)
-                for key, (value, version, expires_at) in sorted(self._known.items())
-                if value is not None
-            ]
-            operation.following = self._following
-            self._answer(operation, Result(operations.OK, None, 0))
+            self._end()
 
     def _take(self, key: bytes, value: bytes | None, version: int, expires_at: int) -> None:
-        self._known[key] = (value, version, expires_at)
-        self._size += len(key) + 32
-        if value is not None and not self._operation.keys_only:
+        self._size += len(key) + _ITEM_BYTES
+        if value is None:
+            return
+        if self._operation.keys_only:
+            self._items.append(Item(key, None, version, expires_at))
+        else:
+            self._items.append(Item(key, value, version, expires_at))
             self._size += len(value)
+
+    def _end(self) -> None:
+        """Answer as much as a page holds; the last gets may have brought many times that."""
+        operation, items = self._operation, sorted(self._items)
+        size = 0
+        for index, item in enumerate(items if self._size > self._page_bytes else ()):
+            if size > self._page_bytes:
+                self._following = item.key
+                del items[index:]
+                break
+            size += len(item.key) + _ITEM_BYTES + len(item.value or b"")
+        operation.items, operation.following = items, self._following
+        self._answer(operation, Result(operations.OK, None, 0))
 
     def _answered(self, operation: Operation, result: Result) -> None:
         self._waits -= 1
@@ -364,6 +379,8 @@ class Assembly:
             return
         value = result.value
         assert not isinstance(value, int)
+        if self._operation.keys_only:
+            self._size += len(value or b"")
         self._take(operation.key, value, result.version, result.expires_at)
         if not self._waits:
             self.advance()

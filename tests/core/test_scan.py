@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -68,8 +69,41 @@ def test_a_page_ends_once_it_is_full_and_says_where_the_next_one_begins() -> Non
     assert isinstance(get.reply, Inner)
     get.reply.answered(get, Result(operations.OK, large, 1))
     assert [result.status for result in answered] == [operations.OK]
-    assert [item.key for item in operation.items] == [b"a", b"b", b"c"]
-    assert operation.following == b"d"
+    assert [item.key for item in operation.items] == [b"a", b"b"]
+    assert operation.following == b"c"
+
+
+def assemble(values: list[bytes], keys_only: bool) -> tuple[ScanOperation, list[int]]:
+    """A page of 10,000 bytes of which each key takes a get, and how many of those were under way together."""
+    operation = ScanOperation(b"", None, keys_only)
+    asked: list[Operation] = []
+    Assembly(
+        operation, [(bytes([n]), None) for n in range(len(values))], None, 10_000, asked.append, lambda *_: None
+    ).advance()
+    together = []
+    while gets := asked[:]:
+        asked.clear()
+        together.append(len(gets))
+        for get in gets:
+            assert isinstance(get.reply, Inner)
+            get.reply.answered(get, Result(operations.OK, values[get.key[0]], 1))
+    return operation, together
+
+
+@pytest.mark.parametrize("keys_only", [False, True])
+def test_a_page_fetches_few_large_values_whether_it_wants_them_or_not(keys_only: bool) -> None:
+    """A node that was behind held all values of a page of keys: 700 MB for 600 of them, and no answer in time."""
+    operation, together = assemble([bytes(20_000)] * 200, keys_only)
+    assert together == [4]
+    assert [item.value for item in operation.items] == ([None] * 4 if keys_only else [bytes(20_000)])
+    assert operation.following == bytes([len(operation.items)])
+
+
+def test_a_page_fetches_more_and_more_small_values_and_keeps_its_size_where_large_ones_follow() -> None:
+    """With 64 values of 4 MiB it was more than a client takes in a frame."""
+    operation, together = assemble([b"small"] * 90 + [bytes(20_000)] * 100, False)
+    assert together == [4, 16, 64, 64]
+    assert (len(operation.items), operation.following) == (91, bytes([91]))
 
 
 def save_all(records: Records) -> None:
