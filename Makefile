@@ -76,7 +76,7 @@ verify: $(INSTALLED)
 	$(BIN)/paxoskv verify --mode $(MODE) --duration 60
 
 agreement: $(INSTALLED)
-	cd tests && $(abspath $(BIN))/python -m check.test_agreement 0 200000
+	cd tests && "$(abspath $(BIN))/python" -m check.test_agreement 0 200000
 
 bench: $(INSTALLED)
 	$(BIN)/python -m bench.run $(if $(AGAINST),--against $(AGAINST))
@@ -103,7 +103,7 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 	@rm -rf dist
 	@PAXOSKV_COMPILE=1 $(COMPILED_VENV)/bin/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .
 	@rm -rf build
-	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check "$$(ls $(CURDIR)/dist/paxoskv-*.whl)[dev]"
+	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check "$$(ls ./dist/paxoskv-*.whl)[dev]"
 	@touch $@
 	@$(COMPILED_VENV)/bin/paxoskv --version
 

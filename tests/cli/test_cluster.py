@@ -3,6 +3,7 @@
 import json
 import os
 import select
+import shlex
 import shutil
 import signal
 import socket
@@ -133,7 +134,7 @@ def test_a_node_that_dies_is_told_with_the_command_that_brings_it_back(tmp_path:
         assert cluster.line() == (
             "node 2 was killed by SIGKILL; the others go on. To start it again, in another shell:"
         )
-        command = cluster.line().split()
+        command = shlex.split(cluster.line())
         with started(command, cwd="/", stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as node:
             assert node.stderr is not None
             assert "event=ready" in node.stderr.readline()
@@ -154,7 +155,7 @@ def test_the_command_that_brings_a_node_back_does_not_follow_a_link_away_from_it
         cluster.until("all 3 nodes ready")
         os.kill(pid, signal.SIGKILL)
         cluster.until("node 2 was killed")
-        assert str(path) in cluster.line().split()
+        assert str(path) in shlex.split(cluster.line())
 
 
 def test_where_no_majority_is_left_nobody_is_told_that_the_others_go_on(tmp_path: Path) -> None:
@@ -177,7 +178,7 @@ def test_a_node_that_somebody_else_has_started_again_counts(tmp_path: Path) -> N
         cluster.line()
         os.kill(pids[0], signal.SIGKILL)
         cluster.line()
-        command = cluster.line().split()
+        command = shlex.split(cluster.line())
         with started(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as node:
             assert node.stderr is not None
             assert "event=ready" in node.stderr.readline()

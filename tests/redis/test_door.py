@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import random
+import shlex
 import signal
 import socket
 import sys
@@ -334,7 +335,7 @@ def test_silence_is_never_the_answer_and_an_increment_is_sent_once(
 def few_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes may have 200 files open."""
     limited = tmp_path / "python"
-    limited.write_text(f'#!/bin/sh\nulimit -n 200\nexec {sys.executable} "$@"\n')
+    limited.write_text(f'#!/bin/sh\nulimit -n 200\nexec {shlex.quote(sys.executable)} "$@"\n')
     limited.chmod(0o755)
     monkeypatch.setattr(sys, "executable", str(limited))
 

@@ -596,6 +596,8 @@ async def test_trying_again_on_a_full_disk_holds_no_memory(
 
 @pytest.fixture(params=["tmpfs", "ext4"])
 def small_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]:
+    if os.geteuid() or not shutil.which("mkfs.ext4"):
+        pytest.skip("needs root, and mkfs.ext4")
     at = tmp_path / "mount"
     at.mkdir()
     if request.param == "tmpfs":
@@ -606,7 +608,7 @@ def small_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]
             file.truncate(96 << 20)
         subprocess.run(["mkfs.ext4", "-q", image], check=False, capture_output=True)
         command = ["mount", "-o", "loop", str(image), str(at)]
-    if os.geteuid() or subprocess.run(command, capture_output=True).returncode:
+    if subprocess.run(command, capture_output=True).returncode:
         pytest.skip(f"needs the right to mount {request.param}")
     try:
         yield at
