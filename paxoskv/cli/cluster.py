@@ -11,6 +11,7 @@ import click
 
 from paxoskv.cli import how_to_call, json_option
 from paxoskv.cli.serve import Size
+from paxoskv.cli.streams import do_not_wait_for_output
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import config, launcher
@@ -108,6 +109,7 @@ def cluster(
     def on_signal(number: int, frame: FrameType | None) -> None:
         nonlocal stopping
         stopping = True
+        do_not_wait_for_output()
 
     signal.signal(signal.SIGTERM, on_signal)
     signal.signal(signal.SIGINT, on_signal)
@@ -180,11 +182,7 @@ def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
 
 
 def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int) -> None:
-    if code < 0:
-        # Real-time signals have no names.
-        how = "was killed by " + {each.value: each.name for each in signal.Signals}.get(-code, f"signal {-code}")
-    else:
-        how = f"ended with exit code {code} ({local.nodes[number].last_words})"
+    how = launcher.how_ended(code) + ("" if code < 0 else f" ({local.nodes[number].last_words})")
     # Not by their processes: one that was started again in another shell is none of ours.
     nodes = local.config.nodes
     running = sum([launcher.answers(node, local.config.cluster) for node in nodes.values()])

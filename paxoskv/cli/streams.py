@@ -3,6 +3,7 @@
 import contextlib
 import io
 import os
+import select
 import sys
 from collections.abc import Iterator
 from typing import Final, TextIO
@@ -40,6 +41,13 @@ def _mute(stream: TextIO) -> None:
     """Have what is still to be written to a stream that takes nothing go nowhere; Python tries again at its end."""
     with contextlib.suppress(OSError, ValueError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+
+
+def do_not_wait_for_output() -> None:
+    """For a signal's handler: if standard output takes nothing now, drop what is and will be written to it."""
+    with contextlib.suppress(OSError, ValueError):
+        if not select.select([], [sys.stdout], [], 0)[1]:
+            _mute(sys.stdout)
 
 
 @contextlib.contextmanager

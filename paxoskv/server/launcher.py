@@ -308,7 +308,9 @@ class LocalCluster:
             if given_up() and not _without_data(self.config):
                 break
             if (code := node.process.poll()) is not None:
-                raise ConfigurationError(f"node {number} did not start (exit code {code}): {node.last_words}")
+                raise ConfigurationError(
+                    f"node {number} {how_ended(code)} before it was ready; last in {node.log_path}: {node.last_words}"
+                )
             if time.monotonic() - began > timeout_s:
                 raise ConfigurationError(f"node {number} is not ready after {timeout_s:.0f} s; see {node.log_path}")
             time.sleep(0.01)
@@ -376,6 +378,14 @@ def answers(node: NodeConfig, cluster: str) -> bool:
     except (OSError, ProtocolError):
         return False
     return False
+
+
+def how_ended(code: int) -> str:
+    """What a process did that has this `returncode`."""
+    if code >= 0:
+        return f"ended with exit code {code}"
+    # Real-time signals have no names.
+    return "was killed by " + {each.value: each.name for each in signal.Signals}.get(-code, f"signal {-code}")
 
 
 def last_line(path: Path, begin: int = 0) -> str:

@@ -8,8 +8,9 @@ import shutil
 import signal
 import socket
 import subprocess
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from harness.processes import running_cluster, started
 import paxoskv.sync
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import config
-from paxoskv.server.launcher import answers, free_base_port, prepare
+from paxoskv.server.launcher import BEGUN_NAME, answers, free_base_port, prepare
 
 
 class Running:
@@ -104,6 +105,22 @@ def test_a_signal_without_a_name_ends_one_node_and_not_all(tmp_path: Path) -> No
         os.kill(pid, signal.SIGRTMIN + 1)
         assert f"killed by signal {signal.SIGRTMIN + 1}; the others go on" in cluster.until("node 2 was")
         assert cluster.end()[0] == 0
+
+
+def test_it_stops_though_nobody_reads_what_it_says(tmp_path: Path) -> None:
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    with suppress(BlockingIOError):
+        while True:
+            os.write(writing, bytes(4096))
+    os.set_blocking(writing, True)
+    command = [*PROGRAM, "cluster", "--nodes", "1", "--dir", str(tmp_path), "--base-port", str(free_base_port(1))]
+    with open(reading, "rb"), open(writing, "wb") as output, started(command, stdout=output) as process:
+        while not (tmp_path / BEGUN_NAME).exists():
+            assert process.poll() is None
+            time.sleep(0.01)
+        process.terminate()
+        assert process.wait(30) == 0
 
 
 def test_a_cluster_that_has_lost_all_its_data_does_not_begin_empty(tmp_path: Path) -> None:

@@ -220,7 +220,7 @@ def test_a_node_that_does_not_start_is_quoted_and_the_others_are_stopped(tmp_pat
     damaged = cluster.config.node(2).data
     damaged.mkdir()
     (damaged / datafile.FILE).write_bytes(b"not a database" * 1000)
-    with pytest.raises(ConfigurationError, match=r"node 2 did not start \(exit code 3\): storage: .*paxoskv\.db"):
+    with pytest.raises(ConfigurationError, match=r"node 2 ended with exit code 3 .*node-2\.log: storage: .*\.db"):
         cluster.start_all()
     assert all(node.process.poll() is not None for node in cluster.nodes.values())
 
