@@ -282,8 +282,20 @@ def prepare(path: Path, identity: Identity) -> dict[str, Any]:
     if found.st_size == 0:
         # Never made by us: creation renames a complete file. So something was here, and is gone.
         raise refusal(path, "is empty although data files never are, so its content has been lost")
+    _check_rights(path)
     _check_header(path)
     return _check_content(path, found.st_size, identity)
+
+
+def _check_rights(path: Path) -> None:
+    """Before SQLite looks: it would make the files beside a read-only one read-only too, and never says which it is."""
+    for each in [path.with_name(path.name + suffix) for suffix in ("", "-wal", "-shm")]:
+        try:
+            os.close(os.open(each, os.O_RDWR | os.O_CLOEXEC))
+        except PermissionError as error:
+            raise refusal_of_error(each, error) from error
+        except OSError:
+            continue  # Missing, or whatever else the checks that follow have words for.
 
 
 def check(path: Path, identity: Identity) -> None:

@@ -219,6 +219,21 @@ async def test_a_file_without_permission_is_refused(folder: Path) -> None:
         await SqliteStorage.open(folder, NODE)
 
 
+@pytest.mark.skipif(os.geteuid() == 0, reason="root may write everything")
+@pytest.mark.parametrize("suffix", ["", "-shm"])
+async def test_a_read_only_file_is_named_and_the_right_to_write_it_is_all_that_it_takes(
+    folder: Path, suffix: str
+) -> None:
+    """SQLite gave the index of its WAL the mode of the data file, and the refusal never named the index."""
+    path = folder / (datafile.FILE + suffix)
+    path.touch()
+    path.chmod(0o444)
+    with pytest.raises(StorageError, match=f"{path.name} may not be used by this process"):
+        await SqliteStorage.open(folder, NODE)
+    path.chmod(0o644)
+    await (await SqliteStorage.open(folder, NODE)).close()
+
+
 async def test_a_start_that_was_cut_off_is_done_over(tmp_path: Path) -> None:
     """The file gets its name when it is complete, so under another name there may be anything."""
     folder = tmp_path / "data"
