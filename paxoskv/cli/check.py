@@ -232,7 +232,7 @@ def _fields(history: "History", result: "Result", read_s: float) -> dict[str, An
 
 
 def _show(history: "History", result: "Result", read_s: float, html: Path | None) -> None:
-    from rich.table import Table
+    from rich.table import Column, Table
 
     from paxoskv.check.sentences import describe
 
@@ -246,7 +246,8 @@ def _show(history: "History", result: "Result", read_s: float, html: Path | None
     if len(wrong) > _KEYS_SHOWN_MAX:
         click.echo(f"and {len(wrong) - _KEYS_SHOWN_MAX:,} more keys like these; --json shows all\n")
     console = make_console()
-    table = Table("key", "operations", "verdict", "checked by", "because", box=None, padding=(0, 2, 0, 0))
+    names = Column("key", overflow="fold")
+    table = Table(names, "operations", "verdict", "checked by", "because", box=None, padding=(0, 2, 0, 0))
     # Those first that one looks for.
     ranked = sorted(result.keys, key=lambda each: (each.verdict.value == "ok", each.way.value != "search"))
     for each in ranked[:_KEYS_SHOWN_MAX]:

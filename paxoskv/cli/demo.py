@@ -150,8 +150,8 @@ def _folder(given: Path | None) -> Iterator[Path]:
     place = given or Path(tempfile.mkdtemp(prefix="paxoskv-demo-"))
     try:
         yield place
-    except BaseException:
-        if any(place.glob("node-*")):
+    except BaseException as error:
+        if any(place.glob("node-*")) and not isinstance(error, BrokenPipeError):
             click.echo(f"the nodes' data and logs are in {place}", err=True)
         elif given is None:
             shutil.rmtree(place)

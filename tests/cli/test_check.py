@@ -21,6 +21,11 @@ def test_the_exit_code_is_the_verdict(tmp_path: Path, text: str, code: int) -> N
     assert CliRunner().invoke(main, ["check", "-"], input=text).exit_code == code
 
 
+def test_a_narrow_terminal_cuts_no_key() -> None:
+    history = (PUT + FRESH).replace('"x"', '"users/of/the/first/kind/#"')
+    assert "#" in CliRunner().invoke(main, ["check", "-"], input=history, env={"COLUMNS": "40"}).output
+
+
 def test_a_search_out_of_its_budget_is_unknown() -> None:
     # The same value twice, so that values do not tell who wrote them.
     twice = PUT + PUT.replace('client": 1', 'client": 3') + PUT.replace('"a"', '"b"') + FRESH

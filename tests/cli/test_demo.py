@@ -1,12 +1,14 @@
 """`paxoskv demo` succeeds, and can fail: what it compares is broken on purpose."""
 
 import json
+import subprocess
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
 from check import reading_reports
-from cli.conftest import program
+from cli.conftest import PROGRAM, program
+from harness.processes import started
 
 import paxoskv
 from paxoskv import demo
@@ -50,6 +52,17 @@ def test_what_does_not_start_leaves_no_folder_behind(tmp_path: Path, monkeypatch
     assert done.returncode == 2
     assert b"Address already in use" in done.stderr
     assert [path.name for path in tmp_path.iterdir()] == ["occupant"]
+
+
+def test_a_reader_that_has_seen_enough_leaves_no_folder_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    command = [*PROGRAM, "demo", "--seconds", "1", "--clients", "3", "--out", str(tmp_path / "out")]
+    with started(command, stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        process.stdout.readline()
+        process.stdout.close()
+        assert process.wait(60) == 141
+    assert not list(tmp_path.glob("paxoskv-demo-*"))
 
 
 class LocalClusterOn:
