@@ -46,6 +46,7 @@ class Members:
         gone = self.present[number]
         newcomer = self._build(new)
         newcomer.disk.joining, newcomer.disk.founding = True, False
+        newcomer.keep_down()  # Or the end of a fault would start it before it has a cluster.toml.
         self.everybody[new] = self.present[new] = newcomer
         members = dict(self.present)
         grows = rng.random() < _GROWS and len(members) <= _NODES_MAX
@@ -57,7 +58,7 @@ class Members:
             if replica.epoch < epoch:
                 replica.crash()
                 replica.belong(epoch, members)
-                replica.start()
+                replica.let_up() if replica is newcomer else replica.start()
 
         def bury() -> None:
             if not grows and self.present.pop(number, None) is not None:

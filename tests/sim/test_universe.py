@@ -9,7 +9,7 @@ from harness.canaries import Canary, planted
 from harness.digests import digest
 
 from paxoskv.sim import run
-from paxoskv.sim.configuration import Fault, draw, fault_kinds
+from paxoskv.sim.configuration import CRASH, REPLACE, Fault, draw, fault_kinds
 from paxoskv.sim.trace import Trace
 from paxoskv.sim.universe import Universe
 
@@ -167,3 +167,11 @@ def test_faults_that_overlap_leave_a_whole_cluster_behind() -> None:
         for kind in ("crash", "pause", "partition", "cut-one-way", "flap", "lossy-link", "disk-stall", "disk-full")
     ]
     assert run.simulate(replace(configuration, faults=tuple(faults))).failure is None
+
+
+def test_a_fault_does_not_start_a_new_node_that_has_no_configuration_yet() -> None:
+    """It ran in the first epoch, as a cluster of its own."""
+    faults = (Fault(REPLACE, 0, 0.0, 100.0, 2, 1, 0.0), Fault(CRASH, 5, 0.0, 0.001, 2, 2, 0.0))
+    universe = Universe(replace(draw(2, "raft", 3, 60), faults=faults))
+    assert universe.run().failure is None
+    assert universe._members.everybody[4].disk.incarnation == 1
