@@ -171,6 +171,7 @@ class Node:
         self._turn_operations = 0
         self._drained = asyncio.Event()
         self._left = asyncio.Event()
+        storage.on_committed = self._on_committed
 
     # Start.
 
@@ -201,7 +202,6 @@ class Node:
 
     def start(self) -> None:
         """Begin to talk to peers."""
-        self._storage.on_committed = self._on_committed
         for link in self.links.values():
             self.spawn(link.run())
         self.spawn(self._housekeeping())

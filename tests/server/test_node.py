@@ -80,6 +80,15 @@ async def test_a_node_that_did_not_run_does_not_blame_its_disk(node: Node, monke
     assert said == [HANGS], "it does hang"
 
 
+async def test_a_commit_counts_that_ends_before_the_node_is_started(node: Node) -> None:
+    """The client port is open while the name of the peer port is looked up. A write of that time was never answered."""
+    node.receive(2, [a_write(1)])
+    while not node._storage.boundary():  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+    await turns()
+    assert node.links[2].dropped_frames == 1, "the acknowledgement"
+
+
 async def test_what_a_peer_says_while_the_node_stops_is_not_heard(node: Node) -> None:
     """It had been journaled after the journal was closed, and the node ended as if its disk had failed."""
     storage = node._storage
