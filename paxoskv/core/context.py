@@ -35,8 +35,8 @@ class EngineContext(Generic[MessageT]):
         """Of the values that clients have not taken yet, those of this turn among them."""
         self.inner = 0
         """Gets of this engine's own that are under way."""
-        self.reaping = 0
-        """The reaper's among them, which take no room from clients."""
+        self.background = 0
+        """Those among them that no client waits for, and that take no room from clients."""
         self.overloaded = 0
         """How many operations were refused as too many."""
         self.up: set[int] = set()
@@ -113,7 +113,7 @@ class EngineContext(Generic[MessageT]):
         majority could be reached for a while. Clients that waited here in vain would soon all do so."""
         capacity = self.capacity
         refusal = None
-        if self.in_flight - self.reaping >= capacity.operations or self.in_flight_bytes >= capacity.operation_bytes:
+        if self.in_flight - self.background >= capacity.operations or self.in_flight_bytes >= capacity.operation_bytes:
             self.overloaded += 1
             refusal = _OVERLOADED
         elif self._alone_since < self.now:

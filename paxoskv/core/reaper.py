@@ -48,6 +48,7 @@ class Reaper:
         self._get = get
         self._agenda = Agenda(_SLOT_S * pace, context.capacity.agenda_bytes)
         self._inner = Inner(self._answered)
+        self._under_way = 0
         self._written = 0
         """Since the last wave,"""
         self._was_short = False
@@ -74,7 +75,7 @@ class Reaper:
 
     def tick(self) -> None:
         """Send the next wave, unless the last one is under way."""
-        if self._context.reaping > _STRAGGLERS:
+        if self._under_way > _STRAGGLERS:
             return
         context = self._context
         left = min(_WAVE + self._written, _WAVE_MAX) if self._was_short else _WAVE
@@ -87,7 +88,8 @@ class Reaper:
                     continue  # It was deleted, and is forgotten.
                 if expires_at is None or 0 < expires_at <= context.wall_ms:
                     loads -= expires_at is None
-                    context.reaping += 1
+                    context.background += 1
+                    self._under_way += 1
                     self.counters["swept_keys"] += 1
                     self._get(Operation(GET, key, deadline=context.now + _PATIENCE_S, reply=self._inner))
                 elif expires_at:
@@ -96,7 +98,8 @@ class Reaper:
 
     def _answered(self, operation: Operation, result: Result) -> None:
         """Whatever it says: what is left, the sweep finds."""
-        self._context.reaping -= 1
+        self._context.background -= 1
+        self._under_way -= 1
 
     @property
     def is_behind(self) -> bool:
@@ -105,4 +108,4 @@ class Reaper:
 
     def deadline(self) -> float:
         """When the next tick is of use."""
-        return self._agenda.deadline() if self._context.reaping <= _STRAGGLERS else float("inf")
+        return self._agenda.deadline() if self._under_way <= _STRAGGLERS else float("inf")

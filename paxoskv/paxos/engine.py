@@ -64,10 +64,6 @@ _FLOOR_BYTES: Final = 8
 _RENEWAL_S_MAX: Final = 10.0
 
 
-def _ignore(operation: Operation, result: Result) -> None:
-    """Nobody waits for this answer."""
-
-
 class PaxosEngine:
     """One replica of a leaderless cluster. See `core.engine.Engine` for what each method owes and is owed."""
 
@@ -226,11 +222,17 @@ class PaxosEngine:
     def _renew(self, key: bytes, version: int) -> None:
         """Propose what a key is again, so that it reaches replicas that lack it, and can no longer take it as it is."""
         record = self.records.resident.get(key)
-        if record is not None and record.accepted == version and not record.busy:
-            record.held = False  # Another step of this ballot would be refused as well.
-            self.context.begin_inner()
-            deadline = self.context.now + _RENEWAL_S_MAX
-            self.proposer.submit(Operation(operations.GET, key, deadline=deadline, reply=Inner(_ignore)), record)
+        # A chain that began before the record was read has not made it busy.
+        if record is None or record.accepted != version or record.busy or key in self.proposer.chains:
+            return
+        record.held = False  # Another step of this ballot would be refused as well.
+        self.context.begin_inner()
+        self.context.background += 1
+        deadline = self.context.now + _RENEWAL_S_MAX
+        self.proposer.submit(Operation(operations.GET, key, deadline=deadline, reply=Inner(self._renewed)), record)
+
+    def _renewed(self, operation: Operation, result: Result) -> None:
+        self.context.background -= 1
 
     def _ask(self, scan: Scan) -> None:
         self._effects.scans.append(scan)

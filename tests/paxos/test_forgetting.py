@@ -415,6 +415,40 @@ def test_the_author_sees_to_it_that_the_home_has_it(cluster: Cluster) -> None:
     assert is_void(cluster) == [True] * 3
 
 
+def test_tombstones_that_are_proposed_again_take_no_room_from_clients() -> None:
+    """After a node had missed many deletions, the others refused their clients as too many."""
+    cluster = Cluster(capacity=Capacity(tombstones=1, operations=4))
+    keys = [key for key in (b"k%d" % number for number in range(40)) if PLACEMENT.home(key) == 1]
+    engine = cluster.engine(1)
+    for key in keys:
+        ask(cluster, 1, operations.PUT, b"old", key)
+    for key in keys:
+        cluster.submit(1, Operation(operations.DELETE, key))
+        cluster.exchange(1, 2)
+        engine.forgetting.offer(key, engine.records.resident[key].accepted)
+    forget(cluster, keys[0])
+    while engine.forgetting.waiting:
+        cluster.deliver(cluster.packets[0])
+    assert len(engine.proposer.chains) == len(keys) > 4
+    assert ask(cluster, 1, operations.PUT, b"new", b"other").status == operations.OK
+
+
+def test_a_tombstone_is_not_proposed_again_while_a_chain_without_its_record_is_under_way(cluster: Cluster) -> None:
+    """Where commits took longer than sweeps, each step was found lacking and led to the next, for ever."""
+    engine = cluster.engine(1)
+    cluster.submit(2, Operation(operations.PUT, KEY, b"promised, and never proposed"))
+    cluster.deliver(cluster.of(2, 3)[0])
+    cluster.crash(2)
+    cluster.packets.clear()
+    cluster.restart(2)
+    # As after a load that took too long.
+    chain = engine.proposer.open(KEY, None)
+    forget(cluster)
+    while engine.forgetting.waiting:
+        cluster.deliver(cluster.packets[0]) if cluster.packets else cluster.load(2)
+    assert not chain.waiting
+
+
 def test_a_key_whose_rounds_are_used_up_is_not_forgotten(cluster: Cluster) -> None:
     """The floor, and with it every new key of the cluster, began where it had ended, and could not be written."""
     cluster.engine(2).proposer._round_min = ballots.ROUND_MAX - 1
