@@ -486,11 +486,10 @@ class PaxosEngine:
         while self._replayed < len(journal):
             if missing := self._missing_of(journal):
                 return missing
-            self._replay(journal[self._replayed])
-            self._replayed += 1
-            # It is on disk: the past of the next turn.
-            self.acceptor.end_turn()
-            self.acceptor.committed(self.acceptor.sequence - 1)
+            self._replay_next(journal)
+            while self._replayed < len(journal) and not self.records.missing(_keys_of(journal[self._replayed])):
+                self._replay_next(journal)
+            # No sooner, or what was read ahead would leave before its turn.
             self.records.evict()
         self._replayed = 0
         self.context.note_floor(ballots.ballot_of(self.acceptor.floor))
@@ -500,19 +499,13 @@ class PaxosEngine:
         """Which records the next entry lacks; if it lacks any, also those of some that follow."""
         missing: dict[bytes, None] = {}
         for index in range(self._replayed, len(journal)):
-            message = journal[index]
-            if isinstance(message, Forgets | Copied):
-                missing.update(dict.fromkeys(self.records.missing(message.keys)))
-            else:
-                assert isinstance(message, Proposals)
-                missing.update(dict.fromkeys(self.records.missing(message.prepare_keys)))
-                missing.update(dict.fromkeys(self.records.missing(message.accept_keys)))
+            missing.update(dict.fromkeys(self.records.missing(_keys_of(journal[index]))))
             if not missing or len(missing) >= _RECOVERED_AT_ONCE:
                 break
         return list(missing)
 
-    def _replay(self, message: Message) -> None:
-        acceptor = self.acceptor
+    def _replay_next(self, journal: Sequence[Message]) -> None:
+        acceptor, message = self.acceptor, journal[self._replayed]
         if isinstance(message, Forgets):
             acceptor.forget_again(message.keys, message.versions)
         elif isinstance(message, Copied):
@@ -522,6 +515,10 @@ class PaxosEngine:
             assert isinstance(message, Proposals)
             acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)
             acceptor.accept(message.accept_keys, message.accept_versions, message.accept_registers, message.begins)
+        self._replayed += 1
+        # It is on disk: the past of the next turn.
+        acceptor.end_turn()
+        acceptor.committed(acceptor.sequence - 1)
 
     def begin_checkpoint(self, sequence: int) -> int:
         # As of the journal's oldest row that stays: with a later one, replay would refuse what was acknowledged (B12).
@@ -706,6 +703,14 @@ class PaxosEngine:
             "evictions": self.records.evictions,
             "loads": self.records.loads,
         }
+
+
+def _keys_of(entry: Message) -> Sequence[bytes]:
+    """Whose records it takes to replay an entry of the journal."""
+    if isinstance(entry, Proposals):
+        return entry.prepare_keys + entry.accept_keys
+    assert isinstance(entry, Forgets | Copied)
+    return entry.keys
 
 
 def _promised(

@@ -111,7 +111,7 @@ PAXOS = (
     Canary(
         "promise not persisted",
         "A1",
-        _ENGINE + "_replay",
+        _ENGINE + "_replay_next",
         "acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)",
         "pass",
     ),

@@ -175,3 +175,14 @@ def test_what_a_checkpoint_has_written_is_looked_for_in_storage() -> None:
     assert len(gone) > 20
     node.receive(Reads(2, tuple(gone)))
     assert node.loads == len(gone)
+
+
+def test_a_replay_that_overfills_memory_reads_each_record_once() -> None:
+    """Those that were read ahead had left before their turn came: thirteen times the reads, five times the time."""
+    keys = [b"%04d" % number for number in range(1000)]
+    journal = [Proposals(1, (), (), (), (key,), (VERSION + 1,), (register(b"new"),)) for key in keys]
+    engine = Node().engine
+    while missing := engine.recover(journal):
+        engine.loaded({key: record(key) for key in missing}, 0.0)
+    assert engine.records.loads == len(keys)
+    assert {engine.records.resident[key].accepted for key in keys} == {VERSION + 1}
