@@ -50,6 +50,7 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
 @click.option(
     "--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, show_default="all cores", help="Processes to use."
 )
+@click.option("--swarm", is_flag=True, help="Harsher universes, in which troubles meet that are rare in the others.")
 @click.option("--change", "changes", multiple=True, metavar="NAME=VALUE", help="Overrule what is drawn; see below.")
 @click.option(
     "--trace",
@@ -65,6 +66,7 @@ def simulate(
     nodes: int | None,
     operations: int,
     jobs: int,
+    swarm: bool,
     changes: tuple[str, ...],
     trace: Path | None,
     shrink: bool,
@@ -91,7 +93,7 @@ def simulate(
     check_asserts()
     if trace is not None and len(seeds) > 1:
         raise click.UsageError("--trace writes one universe; give one seed")
-    universes = run.Universes(mode, nodes, operations, changes)
+    universes = run.Universes(mode, nodes, operations, changes, swarm)
     started = time.monotonic()
     totals = run.Totals()
     failed: list[run.Report] = []
@@ -179,6 +181,8 @@ def _command(universes: "Universes", seed: int, smaller: Sequence[str] = ()) -> 
         words += ["--nodes", str(universes.nodes)]
     if universes.operations != 300:
         words += ["--ops", str(universes.operations)]
+    if universes.swarm:
+        words.append("--swarm")
     for change in (*universes.changes, *smaller):
         words += ["--change", change]
     return shlex.join(words)

@@ -6,7 +6,7 @@ configuration of the same seed changes as little as possible elsewhere.
 
 import random
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from paxoskv.core.limits import Capacity
 from paxoskv.workload import MIXES
@@ -59,6 +59,9 @@ def fault_kinds(mode: str) -> tuple[str, ...]:
 
 # However slow the network is: a cluster of which nothing comes finds nothing.
 _SLOW_S_MAX: Final = 0.3
+# The leaderless engine counts what a change of a key costs beside its value, too.
+_LITTLE_BACKLOG_BYTES: Final = {"paxos": 8000, "raft": 1000}
+_SWARM_SHARE: Final = 0.4
 
 
 @dataclass(frozen=True, slots=True)
@@ -264,11 +267,44 @@ def draw(
     if is_slow:
         configuration = _draw_slow_disks(slow, configuration)
     if faults:
-        found = _draw_faults(seed, configuration) + _draw_replacements(seed, configuration)
+        found = _draw_faults(seed, configuration) + _draw_replacements(seed, configuration, 0.3 if is_slow else 0.1)
         if is_slow:
             found += _draw_power_cuts(slow, configuration)
         configuration = replace(configuration, faults=found)
     return configuration
+
+
+def draw_swarm(
+    seed: int, mode: str = "paxos", nodes: int | None = None, operations: int = OPERATIONS_DEFAULT
+) -> Configuration:
+    """Another universe of a seed, which has each of the traits that are rare in `draw` by about the toss of a coin, so
+    that they meet (Groce et al., 2012, "Swarm Testing")."""
+    rng = random.Random(f"{seed} swarm")
+    configuration = draw(seed, mode, nodes, operations, faults=False)
+
+    def perhaps(**traits: Any) -> Configuration:
+        return replace(configuration, **traits) if rng.random() < _SWARM_SHARE else configuration
+
+    if mode == "raft":
+        configuration = perhaps(unapplied_bytes=100)
+        configuration = perhaps(lag=3)
+        configuration = perhaps(sweeps=True)
+    else:
+        if rng.random() < _SWARM_SHARE:
+            configuration = _draw_forgetting(rng, replace(configuration, homes=True))
+        configuration = perhaps(crowd=rng.choice((0, 1, 2)))
+        configuration = perhaps(parked_messages=1)
+        configuration = perhaps(repairs=1)
+    if rng.random() < _SWARM_SHARE:
+        configuration = _draw_slow_disks(rng, configuration)
+    configuration = perhaps(scanners=rng.choice((1, 2)))
+    configuration = perhaps(in_flight=4)
+    configuration = perhaps(backlog_bytes=_LITTLE_BACKLOG_BYTES[mode])
+    configuration = perhaps(cache_bytes=rng.choice((1, 1500, 4000)), journal_bytes=rng.choice((100, 1000, 20_000)))
+    found = _draw_faults(seed, configuration) + _draw_replacements(seed, configuration, _SWARM_SHARE)
+    if rng.random() < _SWARM_SHARE:
+        found += _draw_power_cuts(rng, configuration)
+    return replace(configuration, faults=found)
 
 
 def _draw_forgetting(rng: random.Random, configuration: Configuration) -> Configuration:
@@ -333,8 +369,7 @@ def _draw_capacity(seed: int, mode: str) -> dict[str, int]:
         "scanners": rng.choice((0, 0, 0, 1, 2)),
         "page_bytes": rng.choice((usual.page_bytes, 200, 1)),
         "in_flight": rng.choice((*[usual.operations] * 7, 4)),
-        # The leaderless engine counts what a change of a key costs beside its value, too.
-        "backlog_bytes": rng.choice((*[usual.backlog_bytes] * 5, 1000 if mode == "raft" else 8000)),
+        "backlog_bytes": rng.choice((*[usual.backlog_bytes] * 5, _LITTLE_BACKLOG_BYTES[mode])),
         "parked_messages": rng.choice((*[usual.parked_messages] * 5, 1)),
         "repairs": rng.choice((*[usual.repairs] * 5, 1)),
         "unapplied_bytes": rng.choice((*[usual.unapplied_bytes] * 5, 100)),
@@ -450,10 +485,10 @@ def _draw_falling_leaders(rng: random.Random, configuration: Configuration) -> t
     return tuple(found)
 
 
-def _draw_replacements(seed: int, configuration: Configuration) -> tuple[Fault, ...]:
-    """Nodes that are replaced, in a tenth of the universes, and their successors in some; more where disks are slow."""
+def _draw_replacements(seed: int, configuration: Configuration, share: float) -> tuple[Fault, ...]:
+    """Nodes that are replaced, in that share of the universes, and their successors in some."""
     rng = random.Random(f"{seed} replacements")
-    if configuration.nodes < 3 or rng.random() >= (0.3 if configuration.slow_s_max else 0.1):
+    if configuration.nodes < 3 or rng.random() >= share:
         return ()
     count = rng.choice((1, 2, 4, 8))
     wire = configuration.wire

@@ -12,7 +12,7 @@ from multiprocessing import resource_tracker
 from typing import Any, Final
 
 from paxoskv.sim import history
-from paxoskv.sim.configuration import Configuration, Wire, draw
+from paxoskv.sim.configuration import Configuration, Wire, draw, draw_swarm
 from paxoskv.sim.trace import Trace
 from paxoskv.sim.universe import Failure, Universe
 
@@ -103,10 +103,12 @@ class Universes:
     nodes: int | None
     operations: int
     changes: tuple[str, ...] = ()
+    swarm: bool = False
 
     def configuration(self, seed: int) -> Configuration:
         """Raises ValueError, with a sentence, where the changes make no universe of that seed."""
-        return change(draw(seed, self.mode, self.nodes, self.operations), self.changes)
+        drawn = (draw_swarm if self.swarm else draw)(seed, self.mode, self.nodes, self.operations)
+        return change(drawn, self.changes)
 
     def simulate(self, seed: int) -> Report:
         """Run one, and judge it. Raises ValueError as `configuration` does."""
