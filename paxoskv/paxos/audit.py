@@ -2,7 +2,8 @@
 
 Who coordinated a step remembers which replicas missed it (`repair`), as long as it runs and there is room. What that
 misses would stay on a bare majority of disks until somebody reads the key. So after links were down, or hints were
-dropped, each node goes through its keys once, a page at a time, and asks the others which versions they have.
+dropped, each node goes through its keys, a page at a time, and asks the others which versions they have. And now and
+then without a reason, since a replica can miss a step and nobody notice.
 """
 
 from collections.abc import Callable
@@ -15,6 +16,9 @@ from paxoskv.paxos.repair import Repair
 
 # After a link has come up, which seldom is the only one.
 _CALM_S: Final = 5.0
+# Between two passes without a reason: at least so long, and so many times as long as the last one took.
+_REST_S: Final = 600.0
+_REST_TIMES: Final = 20
 # Between two pages; hardly any after one of which somebody lacked so many.
 _PAGE_S: Final = 0.05
 _BUSY_S: Final = 0.005
@@ -23,6 +27,7 @@ _PATIENCE_S: Final = 10.0
 _KEYS_MAX: Final = 256
 # With so much to repair the next page can wait.
 _BEHIND_MAX: Final = 4096
+_NEVER: Final = float("inf")
 
 Found = Callable[[dict[bytes, int], dict[bytes, bytes], bytes | None], None]
 """Takes versions and registers of a page, and the key to go on from."""
@@ -46,12 +51,15 @@ class Audit:
         self._pace = pace
         self._start: bytes | None = None
         """Where the next page begins, None between two passes."""
-        self._is_due = False
-        """There is reason for another pass."""
+        self._began = 0.0
+        self._due_at = _NEVER
+        """When the next pass is, 0.0 if there is reason for it."""
         self._number = 0
         """Of the page that is under way."""
         self._own: dict[bytes, int] = {}
-        """Its keys with their versions, but for deleted ones, which `forgetting` sees to."""
+        """Its keys with their versions,"""
+        self._deleted: set[bytes] = set()
+        """and those of them that are tombstones. Who has nothing of such a key lacks nothing."""
         self._ends: list[bytes] = []
         """Where the pages end that go no further."""
         self._theirs: dict[int, dict[bytes, int] | None] = {}
@@ -61,9 +69,9 @@ class Audit:
 
     def peer_up(self) -> None:
         """Somebody may have missed something, and nobody may know."""
-        if self._start is None and not self._is_due:
+        if self._start is None and self._due_at:
             self._wake = self._context.now + _CALM_S * self._pace
-        self._is_due = True
+        self._due_at = 0.0
 
     def tick(self) -> None:
         """Take the next page, if it is time."""
@@ -72,24 +80,24 @@ class Audit:
             return
         if self._repair.lost_hints != self._lost_hints:
             self._lost_hints = self._repair.lost_hints
-            self._is_due = True
-        if not context.up or (self._start is None and not self._is_due):
+            self._due_at = 0.0
+        if not context.up or (self._start is None and self._due_at > context.now):
             return
         if self._start is None:
-            self._is_due = False
-            self._start = b""
+            self._start, self._began, self._due_at = b"", context.now, _NEVER
         peers = [node for node in context.placement.replicas(b"").nodes if node in context.up]
         if max(map(self._repair.behind, peers)) > _BEHIND_MAX:
             self._wake = context.now + _PAGE_S * self._pace
             return
-        self._wake = context.now + context.patience(_PATIENCE_S * self._pace)
+        self._wake = context.now + context.patience(_PATIENCE_S)
         number = self._number = context.next_batch()
         start = self._start
 
         def found(versions: dict[bytes, int], registers: dict[bytes, bytes], following: bytes | None) -> None:
             # Only now: what all were sent at the same time, the others have by then, too.
             if self._number == number:
-                self._own = {key: version for key, version in versions.items() if not is_tombstone(registers[key])}
+                self._own = versions
+                self._deleted = {key for key, register in registers.items() if is_tombstone(register)}
                 self._ends = [] if following is None else [following]
                 self._theirs = dict.fromkeys(peers)
                 for peer in peers:
@@ -116,19 +124,26 @@ class Audit:
         for peer, theirs in self._theirs.items():
             assert theirs is not None
             # Of what it would have to look up it says 0.
-            lacking = [key for key, version in own if key not in theirs or 0 < theirs[key] < version]
+            lacking = [
+                key
+                for key, version in own
+                if (0 < theirs[key] < version if key in theirs else key not in self._deleted)
+            ]
             self._repair.add(peer, lacking)
             if len(lacking) >= _BUSY_KEYS:
                 pause = _BUSY_S
         self.counters["audited_keys"] += len(own)
         self._number = 0
-        self._own, self._theirs = {}, {}
+        self._own, self._deleted, self._theirs = {}, set(), {}
         self._start = end
-        self._wake = self._context.now + pause * self._pace
+        now = self._context.now
+        self._wake = now + pause * self._pace
         if end is None:
             self.counters["audits"] += 1
+            self._due_at = min(self._due_at, now + max(_REST_S * self._pace, _REST_TIMES * (now - self._began)))
 
     def deadline(self) -> float:
         """When the next tick is of use."""
-        is_wanted = self._context.up and (self._start is not None or self._is_due)
-        return self._wake if is_wanted else float("inf")
+        if not self._context.up:
+            return _NEVER
+        return self._wake if self._start is not None else max(self._wake, self._due_at)

@@ -196,6 +196,7 @@ class PaxosEngine:
             self.records.loading.discard(key)
             self.intake.loaded(self.records.admit(key, blob))
         self.reader.loaded()
+        self.repair.loaded()
         for waited in self.parking.loaded(records):
             if isinstance(waited.message, Reads):
                 versions = tuple([waited.versions[key] for key in waited.message.keys])

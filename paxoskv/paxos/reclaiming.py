@@ -105,7 +105,11 @@ class Reclaiming:
         now: else there is no hurry to look for more."""
         context, forgetting = self._context, self._forgetting
         home = context.placement.home
-        keys = [key for key, version in tombstones.items() if context.node in (home(key), _author(version))]
+        # What a node wrote that was replaced since is everybody's.
+        others = set(context.placement.replicas(b"").nodes) - {context.node}
+        keys = [
+            key for key, version in tombstones.items() if home(key) == context.node or _author(version) not in others
+        ]
         if not keys:
             return 0
         for key in keys:

@@ -35,13 +35,14 @@ class Repair:
         self.lost_hints = 0
         """Those for which there was no room, of peers that can be reached."""
         self._behind: dict[int, dict[bytes, None]] = {}
-        self._sent: dict[int, dict[bytes, None]] = {}
-        """Keys of the slice that is on its way."""
+        self._sent: dict[int, dict[bytes, int]] = {}
+        """Keys and versions of the slice that is on its way."""
         self._wake: dict[int, float] = {}
         self._refused: dict[tuple[int, bytes], int] = {}
-        """By peer and key: the version that it has refused, since the key was promised to somebody else."""
+        """By peer and key: the version that it has refused, and always will."""
         self._later: deque[tuple[float, int, bytes]] = deque()
-        """When to try those again."""
+        """When to look at those again that it had promised to somebody else."""
+        self._awaits_records = False
         self.counters = {"repaired": 0, "repairs_dropped": 0}
 
     def add(self, peer: int, keys: Iterable[bytes]) -> None:
@@ -51,6 +52,7 @@ class Repair:
             if len(behind) >= self._context.capacity.repairs and key not in behind:
                 self.counters["repairs_dropped"] += 1
                 self.lost_hints += peer in self._context.up
+                self._refused.pop((peer, key), None)
             else:
                 behind[key] = None
 
@@ -67,27 +69,36 @@ class Repair:
     def on_refused(self, node: int, key: bytes, by_floor: bool) -> None:
         """Its floor has risen meanwhile; or it has promised the key to a higher ballot. The owner of that will see to
         it, unless it is gone: then the key is here as it was a while later."""
-        self._answered(node, key)
-        refused = self._refused.pop((node, key), 0)
-        record = self._acceptor.records.resident.get(key)
-        if record is None or not record.accepted:
-            return  # It is forgotten by now, or was long not used.
-        if by_floor or refused == record.accepted:
-            self._renew(key, record.accepted)
-        elif len(self._refused) < self._context.capacity.repairs:
-            self._refused[node, key] = record.accepted
+        version = self._answered(node, key)
+        if not version:
+            return  # Too late: it is sent again anyway.
+        if len(self._refused) >= self._context.capacity.repairs:
+            self.counters["repairs_dropped"] += 1
+            self.lost_hints += 1
+            return
+        self._refused[node, key] = version
+        if by_floor:
+            self.add(node, (key,))
+        else:
             self._later.append((self._context.now + _REFUSED_S, node, key))
 
-    def _answered(self, peer: int, key: bytes) -> None:
-        self._sent.get(peer, {}).pop(key, None)
+    def _answered(self, peer: int, key: bytes) -> int:
+        """Which version was sent, 0 if none is waited for."""
+        return self._sent.get(peer, {}).pop(key, 0)
 
     def peer_lost(self, peer: int) -> None:
         """Nothing comes back from there any more."""
         self.add(peer, self._sent.pop(peer, ()))
 
+    def loaded(self) -> None:
+        """Storage has brought records. By the next tick they may have left memory again."""
+        if self._awaits_records:
+            self.tick()
+
     def tick(self) -> None:
         """Send each peer that is up its next slice, when the last one is done."""
         context = self._context
+        self._awaits_records = False
         later = self._later
         while later and later[0][0] <= context.now:
             _, peer, key = later.popleft()
@@ -120,13 +131,14 @@ class Repair:
                 del behind[key]
                 # Only what is on the own disk, so that nothing is revealed which a crash here could undo (D1).
                 [version], [register] = self._acceptor.read([key])
-                if version:
-                    size += len(register)
-                    sent[key] = None
+                size += len(register)
+                if self._refused.pop((peer, key), None) == version:
+                    self._renew(key, version)
+                elif version:
+                    sent[key] = version
                     self._directed.accept(peer, key, version, register, self)
-                else:
-                    self._refused.pop((peer, key), None)  # It is forgotten: nobody will answer for it.
             if missing:
+                self._awaits_records = True
                 self._load(missing)
 
     @property

@@ -108,8 +108,6 @@ class Scanner:
                     break
                 if key in resident:
                     version, register = next(durable)
-                    if not version:
-                        continue  # Nothing is accepted, or all is forgotten: as if there were no record.
                     if keys_only:
                         register = register[: registers.HEAD_BYTES]
                 elif key in blobs:
@@ -120,6 +118,8 @@ class Scanner:
                 else:
                     # It has left memory since storage was asked: 0 makes it be read like any key.
                     version, register = 0, registers.EMPTY
+                if not version and (key in resident or key in blobs):
+                    continue  # Nothing is accepted, or all is forgotten: as if there were no record.
                 versions[key] = version
                 own[key] = register
                 size += len(key) + 16

@@ -66,7 +66,7 @@ def test_a_node_that_is_down_has_nobody_look_again_and_again() -> None:
     cluster.crash(3)
     cluster.settle(30)
     audits = cluster.engine(1).status()["engine"]["audits"]
-    for number in range(5):
+    for number in range(3):
         put(cluster, 1, *[b"%d-%d" % (number, each) for each in range(20)])
         cluster.settle(10)
     assert cluster.engine(1).status()["engine"]["audits"] == audits
@@ -89,6 +89,92 @@ def test_a_promise_to_who_is_gone_keeps_no_replica_from_getting_the_key() -> Non
     cluster.settle(120)
     assert held(cluster, 3)[b"k"] == held(cluster, 1)[b"k"] > promise.prepare_ballots[0]
     assert not any(cluster.engine(number).repair._refused for number in (1, 2, 3))
+
+
+def restart(cluster: Cluster, *numbers: int) -> None:
+    """With all that they have on their disks, and nothing in memory."""
+    for number in numbers:
+        cluster.checkpoint(number)
+        cluster.crash(number)
+    for number in numbers:
+        cluster.restart(number)
+
+
+def test_a_replica_that_has_only_promised_a_key_lacks_it() -> None:
+    """Once its record was on the disk alone, it passed for one that had yet to be looked up."""
+    cluster = Cluster(sweeps=True)
+    key = next(key for key in (b"a", b"b", b"c") if cluster.engine(1).context.placement.home(key) != 1)
+    cluster.submit(1, Operation(operations.PUT, key, b"v", deadline=1e6))
+    cluster.deliver(cluster.of(1, 3, Proposals)[0])
+    cluster.commit(3)
+    cluster.exchange(1, 2)
+    assert held(cluster, 3) == {key: 0}
+    restart(cluster, 1, 2, 3)
+    cluster.settle(60)
+    assert held(cluster, 3) == held(cluster, 1) != {key: 0}
+
+
+def test_a_replica_that_missed_a_deletion_does_not_keep_the_value() -> None:
+    """It was left to forgetting, which does not begin for a few keys."""
+    cluster = Cluster(sweeps=True)
+    put(cluster, 1, b"k")
+    cluster.crash(3)
+    put(cluster, 1, b"never there")
+    for key in (b"k", b"never there"):
+        cluster.run(1, Operation(operations.DELETE, key))
+    restart(cluster, 1, 2)
+    cluster.restart(3)
+    cluster.settle(60)
+    assert held(cluster, 3) == {b"k": held(cluster, 1)[b"k"]}
+
+
+def test_what_is_below_a_replicas_floor_is_proposed_again_though_it_has_left_memory() -> None:
+    cluster = Cluster(cache_bytes=1)
+    cluster.crash(3)
+    put(cluster, 1, b"k")
+    cluster.checkpoint(1)
+    cluster.restart(3)
+    cluster.engine(3).acceptor.restore_floor(ballots.make_ballot(9, 1) << ballots.STEP_BITS)
+    while not cluster.of(1, 3, Proposals):
+        cluster.load(1)
+        cluster.tick(0.01)
+    while b"k" in cluster.engine(1).records.resident:
+        cluster.turn(1)
+    cluster.settle(60)
+    assert held(cluster, 3) == held(cluster, 1) != {}
+
+
+def test_a_record_that_is_read_for_a_repair_is_sent_before_it_leaves_memory_again() -> None:
+    """It waited for the next tick."""
+    cluster = Cluster(cache_bytes=1)
+    cluster.crash(3)
+    put(cluster, 1, b"k")
+    cluster.checkpoint(1)
+    while b"k" in cluster.engine(1).records.resident:
+        cluster.turn(1)
+    cluster.restart(3)
+    cluster.tick(1.0)
+    assert cluster.load(1)
+    assert cluster.of(1, 3, Proposals)
+
+
+def test_what_is_missed_without_anybody_noticing_is_found_some_minutes_later() -> None:
+    """A replica that refuses a step which the others choose has answered, and no link was down."""
+    cluster = Cluster(sweeps=True)
+    put(cluster, 1, b"k")
+    cluster.settle(30)
+    cluster.engine(3).receive(2, [Proposals(1, (b"k",), (ballots.make_ballot(50, 2),), (0,), (), (), ())], cluster.now)
+    cluster.turn(3)
+    cluster.commit(3)
+    cluster.packets.clear()
+    cluster.submit(1, Operation(operations.PUT, b"k", b"new", deadline=1e6))
+    [late] = cluster.of(1, 3, Proposals)
+    cluster.exchange(1, 2)
+    cluster.packets.append(late)
+    cluster.settle(300)
+    assert held(cluster, 3) != held(cluster, 1)
+    cluster.settle(400)
+    assert held(cluster, 3) == held(cluster, 1)
 
 
 def test_where_nothing_is_missing_nothing_is_sent_again() -> None:

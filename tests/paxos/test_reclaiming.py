@@ -8,7 +8,10 @@ from harness.cluster import Cluster
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
+from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.engine import FLOOR_KEY
+from paxoskv.paxos.records import Record
+from paxoskv.paxos.register import beginning
 
 STEP_S = 0.02
 
@@ -46,6 +49,20 @@ def begun(capacity: Capacity | None = None) -> Cluster:
     cluster = Cluster(sweeps=True, capacity=capacity or Capacity(tombstones=1))
     wait(cluster, 0.1)
     return cluster
+
+
+def test_a_tombstone_goes_of_which_its_home_knows_nothing_and_whose_author_was_replaced() -> None:
+    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1))
+    key = next(key for key in (b"a", b"b", b"c", b"d") if cluster.engine(1).context.placement.home(key) == 1)
+    ballot = ballots.make_ballot(1, 9)
+    for number in (2, 3):
+        cluster.crash(number)
+        record = Record(key)
+        record.promised, record.accepted, record.register = ballot, ballot << ballots.STEP_BITS | 1, beginning(0)
+        cluster.nodes[number].disk.fold([(key, record.to_blob())])
+        cluster.restart(number)
+    cluster.settle(200)
+    assert counted(cluster, "forgotten_tombstones") == [1, 1, 1]
 
 
 def test_writers_do_not_outrun_expiry() -> None:
