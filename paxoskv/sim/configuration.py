@@ -288,7 +288,6 @@ def draw_swarm(
     if mode == "raft":
         configuration = perhaps(unapplied_bytes=100)
         configuration = perhaps(lag=3)
-        configuration = perhaps(sweeps=True)
     else:
         if rng.random() < _SWARM_SHARE:
             configuration = _draw_forgetting(rng, replace(configuration, homes=True))
@@ -297,6 +296,7 @@ def draw_swarm(
         configuration = perhaps(repairs=1)
     if rng.random() < _SWARM_SHARE:
         configuration = _draw_slow_disks(rng, configuration)
+    configuration = perhaps(sweeps=True)
     configuration = perhaps(scanners=rng.choice((1, 2)))
     configuration = perhaps(in_flight=4)
     configuration = perhaps(backlog_bytes=_LITTLE_BACKLOG_BYTES[mode])

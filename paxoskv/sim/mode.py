@@ -14,6 +14,8 @@ VALUE_BYTES_MAX = 1 << 20
 
 Build = Callable[[int, Disk, tuple[int, ...], random.Random, Configuration], Engine[Any]]
 """(node, its disk, all nodes, generator, configuration)."""
+State = Callable[[Engine[Any], bytes | None, bytes], object]
+"""(engine, record on its disk, key): what a replica has of the key."""
 
 
 class Watch(Protocol):
@@ -39,8 +41,10 @@ class Mode:
     codec: peer.Codec[Any]
     build: Build
     watch: Watch
-    state: Callable[[Engine[Any], bytes | None, bytes], object]
-    """(engine, record on its disk, key): what a replica has of the key; equal when replicas have converged."""
+    state: State
+    """Equal when replicas have converged."""
+    content: State
+    """The same, but a deleted key is as good as one that never was. Equal when no replica lacks anything."""
     is_older: Callable[[Engine[Any], bytes, bytes], bool]
     """(engine, key, record on its disk): whether what the engine holds of the key is older than that."""
     leads: Callable[[Engine[Any]], bool] | None

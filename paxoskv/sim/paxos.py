@@ -13,6 +13,7 @@ from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Records
+from paxoskv.paxos.register import is_tombstone
 from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.disk import Disk
 from paxoskv.sim.mode import VALUE_BYTES_MAX, Mode
@@ -21,7 +22,9 @@ from paxoskv.wire import paxos
 
 def mode() -> Mode:
     """A fresh mode for one universe."""
-    return Mode(paxos.CODEC, _build, _Watch(), _state, _is_older, None, describe.message, _describe_state, quiet=True)
+    return Mode(
+        paxos.CODEC, _build, _Watch(), _state, _content, _is_older, None, describe.message, _describe_state, quiet=True
+    )
 
 
 def _build(
@@ -82,12 +85,17 @@ class _Watch:
                     assert known == encoded, f"(A3) version {version} of {key!r} carries two registers"
 
 
-def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> object:
+def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> tuple[int, bytes]:
     assert isinstance(engine, PaxosEngine)
     record = engine.records.resident.get(key)
     if record is None:
         record = Records(0).admit(key, stored)
     return record.accepted, record.register
+
+
+def _content(engine: Engine[Any], stored: bytes | None, key: bytes) -> object:
+    version, register = _state(engine, stored, key)
+    return (version, register) if register and not is_tombstone(register) else None
 
 
 def _is_older(engine: Engine[Any], key: bytes, stored: bytes) -> bool:

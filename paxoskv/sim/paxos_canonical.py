@@ -452,7 +452,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (KeyRead, "holders"): _bits,
     (KeyRead, "asked"): _bits,
     (Repair, "_behind"): _by_node,
-    (Repair, "_on_its_way"): _by_node,
+    (Repair, "_sent"): _by_node,
     (Repair, "_wake"): _by_node,
 }
 _PLANS: Final[dict[type, list[tuple[str, _Special | None]]]] = {}

@@ -21,6 +21,7 @@ def mode() -> Mode:
         _build,
         Properties(),
         _state,
+        _state,
         _is_older,
         _leads,
         describe.message,

@@ -21,6 +21,7 @@ from paxoskv.core.scan import ScanOperation
 from paxoskv.sim import configuration as configurations
 from paxoskv.sim.configuration import Configuration, Fault
 from paxoskv.sim.members import Members
+from paxoskv.sim.mode import State
 from paxoskv.sim.modes import mode_of
 from paxoskv.sim.network import Network
 from paxoskv.sim.replica import Replica
@@ -40,6 +41,8 @@ _CLIENT_PATIENCE_S: Final = 0.1
 _PROBE_S_MAX: Final = 5.0
 _CATCHING_UP_S_MAX: Final = 100.0
 _PROBE_PAUSE_S: Final = 0.5
+_WHOLE_S_MAX: Final = 120.0
+_AUDITS_S: Final = 1300.0
 _SETTLED_S_MAX: Final = 60.0
 _LATE_S_MAX: Final = 1.0
 _LEADER_S_MAX: Final = 30.0
@@ -169,6 +172,8 @@ class Universe:
         try:
             self._work()
             self._heal()
+            if self.configuration.sweeps:
+                self._wait_until_whole()
             self._probe()
             self._settle()
         # Each by a name of its own: compiled, a variable has one type.
@@ -453,6 +458,14 @@ class Universe:
 
     # Phase two.
 
+    def _wait_until_whole(self) -> None:
+        """Every replica gets what it missed, though nobody asks for it. Reads and writes would hide what does not."""
+        until = self.timeline.now + _WHOLE_S_MAX + _AUDITS_S * self.configuration.sweep_pace
+        while differs := self._difference(self._mode.content):
+            if self.timeline.now >= until:
+                raise Stuck(f"while nobody asked for it, {differs}")
+            self.timeline.run(self.timeline.now + 0.25)
+
     def _probe(self) -> None:
         """Read every key through every node, then write it through every node."""
         for key in self._workload.keys:
@@ -518,7 +531,7 @@ class Universe:
                     engine.status()["operations_in_flight"] == 0 and (not quiet or engine.deadline() is None)
                     for engine in engines
                 )
-                and self._converged() is None
+                and self._difference(self._mode.state) is None
             )
 
         until = self.timeline.now + _SETTLED_S_MAX
@@ -526,15 +539,16 @@ class Universe:
             if self.timeline.now >= until:
                 waits = [engine.deadline() is not None for engine in engines]
                 raise Stuck(
-                    self._converged() or f"{_SETTLED_S_MAX:.0f} s after the last call, nodes still wait: {waits}"
+                    self._difference(self._mode.state)
+                    or f"{_SETTLED_S_MAX:.0f} s after the last call, nodes still wait: {waits}"
                 )
             self.timeline.run(min(until, self.timeline.now + 0.25))
 
-    def _converged(self) -> str | None:
+    def _difference(self, state_of: State) -> str | None:
         """What differs between replicas, None when nothing does."""
         for key in self._workload.keys:
             states = {
-                number: self._mode.state(replica.engine, replica.disk.records.get(key), key)
+                number: state_of(replica.engine, replica.disk.records.get(key), key)
                 for number, replica in self._replicas.items()
                 if replica.engine is not None
             }

@@ -88,6 +88,12 @@ def test_nothing_goes_wrong_in_any_universe(first: int, mode: str) -> None:
         assert report.failure is None, f"paxoskv simulate --mode {mode} --seeds {report.seed} --ops 200"
 
 
+@pytest.mark.parametrize("mode", MODES)
+def test_nor_in_a_swarm(mode: str) -> None:
+    for report in run.simulate_all(run.Universes(mode, None, 120, swarm=True), range(30)):
+        assert report.failure is None, f"paxoskv simulate --mode {mode} --seeds {report.seed} --ops 120 --swarm"
+
+
 @pytest.mark.parametrize(
     ("mode", "seed"), [("paxos", seed) for seed in REGRESSIONS] + [("raft", seed) for seed in RAFT_REGRESSIONS]
 )
