@@ -25,6 +25,8 @@ _RUN_KEYS: Final = 8192
 _GETS_FIRST: Final = 4
 _GETS_MAX: Final = 64
 _ITEM_BYTES: Final = 32
+# A page of keys ends when so many times its size was fetched in values. They take time, but so does listing the next.
+_UNWANTED_TIMES: Final = 32
 # Of this node's own keys: those that storage is asked for at a time, and those that wait for that. What comes on top of
 # them is forgotten: the disk hangs then.
 _PAGES_MAX: Final = 1024
@@ -321,7 +323,7 @@ class Assembly:
         self._gets_max = _GETS_FIRST
         self._items: list[Item] = []
         self._size = 0
-        """Of those, and of all values that were fetched, wanted or not."""
+        """Of those, and a share of the values that were fetched and not wanted."""
 
     def advance(self) -> None:
         """Go on, until gets are to be waited for or the page is done."""
@@ -380,7 +382,7 @@ class Assembly:
         value = result.value
         assert not isinstance(value, int)
         if self._operation.keys_only:
-            self._size += len(value or b"")
+            self._size += len(value or b"") // _UNWANTED_TIMES
         self._take(operation.key, value, result.version, result.expires_at)
         if not self._waits:
             self.advance()

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -90,13 +89,16 @@ def assemble(values: list[bytes], keys_only: bool) -> tuple[ScanOperation, list[
     return operation, together
 
 
-@pytest.mark.parametrize("keys_only", [False, True])
-def test_a_page_fetches_few_large_values_whether_it_wants_them_or_not(keys_only: bool) -> None:
-    """A node that was behind held all values of a page of keys: 700 MB for 600 of them, and no answer in time."""
-    operation, together = assemble([bytes(20_000)] * 200, keys_only)
-    assert together == [4]
-    assert [item.value for item in operation.items] == ([None] * 4 if keys_only else [bytes(20_000)])
-    assert operation.following == bytes([len(operation.items)])
+def test_a_page_fetches_few_large_values() -> None:
+    operation, together = assemble([bytes(20_000)] * 200, False)
+    assert (together, len(operation.items), operation.following) == ([4], 1, b"\1")
+
+
+def test_a_page_of_keys_fetches_some_more_and_keeps_none() -> None:
+    """A node that was behind held all of them: 700 MB for 600 keys, and no answer in time."""
+    operation, together = assemble([bytes(20_000)] * 200, True)
+    assert (together, operation.following) == ([4, 16], bytes([20]))
+    assert [item.value for item in operation.items] == [None] * 20
 
 
 def test_a_page_fetches_more_and_more_small_values_and_keeps_its_size_where_large_ones_follow() -> None:
