@@ -59,7 +59,7 @@ class Audit:
         self._own: dict[bytes, int] = {}
         """Its keys with their versions,"""
         self._deleted: set[bytes] = set()
-        """and those of them that are tombstones. Who has nothing of such a key lacks nothing."""
+        """and those of them that are tombstones."""
         self._ends: list[bytes] = []
         """Where the pages end that go no further."""
         self._theirs: dict[int, dict[bytes, int] | None] = {}
@@ -123,12 +123,7 @@ class Audit:
         pause = _PAGE_S
         for peer, theirs in self._theirs.items():
             assert theirs is not None
-            # Of what it would have to look up it says 0.
-            lacking = [
-                key
-                for key, version in own
-                if (0 < theirs[key] < version if key in theirs else key not in self._deleted)
-            ]
+            lacking = [key for key, version in own if self._lacks(peer, key, version, theirs.get(key))]
             self._repair.add(peer, lacking)
             if len(lacking) >= _BUSY_KEYS:
                 pause = _BUSY_S
@@ -141,6 +136,12 @@ class Audit:
         if end is None:
             self.counters["audits"] += 1
             self._due_at = min(self._due_at, now + max(_REST_S * self._pace, _REST_TIMES * (now - self._began)))
+
+    def _lacks(self, peer: int, key: bytes, version: int, theirs: int | None) -> bool:
+        if theirs is not None:
+            return 0 < theirs < version  # Of what it would have to look up it says 0.
+        # Others may have dropped a tombstone already. Its home does so last, and nobody else sees to that.
+        return key not in self._deleted or self._context.placement.home(key) == peer
 
     def deadline(self) -> float:
         """When the next tick is of use."""

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import Accepted, Proposals
+from paxoskv.paxos.messages import Accepted, Proposals, Refusal
 
 _BATCH_BYTES_MAX = 512 * 1024
 _FORGET_S = 2.0
@@ -17,7 +17,7 @@ class Waiter(Protocol):
     """Who sent an Accept to one replica, and wants to know what became of it."""
 
     def on_accepted(self, node: int, key: bytes) -> None: ...
-    def on_refused(self, node: int, key: bytes, by_floor: bool) -> None: ...
+    def on_refused(self, node: int, refusal: Refusal) -> None: ...
 
 
 class _Queue:
@@ -81,10 +81,10 @@ class Directed:
         if sent is None or sent[0] != sender:
             return
         del self._sent[message.number]
-        refused = {refusal.key: refusal.by_floor for refusal in message.exceptions}
+        refused = {refusal.key: refusal for refusal in message.exceptions}
         for key, waiter in sent[2]:
             if key in refused:
-                waiter.on_refused(sender, key, refused[key])
+                waiter.on_refused(sender, refused[key])
             else:
                 waiter.on_accepted(sender, key)
 

@@ -220,8 +220,11 @@ class PaxosEngine:
         else:
             self._get(operation)
 
-    def _renew(self, key: bytes, version: int) -> None:
-        """Propose what a key is again, so that it reaches replicas that lack it, and can no longer take it as it is."""
+    def _renew(self, key: bytes, version: int, above: int = 0) -> None:
+        """Propose what a key is again, so that it reaches replicas that lack it, and can no longer take it as it is.
+
+        `above` the ballot that one has named: the others may choose a lower one before it can refuse that, too.
+        """
         record = self.records.resident.get(key)
         # A chain that began before the record was read has not made it busy.
         if record is None or record.accepted != version or record.busy or key in self.proposer.chains:
@@ -229,6 +232,7 @@ class PaxosEngine:
         record.held = False  # Another step of this ballot would be refused as well.
         self.context.begin_inner()
         self.context.background += 1
+        self.proposer.open(key, record).round_seen = ballots.round_of(above)
         deadline = self.context.now + _RENEWAL_S_MAX
         self.proposer.submit(Operation(operations.GET, key, deadline=deadline, reply=Inner(self._renewed)), record)
 

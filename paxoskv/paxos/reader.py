@@ -16,7 +16,7 @@ from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.directed import Directed
-from paxoskv.paxos.messages import Fetch, Fetches, Reads, Registers, Versions
+from paxoskv.paxos.messages import Fetch, Fetches, Reads, Refusal, Registers, Versions
 from paxoskv.paxos.relays import cut
 
 # After so many reads of one key whose unfinished write could not be finished, the key is taken instead.
@@ -131,10 +131,10 @@ class KeyRead:
             self.holders |= 1 << node
             self.reader.proceed(self)
 
-    def on_refused(self, node: int, key: bytes, by_floor: bool) -> None:
+    def on_refused(self, node: int, refusal: Refusal) -> None:
         """Somebody has taken the key meanwhile: read again. What a floor forbids, it always will: take the key."""
         if not self.done:
-            self.reader.again(self, take=by_floor)
+            self.reader.again(self, take=refusal.by_floor)
 
 
 class Reader:

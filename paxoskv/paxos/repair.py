@@ -8,6 +8,7 @@ from typing import Any, Final
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.directed import Directed
+from paxoskv.paxos.messages import Refusal
 
 _SLICE_KEYS: Final = 512
 _SLICE_BYTES_MAX: Final = 256 * 1024
@@ -23,10 +24,10 @@ class Repair:
         acceptor: Acceptor,
         directed: Directed,
         load: Callable[[Sequence[bytes]], None],
-        renew: Callable[[bytes, int], None],
+        renew: Callable[[bytes, int, int], None],
     ) -> None:
-        """`load` asks for records that are not in memory. `renew` has what a key is at a version proposed again, at a
-        higher ballot."""
+        """`load` asks for records that are not in memory. `renew` has what a key is at a version proposed again,
+        above a ballot."""
         self._context = context
         self._acceptor = acceptor
         self._directed = directed
@@ -38,8 +39,8 @@ class Repair:
         self._sent: dict[int, dict[bytes, int]] = {}
         """Keys and versions of the slice that is on its way."""
         self._wake: dict[int, float] = {}
-        self._refused: dict[tuple[int, bytes], int] = {}
-        """By peer and key: the version that it has refused, and always will."""
+        self._refused: dict[tuple[int, bytes], tuple[int, int]] = {}
+        """By peer and key: the version that it has refused, and always will, and the ballot that it has named."""
         self._later: deque[tuple[float, int, bytes]] = deque()
         """When to look at those again that it had promised to somebody else."""
         self._awaits_records = False
@@ -66,9 +67,10 @@ class Repair:
         self._answered(node, key)
         self._refused.pop((node, key), None)
 
-    def on_refused(self, node: int, key: bytes, by_floor: bool) -> None:
+    def on_refused(self, node: int, refusal: Refusal) -> None:
         """Its floor has risen meanwhile; or it has promised the key to a higher ballot. The owner of that will see to
         it, unless it is gone: then the key is here as it was a while later."""
+        key = refusal.key
         version = self._answered(node, key)
         if not version:
             return  # Too late: it is sent again anyway.
@@ -76,8 +78,8 @@ class Repair:
             self.counters["repairs_dropped"] += 1
             self.lost_hints += 1
             return
-        self._refused[node, key] = version
-        if by_floor:
+        self._refused[node, key] = version, refusal.promised
+        if refusal.by_floor:
             self.add(node, (key,))
         else:
             self._later.append((self._context.now + _REFUSED_S, node, key))
@@ -132,8 +134,9 @@ class Repair:
                 # Only what is on the own disk, so that nothing is revealed which a crash here could undo (D1).
                 [version], [register] = self._acceptor.read([key])
                 size += len(register)
-                if self._refused.pop((peer, key), None) == version:
-                    self._renew(key, version)
+                refused = self._refused.pop((peer, key), None)
+                if refused is not None and refused[0] == version:
+                    self._renew(key, *refused)
                 elif version:
                     sent[key] = version
                     self._directed.accept(peer, key, version, register, self)

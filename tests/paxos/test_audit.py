@@ -119,8 +119,9 @@ def test_a_replica_that_missed_a_deletion_does_not_keep_the_value() -> None:
     cluster = Cluster(sweeps=True)
     put(cluster, 1, b"k")
     cluster.crash(3)
-    put(cluster, 1, b"never there")
-    for key in (b"k", b"never there"):
+    assert cluster.engine(1).context.placement.home(b"a") != 3
+    put(cluster, 1, b"a")
+    for key in (b"k", b"a"):
         cluster.run(1, Operation(operations.DELETE, key))
     restart(cluster, 1, 2)
     cluster.restart(3)
@@ -140,6 +141,36 @@ def test_what_is_below_a_replicas_floor_is_proposed_again_though_it_has_left_mem
         cluster.tick(0.01)
     while b"k" in cluster.engine(1).records.resident:
         cluster.turn(1)
+    cluster.settle(60)
+    assert held(cluster, 3) == held(cluster, 1) != {}
+
+
+def test_what_a_slow_replica_has_refused_is_proposed_again_above_what_it_has_named() -> None:
+    """One round higher, it was chosen before the next refusal came, and each audit gained one round more."""
+    cluster = Cluster()
+    cluster.crash(3)
+    put(cluster, 1, b"k")
+    cluster.restart(3)
+    cluster.engine(3).acceptor.restore_floor(ballots.make_ballot(40, 1) << ballots.STEP_BITS)
+    for _ in range(100):
+        cluster.tick(0.01)
+        while slow := cluster.of(1, 3) + cluster.of(3, 1) or cluster.of(1, 2) + cluster.of(2, 1):
+            quick = cluster.of(1, 2) + cluster.of(2, 1)
+            cluster.deliver((quick or slow)[0])
+            for number in cluster.up:
+                cluster.commit(number)
+    assert held(cluster, 3) == held(cluster, 1) != {}
+
+
+def test_the_home_gets_a_tombstone_of_a_key_that_it_never_had() -> None:
+    """Nobody else has it dropped; and for a floor above it, the home passed for one that had done so."""
+    cluster = Cluster(sweeps=True)
+    key = next(key for key in (b"a", b"b", b"c", b"d", b"e") if cluster.engine(1).context.placement.home(key) == 3)
+    cluster.crash(3)
+    put(cluster, 1, key)
+    cluster.run(1, Operation(operations.DELETE, key))
+    restart(cluster, 1, 2)
+    cluster.restart(3)
     cluster.settle(60)
     assert held(cluster, 3) == held(cluster, 1) != {}
 

@@ -105,8 +105,8 @@ class Waiter:
     def on_accepted(self, node: int, key: bytes) -> None:
         self.heard.append(("accepted", node, key))
 
-    def on_refused(self, node: int, key: bytes, by_floor: bool) -> None:
-        self.heard.append(("refused", node, key))
+    def on_refused(self, node: int, refusal: Refusal) -> None:
+        self.heard.append(("refused", node, refusal.key))
 
 
 @pytest.fixture
