@@ -301,6 +301,9 @@ def draw_swarm(
     configuration = perhaps(in_flight=4)
     configuration = perhaps(backlog_bytes=_LITTLE_BACKLOG_BYTES[mode])
     configuration = perhaps(cache_bytes=rng.choice((1, 1500, 4000)), journal_bytes=rng.choice((100, 1000, 20_000)))
+    if configuration.sweep_pace < 1 and configuration.parked_messages == 1:
+        # Sweeps that hardly pause would keep the only place taken, and a read be dropped until its time is up.
+        configuration = replace(configuration, parked_messages=configuration.nodes + 1)
     found = _draw_faults(seed, configuration) + _draw_replacements(seed, configuration, _SWARM_SHARE)
     if rng.random() < _SWARM_SHARE:
         found += _draw_power_cuts(rng, configuration)
