@@ -14,8 +14,8 @@ from comparison.systems.contract import System
 
 _CLIENTS: Final = 64
 _VALUE_BYTES: Final = 1000
-# So often the other records are written between E's and its scans: more than a journal of ours holds. Until a
-# checkpoint has them they are scanned in memory alone, which no store that has lived for a while can do.
+# After E's records, the others are written so many times: more than our journal holds, so that a checkpoint comes.
+# Before one, E's would be scanned in memory alone, which no store that has lived for a while can do.
 _REWRITES: Final = 4
 _SCANNED: Final = "scan/"
 _WORKLOADS: Final[dict[str, dict[str, Any]]] = {
