@@ -155,8 +155,13 @@ class Engine(Protocol[MessageT]):
     def begin_checkpoint(self, sequence: int) -> int:
         """Fix the set of records that differ from storage; answer how many there are.
 
-        Once they are written, the journal is trimmed up to that turn, the last that is on disk (0: there was none yet).
+        Once they are written, the journal is trimmed up to that turn, the last that is on disk (0: there was none yet),
+        if `may_trim`.
         """
+
+    @property
+    def may_trim(self) -> bool:
+        """The checkpoint that was begun last saves all that the journal told by then."""
 
     def order_checkpoint(self) -> bool:
         """Bring some of that set into the order of its keys; False when there is no more to order.

@@ -531,6 +531,10 @@ class PaxosEngine:
         self.forgetting.checkpoint_begins()
         return self.records.begin_checkpoint()
 
+    @property
+    def may_trim(self) -> bool:
+        return True
+
     def order_checkpoint(self) -> bool:
         return self.records.order_checkpoint()
 

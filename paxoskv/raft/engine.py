@@ -109,6 +109,9 @@ class RaftEngine:
         """What the present checkpoint ends with,"""
         self._base_index = 0
         """and the index in it."""
+        self.may_trim = True
+        self._recovered = 0
+        """The journal said at the start that the log is committed up to there."""
         self._replayed = 0
         """How many messages of the row that `recover` was given are in the log already."""
         self._scanning: Sender | None = None
@@ -343,6 +346,7 @@ class RaftEngine:
         if missing := self._apply_recovered(0):
             return missing
         self._replayed = 0
+        self._recovered = self.log.committed
         self.journal.durable_index = self.log.last_index
         self.log.compact(self._log_bytes, self.machine.applied)
         self._note_mortal()
@@ -405,6 +409,14 @@ class RaftEngine:
             self.log.append(entries.decode_entry(encoded))
 
     def begin_checkpoint(self, sequence: int) -> int:
+        self.purge.checkpoint_begins()
+        # What a start had no room to apply can be all of a long journal, which each base would have to take along. It
+        # stays where it is; these records make room for more of it.
+        self.may_trim = (
+            self.machine.applied >= self._recovered or self.log.unapplied_bytes <= self.context.capacity.unapplied_bytes
+        )
+        if not self.may_trim:
+            return self.records.begin_checkpoint()
         # The journal's rows so far may be forgotten after this, so the base tells what they told besides records: term
         # and vote, and the entries that are not applied.
         base = self.machine.base()
@@ -413,7 +425,6 @@ class RaftEngine:
             (base.index, base.term, base.sessions, self.election.term, self.election.vote, tail)
         )
         self._base_index = base.index
-        self.purge.checkpoint_begins()
         return self.records.begin_checkpoint() + 1
 
     def order_checkpoint(self) -> bool:

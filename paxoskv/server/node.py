@@ -423,7 +423,8 @@ class Node:
             # Or memory would stay over its bound until somebody asks for something.
             if not self._scheduled:
                 self._schedule()
-        await self._storage.trim(boundary)
+        if self._engine.may_trim:
+            await self._storage.trim(boundary)
         self._checkpointing = False
         self.log.debug("checkpoint", records=count, seconds=time.monotonic() - started)
         if self._engine.is_crowded:

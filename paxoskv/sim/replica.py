@@ -467,5 +467,8 @@ class Replica:
 
         if records:
             self.disk.fold(records, folded)
-        else:
+        elif engine.may_trim:
             self.disk.trim(boundary, trimmed)
+        else:
+            self._checkpointing = False
+            self._marks["checkpoints_that_keep_the_journal"] += 1

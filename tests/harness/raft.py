@@ -371,7 +371,8 @@ class Cluster:
             engine.folded([key for key, _ in records])
             self.turn(node.number)
             yield
-        disk.trim(boundary)
+        if engine.may_trim:
+            disk.trim(boundary)
         self.trace("{} ends a checkpoint", node.number)
 
     def checkpoint(self, number: int) -> None:

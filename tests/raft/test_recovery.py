@@ -1,11 +1,13 @@
 """Restarts: what a node finds on its disk, whatever had got there; the paper's figure 2, persistent state."""
 
 import random
+from typing import Any
 
 import pytest
 from harness.raft import Cluster
 
 from paxoskv.core import operations
+from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
 from paxoskv.raft.engine import BASE_KEY, RaftEngine
@@ -172,3 +174,42 @@ def test_every_node_may_be_killed_at_once_and_again_and_what_was_acknowledged_is
             cluster.restart(number)
     value = int(held(cluster, rng.choice(cluster.up), b"n") or 0)
     assert acknowledged <= value <= 30
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_long_journal_that_does_not_fit_into_memory_stays_until_it_is_applied(
+    crashes: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each base took all that was left of it along; one of a gigabyte SQLite refuses, which ended the node."""
+    monkeypatch.setattr("paxoskv.raft.engine._APPLY_MAX", 4)
+    capacity = Capacity(excess_bytes=10_000, unapplied_bytes=20_000)
+    cache_bytes = 1 << 28
+
+    def build(*arguments: Any, **options: Any) -> RaftEngine:
+        return RaftEngine(*arguments, **options | {"cache_bytes": cache_bytes, "capacity": capacity})
+
+    cluster = Cluster(build=build)
+    cluster.elect(1)
+    values = {b"%d" % number: b"%1000d" % number for number in range(300)}
+    for key, value in values.items():
+        cluster.run(1, put(key, value))
+    cluster.settle()
+    cache_bytes = 10_000
+    cluster.crash(3)
+    cluster.restart(3)
+    disk = cluster.nodes[3].disk
+    for number in range(len(values)):
+        cluster.settle(0.02)
+        cluster.checkpoint(3)
+        assert len(disk.records.get(BASE_KEY, b"")) < 2 * capacity.unapplied_bytes
+        if not disk.rows:
+            break
+        if crashes and number == 3:
+            cluster.crash(3)
+            cluster.restart(3)
+    assert number > 3
+    assert not disk.rows
+    cluster.crash(3)
+    cluster.restart(3)
+    cluster.settle(1.0)
+    assert {key: held(cluster, 3, key) for key in values} == values

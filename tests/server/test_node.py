@@ -89,6 +89,19 @@ async def test_a_commit_counts_that_ends_before_the_node_is_started(node: Node) 
     assert node.links[2].dropped_frames == 1, "the acknowledgement"
 
 
+@pytest.mark.interpreted
+@pytest.mark.parametrize("may_trim", [False, True])
+async def test_the_journal_is_kept_where_a_checkpoint_does_not_save_all_of_it(
+    node: Node, monkeypatch: pytest.MonkeyPatch, may_trim: bool
+) -> None:
+    monkeypatch.setattr(PaxosEngine, "may_trim", may_trim)
+    node.receive(2, [a_write(1)])
+    while not node._committed:  # noqa: ASYNC110
+        await asyncio.sleep(0.001)
+    await node._checkpoint()
+    assert node.status()["storage"]["journal_rows"] == (0 if may_trim else 1)
+
+
 async def test_what_a_peer_says_while_the_node_stops_is_not_heard(node: Node) -> None:
     """It had been journaled after the journal was closed, and the node ended as if its disk had failed."""
     storage = node._storage
