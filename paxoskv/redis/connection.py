@@ -76,6 +76,8 @@ class RedisConnection(asyncio.Protocol):
         self._order = Order(self, self._calls, host)
         self._alone: Call | None = None
         """The command that is about all keys, or very many, while it waits."""
+        self._alone_reads_until: float | None = None
+        """If it only reads: so long it goes on for a client that has no more to say."""
         self._looked_through = 0
         """How much of the next command, if it is a long one."""
         self._writable = self._reading = True
@@ -439,7 +441,7 @@ class RedisConnection(asyncio.Protocol):
         self._append(session, outcome)
         busy.update(marks)
         if found.covers_all:
-            self._alone = outcome
+            self._begin_alone(outcome, found)
         self._plans += 1
         self._carry_out(outcome, outcome)
         return True
@@ -469,10 +471,15 @@ class RedisConnection(asyncio.Protocol):
             self._check(operation)
         session.last_command = found.name
         self._append(session, plan)
-        self._alone = plan
+        self._begin_alone(plan, found)
         self._plans += 1
         self._carry_out(plan, plan)
         return True
+
+    def _begin_alone(self, plan: Plan, found: Command) -> None:
+        """Nothing else is begun on this connection until it has ended."""
+        self._alone = plan
+        self._alone_reads_until = self._host.now() + OPERATION_S_MAX if "readonly" in found.flags else None
 
     def _check_keys(self, keys: Sequence[bytes]) -> None:
         for key in keys:
@@ -511,12 +518,17 @@ class RedisConnection(asyncio.Protocol):
         """Whether nobody may be waiting for it any more.
 
         Who has closed the connection looks at first like somebody who has no more to say. In doubt, what is about all
-        keys ends: it may take long, and FLUSHALL deletes what others write meanwhile.
+        keys ends: at once where it changes them, since FLUSHALL deletes what others write meanwhile; else when it has
+        had as long as any command.
         """
         transport = self._transport
         if transport is None or transport.is_closing():
             return True
-        return self._alone is call and (self._half_closed or has_hung_up(transport))
+        if self._alone is not call or (
+            self._alone_reads_until is not None and self._host.now() < self._alone_reads_until
+        ):
+            return False
+        return self._half_closed or has_hung_up(transport)
 
     def _check(self, operation: Operation) -> None:
         if self._host.stopping:
@@ -566,7 +578,9 @@ class RedisConnection(asyncio.Protocol):
         if isinstance(outcome, Plan) and not self._is_given_up(call):
             self._carry_out(call, outcome)
             return
-        call.reply = _GIVEN_UP if isinstance(outcome, Plan) else outcome
+        if isinstance(outcome, Plan):
+            outcome = replies.error(f"{'UNKNOWN' if self._alone_reads_until is None else 'ERR'} {_GIVEN_UP}")
+        call.reply = outcome
         call.finish = _finished  # The other one may know the operations, which know the call.
         self._plans -= 1
         if self._alone is call:
@@ -670,7 +684,7 @@ _NOTHING: Final = Result(0, None, 0)
 _ERROR: Final = ord("-")
 # Without it, which only Linux has, one learns of resets alone.
 _POLLRDHUP: Final[int] = getattr(select, "POLLRDHUP", 0)
-_GIVEN_UP: Final = replies.error("UNKNOWN given up half-way: the client closed the connection, or its own half of it")
+_GIVEN_UP: Final = "given up half-way: the client closed the connection, or its own half of it"
 
 
 def has_hung_up(transport: asyncio.BaseTransport) -> bool:

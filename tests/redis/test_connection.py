@@ -22,6 +22,7 @@ from paxoskv.redis.commands import keyspace
 from paxoskv.redis.commands.table import One, Plan
 from paxoskv.redis.connection import RedisConnection, _address, has_hung_up
 from paxoskv.redis.line import CALLS_SHARED, COMMANDS_A_ROUND
+from paxoskv.redis.order import OPERATION_S_MAX
 from paxoskv.redis.session import Sessions
 
 Judge = Callable[[Operation], Result | None]
@@ -42,13 +43,14 @@ class Host:
         self.held: list[Operation] = []
         self.held_keys: set[bytes] = set()
         self.submitted = 0
+        self.ahead_s = 0.0
         self.limits: list[int | None] = []
         """Of the pages of scans."""
         self.page_keys_max: int | None = None
         self.judge: Judge = lambda operation: None
 
     def now(self) -> float:
-        return time.monotonic()
+        return time.monotonic() + self.ahead_s
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -395,14 +397,38 @@ async def test_a_command_over_all_keys_ends_with_its_connection(
     else:
         writer.write_eof()
     await eventually(lambda: owner._transport is None or has_hung_up(owner._transport))
+    if command == b"DBSIZE" and not is_reset:
+        host.ahead_s = OPERATION_S_MAX
     host.release()
     if not is_reset:
         # Whoever has only no more to say still hears what has become of it.
-        assert (await reader.readline()).startswith(b"-UNKNOWN given up half-way: ")
+        word = b"UNKNOWN" if command == b"FLUSHALL" else b"ERR"
+        assert (await reader.readline()).startswith(b"-%b given up half-way: " % word)
         assert await reader.read() == (b"+PONG\r\n" if behind else b"")
     await eventually(lambda: not door.sessions.connections)
     assert len(host.limits) == 2
     assert sum(value is None for value, _, _ in host.values.values()) == (100 if command == b"FLUSHALL" else 0)
+
+
+@pytest.mark.parametrize(
+    ("command", "answer"),
+    [(b"DBSIZE", b":1\r\n"), (b"KEYS *", b"*1\r\n$1\r\nz\r\n"), (b"SCAN 0", b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nz\r\n")],
+)
+async def test_who_has_no_more_to_say_gets_what_takes_a_few_pages_to_read(
+    door: Door, monkeypatch: pytest.MonkeyPatch, command: bytes, answer: bytes
+) -> None:
+    """`echo SCAN 0 | nc -N` of three keys, behind twenty deleted ones, was answered -UNKNOWN."""
+    host = door.host
+    monkeypatch.setattr(host, "now", lambda: 0.0)
+    host.values |= {b"%02d" % number: (None, 1, 0) for number in range(20)} | {b"z": (b"v", 1, 0)}
+    host.page_keys_max = 5
+    host.held_keys.add(b"")
+    reader, writer = await door.connect()
+    writer.write(command + b"\r\n")
+    writer.write_eof()
+    await eventually(lambda: bool(host.held) and door.connections[0]._half_closed)
+    host.release()
+    assert await reader.read() == answer
 
 
 async def test_a_command_waits_for_an_earlier_one_on_its_key_but_for_changes_that_follow_changes(door: Door) -> None:
