@@ -40,6 +40,27 @@ SET_EACH = """
 SCRIPTS = {
     "release": RELEASE,
     "prolong": PROLONG,
+    "release without else": "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) end return 0",
+    "prolong without else": PROLONG.replace("else return 0 end", "end return 0"),
+    "release of redis-semaphore": """
+        local key = KEYS[1]
+        local identifier = ARGV[1]
+        if redis.call('get', key) == identifier then
+            return redis.call('del', key)
+        end
+        return 0
+    """,
+    "refresh of redis-semaphore": """
+        local key = KEYS[1]
+        local identifier = ARGV[1]
+        local lockTimeout = ARGV[2]
+        local value = redis.call('get', key)
+        if value == identifier then
+            redis.call('pexpire', key, lockTimeout)
+            return 1
+        end
+        return 0
+    """,
     "release of redis-py": OWNED + "redis.call('del', KEYS[1]) return 1",
     "reacquire of redis-py": OWNED
     + "if tonumber(ARGV[2]) > 0 then redis.call('pexpire', KEYS[1], ARGV[2]) end return 1",

@@ -137,6 +137,8 @@ def _increment_existing(session: Session, key: bytes, values: Arguments) -> One:
 _INCREMENT: Final = b"return redis.call('incrby', KEYS[1], ARGV[1])"
 _IF_EXISTS: Final = b"local exists = redis.call('exists', KEYS[1]) if (exists == 1) then %b else return false end"
 _IF_OWN: Final = b"if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call(%b) else return 0 end"
+_IF_OWN_NO_ELSE: Final = _IF_OWN.replace(b"else return 0 end", b"end return 0")
+_NAMED: Final = b"local key = KEYS[1] local identifier = ARGV[1] "
 _UNLESS_OWN: Final = (
     b"local token = redis.call('get', KEYS[1]) if not token or token ~= ARGV[1] then return 0 end %b return 1"
 )
@@ -153,9 +155,23 @@ _SET_EACH: Final = _EACH % b"redis.call('set', key, ARGV[1], 'PX', ARGV[2])" + b
 _KNOWN: Final[dict[bytes, tuple[Script, int]]] = {
     _meaning(text): (script, values)
     for text, script, values in (
-        # The documentation of Redis, and most implementations of Redlock.
+        # The documentation of Redis, and who has copied it.
         (_IF_OWN % b"'del', KEYS[1]", _release, 1),
         (_IF_OWN % b"'pexpire', KEYS[1], ARGV[2]", _prolong, 2),
+        (_IF_OWN_NO_ELSE % b"'del', KEYS[1]", _release, 1),
+        (_IF_OWN_NO_ELSE % b"'pexpire', KEYS[1], ARGV[2]", _prolong, 2),
+        # The mutexes of redis-semaphore.
+        (
+            _NAMED + b"if redis.call('get', key) == identifier then return redis.call('del', key) end return 0",
+            _release,
+            1,
+        ),
+        (
+            _NAMED + b"local lockTimeout = ARGV[2] local value = redis.call('get', key) "
+            b"if value == identifier then redis.call('pexpire', key, lockTimeout) return 1 end return 0",
+            _prolong,
+            2,
+        ),
         # redis-py and valkey-py, until 2026 and since.
         (_UNLESS_OWN % b"redis.call('del', KEYS[1])", _release, 1),
         (_UNLESS_OWN % b"redis.call('pexpire', KEYS[1], ARGV[2])", _prolong, 2),
