@@ -261,7 +261,7 @@ def draw(
             configuration = replace(configuration, homes=True, keys=begun.choice((configuration.keys, 12, 40)))
             forgetting = random.Random(f"{seed} forgetting")
             if forgetting.random() < 0.2:
-                configuration = _draw_forgetting(forgetting, configuration)
+                configuration = _with_room_to_wait(_draw_forgetting(forgetting, configuration))
     slow = random.Random(f"{seed} old answers")
     is_slow = slow.random() < 0.1
     if is_slow:
@@ -301,13 +301,18 @@ def draw_swarm(
     configuration = perhaps(in_flight=4)
     configuration = perhaps(backlog_bytes=_LITTLE_BACKLOG_BYTES[mode])
     configuration = perhaps(cache_bytes=rng.choice((1, 1500, 4000)), journal_bytes=rng.choice((100, 1000, 20_000)))
-    if configuration.sweep_pace < 1 and configuration.parked_messages == 1:
-        # Sweeps that hardly pause would keep the only place taken, and a read be dropped until its time is up.
-        configuration = replace(configuration, parked_messages=configuration.nodes + 1)
+    configuration = _with_room_to_wait(configuration)
     found = _draw_faults(seed, configuration) + _draw_replacements(seed, configuration, _SWARM_SHARE)
     if rng.random() < _SWARM_SHARE:
         found += _draw_power_cuts(rng, configuration)
     return replace(configuration, faults=found)
+
+
+def _with_room_to_wait(configuration: Configuration) -> Configuration:
+    """Sweeps that hardly pause would keep a node's only place taken, and a read be dropped until its time is up."""
+    if configuration.sweep_pace < 1 and configuration.parked_messages == 1:
+        return replace(configuration, parked_messages=configuration.nodes + 1)
+    return configuration
 
 
 def _draw_forgetting(rng: random.Random, configuration: Configuration) -> Configuration:
