@@ -12,6 +12,11 @@ from paxoskv.paxos.messages import Message, Reads
 _NEVER: Final = float("-inf")
 # The driver comes by at least every tick while anything is in flight.
 _PAUSE_S: Final = 0.1
+# A round with so many bytes says how long a byte takes. Until there was one, ten megabytes a second are assumed; and
+# never less than one, since a round can be long for other reasons.
+_BULK_BYTES: Final = 256 * 1024
+_BYTE_S: Final = 1e-7
+_BYTE_S_MAX: Final = 1e-6
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +80,8 @@ class Context(EngineContext[Message]):
         """When each was last asked whether it is there."""
         self.round_s = 0.0
         """Moving average of the time from sending a batch until a quorum has answered it."""
+        self.byte_s = _BYTE_S
+        """About the same of large batches, for each of their bytes. Most rounds are small, and say nothing of those."""
         self.floor_ballot = 0
         """The highest ballot of a floor that was heard of: where there is no record, nothing is taken up to there."""
         self.wake_at = float("inf")
@@ -135,25 +142,32 @@ class Context(EngineContext[Message]):
             self.wake_by(due)
         return self.now >= due
 
-    def measured(self, sent_at: float) -> None:
-        """A quorum has answered what was sent then."""
+    def measured(self, sent_at: float, size: int = 0) -> None:
+        """A quorum has answered what was sent then, and had so many bytes."""
+        seconds = self.now - sent_at
+        if size >= _BULK_BYTES:
+            # Pauses count: to copy a very large value is one. It rises at once: a wait too short costs a copy.
+            byte_s = min(seconds / size, _BYTE_S_MAX)
+            self.byte_s = max(byte_s, (self.byte_s + byte_s) / 2)
         if self.was_paused_since(sent_at):
             return
-        seconds = self.now - sent_at
         self.round_s += (seconds - self.round_s) * 0.05 if self.round_s else seconds
 
     def was_paused_since(self, moment: float) -> bool:
         """This process did not run for a while, so a time that began then measures nothing."""
         return moment < self._resumed_at
 
-    def patience(self, seconds: float, attempt: int = 0) -> float:
-        """How long to wait for an answer: at least `seconds`, several rounds, and doubling with each attempt.
+    def patience(self, seconds: float, attempt: int = 0, size: int = 0) -> float:
+        """How long to wait for an answer: at least `seconds`, several rounds, and twice as long as the `size` bytes
+        take that have to travel for it; doubling with each attempt.
 
         Not for ever: what was lost while a link was bad is asked for soon after it has become good.
         """
         least = 4 * self.round_s
         if least < seconds:
             least = seconds
+        if least < 2 * size * self.byte_s:
+            least = 2 * size * self.byte_s
         if not attempt:
             return least
         return min(least * 2.0 ** min(attempt, 6), max(least, self.timing.patience_s_max))

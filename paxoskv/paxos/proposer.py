@@ -199,7 +199,7 @@ class Proposer:
         if batch.unsent is not None and not self._own_disk_has(batch, batch.unsent):
             return True
         if batch.acks_count == batch.group.quorum:
-            self._context.measured(batch.sent_at)
+            self._context.measured(batch.sent_at, 0 if batch.prepare_keys else batch.bytes)
             if batch.solo_steps is not None:
                 self.solos.chosen(batch)
             for flight in batch.flights:
@@ -410,7 +410,7 @@ class Proposer:
         if lost:
             message = batch.unchosen()
         self.initial.disk_took(batch.sent_at)
-        batch.wake = context.now + context.patience(context.timing.resend_s)
+        batch.wake = context.now + context.patience(context.timing.resend_s, 0, batch.bytes)
         for node in batch.group.nodes:
             if node != context.node:
                 context.send(node, message)
@@ -692,7 +692,11 @@ class Proposer:
                 continue
             own_first = outbox.kind == OWN_FIRST
             timing = context.timing
-            wake = context.now + context.patience(timing.own_first_s if own_first else timing.resend_s)
+            wake = context.now + (
+                context.patience(timing.own_first_s)
+                if own_first
+                else context.patience(timing.resend_s, 0, outbox.bytes)
+            )
             batch = self._batches[message.number] = Batch(outbox, message, asked, context.now, wake)
             self.counters["proposed_steps"] += len(message.accept_keys)
             if own_first:
@@ -896,8 +900,10 @@ class Proposer:
             message = batch.unchosen()
             lagging = [node for node in batch.group.nodes if not batch.acks >> node & 1 and node != context.node]
             if not message.accept_keys:
-                if batch.has_steps and now - batch.sent_at < context.timing.repair_delay_s:
-                    batch.wake = batch.sent_at + context.timing.repair_delay_s
+                # A late acknowledgement may stand behind something as large.
+                delay_s = max(context.timing.repair_delay_s, 4 * batch.bytes * context.byte_s)
+                if batch.has_steps and now - batch.sent_at < delay_s:
+                    batch.wake = batch.sent_at + delay_s
                 elif (
                     not batch.has_steps
                     and batch.acks.bit_count() < batch.group.quorum
@@ -915,7 +921,7 @@ class Proposer:
             if votes_again and self._context.turn_bytes > TURN_BYTES_MAX:
                 continue  # It stays due.
             batch.attempt += 1
-            batch.wake = now + context.patience(context.timing.resend_s, batch.attempt)
+            batch.wake = now + context.patience(context.timing.resend_s, batch.attempt, batch.bytes)
             self.counters["resends"] += 1
             for node in lagging:
                 if node in context.up:

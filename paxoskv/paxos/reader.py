@@ -351,7 +351,7 @@ class Reader:
             return
         if not key_read.asked:
             self.counters["finished_writes"] += 1
-        key_read.wake = context.now + context.patience(context.timing.resend_s)
+        key_read.wake = context.now + context.patience(context.timing.resend_s, 0, len(key_read.register))
         for node in group.nodes:
             bit = 1 << node
             # Who answered with less lacks it. Who has not answered is asked only when that did not suffice.
@@ -502,7 +502,8 @@ class Reader:
         batch.attempt += 1
         for key_read in late:
             key_read.asked = 1  # Nobody's bit: it was begun, and whoever lacks it is to be asked again.
-            key_read.wake = context.now + context.patience(context.timing.resend_s, batch.attempt)
+            size = len(key_read.register or b"")
+            key_read.wake = context.now + context.patience(context.timing.resend_s, batch.attempt, size)
         for node in batch.group.nodes:
             if node in context.up:
                 context.send(node, Reads(batch.number, batch.keys))

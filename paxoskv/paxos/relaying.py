@@ -117,8 +117,10 @@ class Relaying:
         chain.relay_ballot = ballot
         chain.relay_number = number
         chain.relayed_at = sent_at
-        chain.relay_again = sent_at + context.patience(context.timing.resend_s)
-        chain.wake = sent_at + context.patience(context.timing.question_s)
+        size = _travelling_bytes(chain)
+        chain.relay_again = sent_at + context.patience(context.timing.resend_s, 0, size)
+        # The question whether the holder is there would stand behind the relay.
+        chain.wake = sent_at + context.patience(context.timing.question_s, 0, size)
         self._relays[number] = chain
 
     def _take_turns(self, chain: Chain, ballot: int) -> None:
@@ -228,7 +230,7 @@ class Relaying:
             self.take_over(chain)
             return
         waited_s = context.now - chain.relayed_at
-        if waited_s > context.patience(context.timing.holder_s):
+        if waited_s > context.patience(context.timing.holder_s, 0, 2 * _travelling_bytes(chain)):
             self._refused(chain, 0)
             return
         if chain.relay_again <= context.now:
@@ -257,6 +259,10 @@ class Relaying:
         for number, (_, operations_) in list(self._given_up.items()):
             if all(operation.done for operation in operations_):
                 del self._given_up[number]
+
+
+def _travelling_bytes(chain: Chain) -> int:
+    return relays.travelling_bytes(chain.unresolved, chain.record.register if chain.record else b"")
 
 
 def _pair(relayed: list[Operation], answer: RelayAnswer) -> list[tuple[Operation, Result]]:

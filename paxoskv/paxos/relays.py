@@ -85,6 +85,13 @@ def _answer_size(answer: RelayAnswer) -> int:
     return sum([16 + (len(result.value) if type(result.value) is bytes else 0) for result in answer.results])
 
 
+def travelling_bytes(relayed: Sequence[Operation], register: bytes) -> int:
+    """About what has to arrive until a relay is answered: itself at the holder, and then the key's register, which was
+    this one before, at the others."""
+    size = sum(map(_size, relayed))
+    return size + max(size, len(register))
+
+
 def is_too_much(in_doubt: Sequence[Operation], value_bytes_max: int) -> bool:
     """Whether these operations on one key, which go together or not at all, are more than a frame carries, which has
     room for one with two largest values, and some more."""

@@ -119,7 +119,6 @@ class Repair:
             if not behind:
                 behind.clear()  # Or each tick would step over the places of all that it once had.
             keys = list(islice(behind, _SLICE_KEYS))
-            self._wake[peer] = context.now + context.patience(context.timing.repair_delay_s)
             size = 0
             missing = []
             for key in keys:
@@ -140,6 +139,7 @@ class Repair:
                 elif version:
                     sent[key] = version
                     self._directed.accept(peer, key, version, register, self)
+            self._wake[peer] = context.now + context.patience(context.timing.repair_delay_s, 0, size)
             if missing:
                 self._awaits_records = True
                 self._load(missing)

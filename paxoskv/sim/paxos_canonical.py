@@ -71,6 +71,7 @@ _IGNORED: Final = frozenset(
         "_backlog",
         "_backlog_bytes",
         "_batch_number",
+        "byte_s",
         "_changed",
         "_chains",
         "_changes",

@@ -1,0 +1,137 @@
+"""Large values on slow links: what is on its way for long is not lost, and copies of it would fill the link.
+
+Time is virtual, so how long something may take is said in seconds.
+"""
+
+import pytest
+from harness.cluster import Cluster, Packet
+
+from paxoskv.core import operations
+from paxoskv.core.operations import Operation
+
+MEGABYTE = 1 << 20
+_STEP_S = 0.005
+
+
+class Links:
+    """A cluster whose disks take no time. Each link carries a megabyte in `megabyte_s`, one frame after the other."""
+
+    def __init__(self, megabyte_s: float, seed: int = 0) -> None:
+        self.cluster = Cluster(seed=seed)
+        self.megabyte_s = megabyte_s
+        self.sent_bytes = 0
+        self._arrives: dict[Packet, float] = {}
+        self._free_at: dict[tuple[int, int], float] = {}
+
+    def work(self, asked: dict[Operation, int], seconds: float = 60.0) -> float:
+        """Have nodes asked, and wait until all is answered, but not longer than that. How long it took."""
+        cluster = self.cluster
+        began = cluster.now
+        for operation, node in asked.items():
+            cluster.submit(node, operation)
+        while cluster.now < began + seconds and not (asked and all([operation.done for operation in asked])):
+            self._carry()
+            for number in cluster.up:
+                while cluster.commit(number):
+                    pass
+            cluster.tick(_STEP_S)
+        return cluster.now - began
+
+    def _carry(self) -> None:
+        cluster = self.cluster
+        for packet in cluster.packets[:]:
+            link = (packet.source, packet.target)
+            if packet not in self._arrives:
+                self.sent_bytes += len(packet.frame)
+                begins = max(cluster.now, self._free_at.get(link, 0.0))
+                self._arrives[packet] = self._free_at[link] = begins + len(packet.frame) / MEGABYTE * self.megabyte_s
+            if self._arrives[packet] <= cluster.now:
+                del self._arrives[packet]
+                cluster.deliver(packet)
+            elif packet.target in cluster.up:
+                cluster.engine(packet.target).hears(packet.source, cluster.now)
+
+    def get_used_to_it(self) -> None:
+        """Each node writes a large value, between many small ones, whose rounds are quick. Then nothing is counted."""
+        for node in self.cluster.up:
+            self.work({put(b"before %d" % node): node})
+            self.work({}, 20 * self.megabyte_s)
+            for _ in range(100):
+                self.work({put(b"small %d" % node, 1): node})
+        self.sent_bytes = 0
+
+
+def put(key: bytes, size: int = MEGABYTE) -> Operation:
+    return Operation(operations.PUT, key, bytes(size), deadline=1e9)
+
+
+@pytest.mark.parametrize("megabyte_s", [0.3, 0.8])
+def test_a_large_value_goes_to_each_replica_once(megabyte_s: float) -> None:
+    """It went again after 0.1 s, and so on, while the first copy was on its way."""
+    links = Links(megabyte_s)
+    links.get_used_to_it()
+    links.work({put(b"k"): 1})
+    links.work({}, 5.0)
+    assert links.sent_bytes < 2.1 * MEGABYTE
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("down", [False, True], ids=["all up", "one down"])
+def test_two_nodes_that_write_large_values_to_one_key_get_through(down: bool, seed: int) -> None:
+    """The question whether the holder is there stood behind the relay, so the key was taken from it, and back."""
+    links = Links(0.5, seed)
+    links.get_used_to_it()
+    links.work({put(b"k"): 1})
+    if down:
+        links.cluster.crash(3)
+    links.work({}, 5.0)
+    links.sent_bytes = 0
+    assert links.work({put(b"k"): node for node in (1, 2)}) < 3.0
+    assert links.sent_bytes < 9 * MEGABYTE
+
+
+def test_a_read_that_finishes_a_large_write_sends_it_once() -> None:
+    links = Links(0.5)
+    links.get_used_to_it()
+    cluster = links.cluster
+    links.work({put(b"k", 1): 1})
+    cluster.submit(1, put(b"k"))
+    cluster.packets.clear()
+    cluster.commit(1)
+    cluster.crash(1)
+    cluster.crash(3)
+    cluster.restart(1)
+    links.work({put(b"large"): 1})
+    for _ in range(100):
+        links.work({put(b"small", 1): 1})
+    links.work({}, 5.0)
+    links.sent_bytes = 0
+    get = Operation(operations.GET, b"k", deadline=1e9)
+    assert links.work({get: 1}) < 1.0
+    assert MEGABYTE < links.sent_bytes < 1.1 * MEGABYTE
+
+
+def test_a_replica_that_has_missed_large_values_gets_each_once() -> None:
+    links = Links(0.8)
+    links.get_used_to_it()
+    cluster = links.cluster
+    cluster.crash(3)
+    for number in range(5):
+        links.work({put(b"%d" % number): 1})
+    links.work({}, 5.0)
+    cluster.restart(3)
+    links.sent_bytes = 0
+    links.work({}, 20.0)
+    assert cluster.engine(1).repair.counters["repaired"] >= 5
+    assert links.sent_bytes < 5.1 * MEGABYTE
+
+
+def test_a_large_value_that_is_lost_on_quick_links_goes_again_as_soon_as_a_small_one() -> None:
+    links = Links(0.005)
+    links.get_used_to_it()
+    links.work({put(b"k", 1): 1})
+    lost = put(b"k")
+    links.cluster.submit(1, lost)
+    links.cluster.packets.clear()
+    links.work({}, 0.15)
+    assert lost.done
