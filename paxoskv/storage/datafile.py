@@ -46,6 +46,9 @@ _ENDED_STEP_S: Final = 0.02
 _LIFE: Final = uuid.uuid4().hex
 """Tells this process from others with its pid, which in containers all nodes may have."""
 
+_INDEX_ROOM_BYTES: Final = 256 * 1024
+"""More than the index of a WAL takes."""
+
 _MAGIC = b"SQLite format 3\x00"
 CHECKED_BYTES_MAX = 64 << 20
 """A file up to this size is read through at the start, in about half a second. In a larger one, what is damaged is
@@ -270,6 +273,7 @@ def prepare(path: Path, identity: Identity) -> dict[str, Any]:
 
     Raises StorageError, and then has changed nothing.
     """
+    _check_room(path)
     try:
         found = path.lstat()
     except FileNotFoundError:
@@ -285,6 +289,17 @@ def prepare(path: Path, identity: Identity) -> dict[str, Any]:
     _check_rights(path)
     _check_header(path)
     return _check_content(path, found.st_size, identity)
+
+
+def _check_room(path: Path) -> None:
+    """SQLite makes room for the WAL's index by writing a byte of each page, and maps it. Where blocks are smaller than
+    pages that leaves holes, and who writes into one on a full disk gets SIGBUS."""
+    try:
+        disk = os.statvfs(path.parent)
+    except OSError as error:
+        raise refusal_of_error(path, error) from error
+    if 0 < disk.f_frsize < PAGE_BYTES and disk.f_blocks and disk.f_bavail * disk.f_frsize < _INDEX_ROOM_BYTES:
+        raise refusal_of_error(path, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
 
 
 def _check_rights(path: Path) -> None:

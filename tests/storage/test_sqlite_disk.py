@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import changes, health, journal, sqlite, writer
+from paxoskv.storage import changes, datafile, health, journal, sqlite, writer
 from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 
@@ -801,9 +801,11 @@ async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
     await storage.close()
 
 
-async def test_a_start_on_a_full_disk_is_refused_for_that_reason(small_disk: Path) -> None:
+@pytest.mark.parametrize("room_bytes", [0, 16 * 1024])
+async def test_a_start_on_a_full_disk_is_refused_for_that_reason(small_disk: Path, room_bytes: int) -> None:
     """After an orderly end the WAL and its index are made anew, and SQLite says SQLITE_IOERR_SHMSIZE. The node was
-    taken for one that has lost its disk: to be left off, and its cluster to be copied to a new one."""
+    taken for one that has lost its disk: to be left off, and its cluster to be copied to a new one. With a little room
+    on ext4, whose blocks have 1 KiB at this size, it died of SIGBUS."""
     folder = small_disk / "data"
     for _ in range(2):
         await (await SqliteStorage.open(folder, NODE)).close()
@@ -812,6 +814,8 @@ async def test_a_start_on_a_full_disk_is_refused_for_that_reason(small_disk: Pat
         with contextlib.suppress(OSError), ballast.open("ab", buffering=0) as file:
             while True:
                 file.write(bytes(size))
+    os.truncate(ballast, ballast.stat().st_size - room_bytes)
+    datafile.sync(ballast)
     with pytest.raises(StorageError, match=r"the disk is full \(.*\)\. Make room on it and start again\.$"):
         await SqliteStorage.open(folder, NODE)
     ballast.unlink()
