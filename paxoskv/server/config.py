@@ -16,8 +16,9 @@ EPOCH_MAX = 2**63 - 1
 KEY_BYTES_CEILING = 65_536
 # A counter has as many digits.
 VALUE_BYTES_FLOOR = 20
-# The longest frame, of a cas with two such values, stays below what framing takes.
-VALUE_BYTES_CEILING = 64 * 1024 * 1024
+# One of twice as much is all that may wait for a disk, which then seems to hang; and a node says nothing while it
+# copies that, for so long that Raft's leaders step down.
+VALUE_BYTES_CEILING = 16 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)

@@ -123,10 +123,10 @@ BAD: dict[str, tuple[str | bytes, str, str]] = {
         "'key_bytes_max' in [limits] is 0",
         "it may be 1 to 65536",
     ),
-    "values too long for a frame": (
-        TEXT + "[limits]\nvalue_bytes_max = 67108865\n",
-        "'value_bytes_max' in [limits] is 67108865",
-        "it may be 20 to 67108864",
+    "values too long": (
+        TEXT + "[limits]\nvalue_bytes_max = 16777217\n",
+        "'value_bytes_max' in [limits] is 16777217",
+        "it may be 20 to 16777216",
     ),
     "a node without id": (
         TEXT.replace("id = 1", ""),
