@@ -75,7 +75,9 @@ class Context(EngineContext[Message]):
         self.value_bytes_max = value_bytes_max
         self.now = 0.0
         self.heard: dict[int, float] = {}
-        """When each peer last said anything."""
+        """When each peer last said anything,"""
+        self.heard_amid: dict[int, float] = {}
+        """and when it was last in the middle of something long."""
         self._asked: dict[int, float] = {}
         """When each was last asked whether it is there."""
         self.round_s = 0.0

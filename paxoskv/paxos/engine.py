@@ -436,7 +436,7 @@ class PaxosEngine:
 
     def hears(self, peer: int, now: float) -> None:
         self.context.advance(now)
-        self.context.heard[peer] = now
+        self.context.heard[peer] = self.context.heard_amid[peer] = now
 
     def peer_up(self, peer: int, incarnation: int, now: float) -> None:
         self.context.advance(now)

@@ -472,7 +472,7 @@ class Reader:
             if batch.partial is not None:
                 late = []
                 for key_read in list(batch.partial.values()):
-                    if key_read is None or key_read.wake > now:
+                    if key_read is None or key_read.wake > now or self._is_arriving(key_read):
                         continue
                     reached = key_read.holders | key_read.asked
                     if not key_read.asked:
@@ -491,6 +491,17 @@ class Reader:
                 for node in batch.group.nodes:
                     if node not in batch.answers and node in context.up:
                         context.send(node, Reads(batch.number, batch.keys))
+
+    def _is_arriving(self, key_read: KeyRead) -> bool:
+        """Something long is coming from where the register was fetched: that itself, or it stands behind that."""
+        context = self._context
+        heard = context.heard_amid.get(key_read.source)
+        return (
+            key_read.register is None
+            and heard is not None
+            and context.now < heard + context.patience(context.timing.resend_s)
+            and context.now < key_read.wake + context.patience(context.timing.holder_s, 0, context.value_bytes_max)
+        )
 
     def _look_again(self, batch: ReadBatch, late: list[KeyRead]) -> None:
         """Everybody was asked to finish these writes. Find out who has, and ask those who have not once more.

@@ -8,6 +8,7 @@ from harness.cluster import Cluster, Packet
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
+from paxoskv.paxos.messages import Fetches
 
 MEGABYTE = 1 << 20
 _STEP_S = 0.005
@@ -109,6 +110,38 @@ def test_a_read_that_finishes_a_large_write_sends_it_once() -> None:
     get = Operation(operations.GET, b"k", deadline=1e9)
     assert links.work({get: 1}) < 1.0
     assert MEGABYTE < links.sent_bytes < 1.1 * MEGABYTE
+
+
+def test_a_read_that_lacks_a_large_value_waits_while_that_arrives() -> None:
+    """It was given up after 0.1 s and fetched again, three times, and then the key was taken."""
+    links = Links(0.5)
+    cluster = links.cluster
+    cluster.crash(3)
+    links.work({put(b"k"): 1})
+    cluster.crash(1)
+    links.work({}, 5.0)
+    cluster.restart(1)
+    cluster.restart(3)
+    links.sent_bytes = 0
+    assert links.work({Operation(operations.GET, b"k", deadline=1e9): 3}) < 1.0
+    assert links.sent_bytes < 1.1 * MEGABYTE
+
+
+def test_a_fetch_that_is_lost_is_not_waited_for_as_long_as_other_things_arrive() -> None:
+    cluster = Cluster()
+    cluster.submit(1, put(b"k", 1))
+    cluster.exchange(1, 2)
+    cluster.crash(1)
+    get = Operation(operations.GET, b"k", deadline=1e9)
+    cluster.submit(3, get)
+    while not cluster.of(3, 2, Fetches):
+        cluster.deliver(cluster.packets[0])
+    cluster.packets.clear()
+    while not get.done:
+        assert cluster.now < 4.0
+        cluster.engine(3).hears(2, cluster.now)
+        cluster.tick(0.01)
+        cluster.exchange(2, 3)
 
 
 def test_a_replica_that_has_missed_large_values_gets_each_once() -> None:
