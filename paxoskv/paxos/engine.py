@@ -32,6 +32,7 @@ from paxoskv.paxos.messages import (
     Forgets,
     Forgotten,
     Message,
+    Missed,
     Page,
     Pages,
     Promised,
@@ -152,6 +153,7 @@ class PaxosEngine:
             Forgotten: self._on_forgotten,
             Copies: self._on_copies,
             Copied: self._on_copied,
+            Missed: self._on_missed,
         }
         self.counters = {"operations": 0, "ignored_while_disk_hangs": 0, "forgotten_tombstones": 0}
 
@@ -375,6 +377,9 @@ class PaxosEngine:
 
     def _on_evaluations(self, sender: int, message: Any) -> None:
         self.proposer.witness.on_evaluations(message)
+
+    def _on_missed(self, sender: int, message: Any) -> None:
+        self.repair.add(sender, message.keys)
 
     def _forget(self, message: Forgets) -> None:
         self._on_forgets(self.node, message)

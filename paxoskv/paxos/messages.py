@@ -282,6 +282,12 @@ class Copied(Fields, tag=15):
     floor: VersionOrZero
 
 
+class Missed(Fields, tag=19):
+    """The recipient has accepted steps of these keys from the sender, whose own acceptor has not (9)."""
+
+    keys: Annotated[tuple[Key, ...], Meta(min_length=1)]
+
+
 Message = (
     Proposals
     | Accepted
@@ -302,4 +308,5 @@ Message = (
     | Forgotten
     | Copies
     | Copied
+    | Missed
 )

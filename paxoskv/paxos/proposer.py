@@ -45,6 +45,7 @@ from paxoskv.paxos.holder import Holder
 from paxoskv.paxos.initial import InitialBallots
 from paxoskv.paxos.messages import (
     Accepted,
+    Missed,
     Promised,
     Proposals,
     PutAnswers,
@@ -916,6 +917,7 @@ class Proposer:
                     finished.append(number)
                     for node in lagging:
                         self._behind(node, batch.keys)
+                    self._tell_missed(batch)
                 continue
             votes_again = self.voting and context.node in batch.group.nodes and not batch.acks >> context.node & 1
             if votes_again and self._context.turn_bytes > TURN_BYTES_MAX:
@@ -936,6 +938,15 @@ class Proposer:
         for message in votes:
             # The own acceptor takes nothing while its disk hangs, and when too much waits there it drops votes.
             self._vote(message)
+
+    def _tell_missed(self, batch: Batch) -> None:
+        """Where the own acceptor has not taken the batch's steps, have it repaired by somebody who has."""
+        context, nodes = self._context, batch.group.nodes
+        if batch.has_steps and context.node in nodes and not batch.acks >> context.node & 1:
+            for node in nodes:
+                if batch.acks >> node & 1 and node in context.up:
+                    context.send(node, Missed(batch.keys))
+                    return
 
     @property
     def waiting(self) -> bool:

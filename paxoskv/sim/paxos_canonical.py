@@ -33,6 +33,7 @@ from paxoskv.paxos.messages import (
     Forgets,
     Forgotten,
     Message,
+    Missed,
     Promised,
     Proposals,
     PutAnswers,
@@ -251,6 +252,8 @@ class _Shape:
     def _part(self, message: Message) -> tuple[Any, ...]:
         if isinstance(message, Evaluations):
             return (_kind(message), _plain(message.items))
+        if isinstance(message, Missed):
+            return (_kind(message), message.keys)
         if isinstance(message, PutRelays | PutAnswers):
             return (_kind(message), self._part(spelled_out(message)))
         requester = self.source if isinstance(message, _REQUESTS) else self.target
@@ -274,7 +277,7 @@ def _shape(source: int, target: int, frame: bytes) -> _Shape:
 
 
 def _kind(message: Message) -> int:
-    return (*_REQUESTS, *_ANSWERS, Evaluations).index(type(message))
+    return (*_REQUESTS, *_ANSWERS, Evaluations, Missed).index(type(message))
 
 
 def _plain(value: Any) -> Any:

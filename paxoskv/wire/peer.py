@@ -18,7 +18,7 @@ from paxoskv.wire import framing
 
 MessageT = TypeVar("MessageT")
 
-WIRE_VERSION: Final = 8
+WIRE_VERSION: Final = 9
 
 PEER_HELLO: Final = 16
 FRAME: Final = 17

@@ -49,6 +49,23 @@ def test_so_many_keys_are_remembered_of_a_replica_and_reads_find_the_others() ->
         assert cluster.run(3, Operation(operations.GET, b"%03d" % number)).value == b"v"
 
 
+def test_a_coordinator_gets_what_its_own_acceptor_has_missed() -> None:
+    """What it wrote through the others while its disk hung, nobody knew it to lack until the next audit."""
+    cluster = Cluster(capacity=Capacity(backlog_bytes=1))
+    keys = [b"%d" % number for number in range(5)]
+    for key in keys:
+        cluster.submit(1, write := put(key))
+        while not write.done:
+            for packet in cluster.packets[:]:
+                cluster.deliver(packet)
+            for number in (2, 3):
+                cluster.commit(number)
+            cluster.tick(0.01)
+    assert cluster.engine(1).muted
+    cluster.settle()
+    assert cluster.engine(1).acceptor.read(keys) == cluster.engine(2).acceptor.read(keys)
+
+
 def test_a_key_that_a_replica_missed_again_is_not_forgotten() -> None:
     """Nor counted as if it were, once there is room for no other."""
     cluster = missed(4, capacity=Capacity(repairs=4))
