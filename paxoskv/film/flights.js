@@ -18,6 +18,7 @@ const LABELS = {
   Evaluated: () => "results",
   RelayAnswer: () => "done",
   MayForget: (m) => `forget ${shown(m.key, 8)}?`,
+  Listening: () => "listening",
   Missed: (m) => `I lack ${shown(m.key, 8)}`,
   Forget: (m) => `forget ${shown(m.key, 8)}`,
   Forgotten: (m) => (m.except.length ? "not all" : "yes"),

@@ -222,6 +222,10 @@ class Batch:
         keys, versions, registers = zip(*rows, strict=True) if rows else ((), (), ())
         return Proposals(self.number, (), (), (), keys, versions, registers, self._begins)
 
+    def forget_steps(self) -> None:
+        """All are chosen or given up, and their registers need not stay in memory for who is late."""
+        self.flights, self._flights_by_key, self.solo_steps = [], {}, None
+
     def flight(self, key: bytes) -> Flight | None:
         """The one that carries a step of this key. Where one is refused, many mostly are: looked for each time, they
         would cost the square of a batch."""

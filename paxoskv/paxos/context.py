@@ -12,11 +12,6 @@ from paxoskv.paxos.messages import Message, Reads
 _NEVER: Final = float("-inf")
 # The driver comes by at least every tick while anything is in flight.
 _PAUSE_S: Final = 0.1
-# A round with so many bytes says how long a byte takes. Until there was one, ten megabytes a second are assumed; and
-# never less than one, since a round can be long for other reasons.
-_BULK_BYTES: Final = 256 * 1024
-_BYTE_S: Final = 1e-7
-_BYTE_S_MAX: Final = 1e-6
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +35,8 @@ class Timing:
     """A peer that is waited for, and was not heard of for so long, is asked whether it is there;"""
     silence_s: float = 0.015
     """and if it takes so long to answer, it is not relayed to, nor waited for."""
+    copy_byte_s: float = 2e-8
+    """For each byte of a relay, and of its key's register, a holder may say nothing for so much longer: it copies."""
     own_first_s: float = 0.015
     """How long the own disk may take until a key's first Accept goes to the others."""
     own_first_lag_s: float = 0.004
@@ -75,15 +72,17 @@ class Context(EngineContext[Message]):
         self.value_bytes_max = value_bytes_max
         self.now = 0.0
         self.heard: dict[int, float] = {}
-        """When each peer last said anything,"""
-        self.heard_amid: dict[int, float] = {}
-        """and when it was last in the middle of something long."""
+        """When each peer last said anything."""
         self._asked: dict[int, float] = {}
         """When each was last asked whether it is there."""
+        self.busy_at: dict[int, float] = {}
+        """When a long frame was last on its way to each, or from it."""
+        self.answered: dict[int, int] = {}
+        """The last read of no key that each has answered. What was sent before has arrived, or never will."""
+        self._probed: dict[int, float] = {}
+        """When each was last asked something to learn that."""
         self.round_s = 0.0
         """Moving average of the time from sending a batch until a quorum has answered it."""
-        self.byte_s = _BYTE_S
-        """About the same of large batches, for each of their bytes. Most rounds are small, and say nothing of those."""
         self.floor_ballot = 0
         """The highest ballot of a floor that was heard of: where there is no record, nothing is taken up to there."""
         self.wake_at = float("inf")
@@ -144,32 +143,36 @@ class Context(EngineContext[Message]):
             self.wake_by(due)
         return self.now >= due
 
-    def measured(self, sent_at: float, size: int = 0) -> None:
-        """A quorum has answered what was sent then, and had so many bytes."""
-        seconds = self.now - sent_at
-        if size >= _BULK_BYTES:
-            # Pauses count: to copy a very large value is one. It rises at once: a wait too short costs a copy.
-            byte_s = min(seconds / size, _BYTE_S_MAX)
-            self.byte_s = max(byte_s, (self.byte_s + byte_s) / 2)
+    def is_under_way(self, peer: int, number: int) -> bool:
+        """The request of that number, or its answer, may be a long frame or stand behind one: a copy would only make
+        both later. It may be lost all the same, so a read of no key is sent after it, whose answer tells."""
+        lately = self.now - self.patience(self.timing.resend_s)
+        if self.busy_at.get(peer, _NEVER) < lately or self.answered.get(peer, 0) > number or peer not in self.up:
+            return False
+        if self._probed.get(peer, _NEVER) < lately:
+            self._probed[peer] = self.now
+            self.send(peer, Reads(self.next_batch(), ()))
+        return True
+
+    def measured(self, sent_at: float) -> None:
+        """A quorum has answered what was sent then."""
         if self.was_paused_since(sent_at):
             return
+        seconds = self.now - sent_at
         self.round_s += (seconds - self.round_s) * 0.05 if self.round_s else seconds
 
     def was_paused_since(self, moment: float) -> bool:
         """This process did not run for a while, so a time that began then measures nothing."""
         return moment < self._resumed_at
 
-    def patience(self, seconds: float, attempt: int = 0, size: int = 0) -> float:
-        """How long to wait for an answer: at least `seconds`, several rounds, and twice as long as the `size` bytes
-        take that have to travel for it; doubling with each attempt.
+    def patience(self, seconds: float, attempt: int = 0) -> float:
+        """How long to wait for an answer: at least `seconds`, several rounds, and doubling with each attempt.
 
         Not for ever: what was lost while a link was bad is asked for soon after it has become good.
         """
         least = 4 * self.round_s
         if least < seconds:
             least = seconds
-        if least < 2 * size * self.byte_s:
-            least = 2 * size * self.byte_s
         if not attempt:
             return least
         return min(least * 2.0 ** min(attempt, 6), max(least, self.timing.patience_s_max))

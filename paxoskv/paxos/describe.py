@@ -103,6 +103,8 @@ def message(said: Message) -> list[Description]:
             {"kind": kind, "batch": said.number, "key": text(key), "version": show_version(version)}
             for key, version in zip(said.keys, said.versions, strict=True)
         ]
+    if isinstance(said, messages.Listening):
+        return [{"kind": "Listening"}]
     if isinstance(said, messages.Missed):
         return [{"kind": "Missed", "key": text(key)} for key in said.keys]
     if isinstance(said, messages.Copies):

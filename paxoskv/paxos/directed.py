@@ -39,6 +39,8 @@ class Directed:
         self._vote = vote
         self.queues: dict[int, _Queue] = {}
         self._sent: dict[int, tuple[int, float, list[tuple[bytes, Waiter]]]] = {}
+        self._last_sent: dict[int, int] = {}
+        """The number of the newest batch, by replica."""
 
     def accept(self, node: int, key: bytes, version: int, register: bytes, waiter: Waiter) -> None:
         """Queue one Accept."""
@@ -63,7 +65,7 @@ class Directed:
                 self._send(node, queue)
 
     def _send(self, node: int, queue: _Queue) -> None:
-        number = self._context.next_batch()
+        number = self._last_sent[node] = self._context.next_batch()
         message = Proposals(number, (), (), (), tuple(queue.keys), tuple(queue.versions), tuple(queue.registers))
         self._sent[number] = (
             node,
@@ -88,6 +90,11 @@ class Directed:
             else:
                 waiter.on_accepted(sender, key)
 
+    def is_under_way(self, node: int) -> bool:
+        """Something that was sent there, or its answer, may be a long frame or stand behind one."""
+        last = self._last_sent.get(node, 0)
+        return last in self._sent and self._context.is_under_way(node, last)
+
     def peer_lost(self, peer: int) -> None:
         """Answers of that peer may be lost. Who waits has time-outs of its own."""
         self._sent = {number: sent for number, sent in self._sent.items() if sent[0] != peer}
@@ -97,10 +104,11 @@ class Directed:
         if not self._sent:
             return
         oldest = self._context.now - self._context.patience(_FORGET_S)
-        for number, (_, sent_at, _) in list(self._sent.items()):
+        for number, (node, sent_at, _) in list(self._sent.items()):
             if sent_at > oldest:
                 break
-            del self._sent[number]
+            if not self._context.is_under_way(node, number):
+                del self._sent[number]
 
     @property
     def waiting(self) -> bool:

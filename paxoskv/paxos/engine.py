@@ -31,6 +31,7 @@ from paxoskv.paxos.messages import (
     Fetches,
     Forgets,
     Forgotten,
+    Listening,
     Message,
     Missed,
     Page,
@@ -154,6 +155,7 @@ class PaxosEngine:
             Copies: self._on_copies,
             Copied: self._on_copied,
             Missed: self._on_missed,
+            Listening: self._on_listening,
         }
         self.counters = {"operations": 0, "ignored_while_disk_hangs": 0, "forgotten_tombstones": 0}
 
@@ -341,6 +343,8 @@ class PaxosEngine:
             self.context.send(sender, Versions(message.number, versions, self.acceptor.floor))
 
     def _on_versions(self, sender: int, message: Any) -> None:
+        if not message.versions:
+            self.context.answered[sender] = message.number
         self.reader.on_versions(sender, message)
 
     def _on_fetches(self, sender: int, message: Any) -> None:
@@ -441,7 +445,11 @@ class PaxosEngine:
 
     def hears(self, peer: int, now: float) -> None:
         self.context.advance(now)
-        self.context.heard[peer] = self.context.heard_amid[peer] = now
+        self.context.heard[peer] = self.context.busy_at[peer] = now
+        self.context.send(peer, Listening())
+
+    def _on_listening(self, sender: int, message: Any) -> None:
+        self.context.busy_at[sender] = self.context.now
 
     def peer_up(self, peer: int, incarnation: int, now: float) -> None:
         self.context.advance(now)

@@ -288,6 +288,10 @@ class Missed(Fields, tag=19):
     keys: Annotated[tuple[Key, ...], Meta(min_length=1)]
 
 
+class Listening(Fields, tag=20):
+    """A long frame of the recipient's is arriving. Its questions stand behind that, so it is told unasked."""
+
+
 Message = (
     Proposals
     | Accepted
@@ -309,4 +313,5 @@ Message = (
     | Copies
     | Copied
     | Missed
+    | Listening
 )

@@ -200,7 +200,7 @@ class Proposer:
         if batch.unsent is not None and not self._own_disk_has(batch, batch.unsent):
             return True
         if batch.acks_count == batch.group.quorum:
-            self._context.measured(batch.sent_at, 0 if batch.prepare_keys else batch.bytes)
+            self._context.measured(batch.sent_at)
             if batch.solo_steps is not None:
                 self.solos.chosen(batch)
             for flight in batch.flights:
@@ -411,7 +411,7 @@ class Proposer:
         if lost:
             message = batch.unchosen()
         self.initial.disk_took(batch.sent_at)
-        batch.wake = context.now + context.patience(context.timing.resend_s, 0, batch.bytes)
+        batch.wake = context.now + context.patience(context.timing.resend_s)
         for node in batch.group.nodes:
             if node != context.node:
                 context.send(node, message)
@@ -693,11 +693,7 @@ class Proposer:
                 continue
             own_first = outbox.kind == OWN_FIRST
             timing = context.timing
-            wake = context.now + (
-                context.patience(timing.own_first_s)
-                if own_first
-                else context.patience(timing.resend_s, 0, outbox.bytes)
-            )
+            wake = context.now + context.patience(timing.own_first_s if own_first else timing.resend_s)
             batch = self._batches[message.number] = Batch(outbox, message, asked, context.now, wake)
             self.counters["proposed_steps"] += len(message.accept_keys)
             if own_first:
@@ -901,10 +897,11 @@ class Proposer:
             message = batch.unchosen()
             lagging = [node for node in batch.group.nodes if not batch.acks >> node & 1 and node != context.node]
             if not message.accept_keys:
-                # A late acknowledgement may stand behind something as large.
-                delay_s = max(context.timing.repair_delay_s, 4 * batch.bytes * context.byte_s)
-                if batch.has_steps and now - batch.sent_at < delay_s:
-                    batch.wake = batch.sent_at + delay_s
+                if batch.has_steps and now - batch.sent_at < context.timing.repair_delay_s:
+                    batch.wake = batch.sent_at + context.timing.repair_delay_s
+                elif batch.bytes > LARGE_BYTES and any([context.is_under_way(node, number) for node in lagging]):
+                    batch.forget_steps()
+                    batch.wake = now + context.timing.repair_delay_s
                 elif (
                     not batch.has_steps
                     and batch.acks.bit_count() < batch.group.quorum
@@ -923,10 +920,10 @@ class Proposer:
             if votes_again and self._context.turn_bytes > TURN_BYTES_MAX:
                 continue  # It stays due.
             batch.attempt += 1
-            batch.wake = now + context.patience(context.timing.resend_s, batch.attempt, batch.bytes)
+            batch.wake = now + context.patience(context.timing.resend_s, batch.attempt)
             self.counters["resends"] += 1
             for node in lagging:
-                if node in context.up:
+                if node in context.up and not context.is_under_way(node, number):
                     context.send(node, message)
             if votes_again:
                 votes.append(message)

@@ -351,7 +351,7 @@ class Reader:
             return
         if not key_read.asked:
             self.counters["finished_writes"] += 1
-        key_read.wake = context.now + context.patience(context.timing.resend_s, 0, len(key_read.register))
+        key_read.wake = context.now + context.patience(context.timing.resend_s)
         for node in group.nodes:
             bit = 1 << node
             # Who answered with less lacks it. Who has not answered is asked only when that did not suffice.
@@ -472,10 +472,12 @@ class Reader:
             if batch.partial is not None:
                 late = []
                 for key_read in list(batch.partial.values()):
-                    if key_read is None or key_read.wake > now or self._is_arriving(key_read):
+                    if key_read is None or key_read.wake > now:
                         continue
                     reached = key_read.holders | key_read.asked
-                    if not key_read.asked:
+                    if self._is_under_way(key_read):
+                        key_read.wake = now + context.patience(context.timing.resend_s)
+                    elif not key_read.asked:
                         self.again(key_read)
                     elif any(not reached >> node & 1 for node in batch.group.nodes):
                         self.proceed(key_read, everybody=True)
@@ -492,16 +494,14 @@ class Reader:
                     if node not in batch.answers and node in context.up:
                         context.send(node, Reads(batch.number, batch.keys))
 
-    def _is_arriving(self, key_read: KeyRead) -> bool:
-        """Something long is coming from where the register was fetched: that itself, or it stands behind that."""
+    def _is_under_way(self, key_read: KeyRead) -> bool:
+        """Its register may still be on its way: from where it was fetched, or to all who were asked to accept it."""
         context = self._context
-        heard = context.heard_amid.get(key_read.source)
-        return (
-            key_read.register is None
-            and heard is not None
-            and context.now < heard + context.patience(context.timing.resend_s)
-            and context.now < key_read.wake + context.patience(context.timing.holder_s, 0, context.value_bytes_max)
-        )
+        if key_read.register is None:
+            return context.is_under_way(key_read.source, key_read.fetch)
+        awaited = key_read.asked & ~key_read.holders
+        nodes = [node for node in key_read.batch.group.nodes if awaited >> node & 1]
+        return bool(nodes) and all([self._directed.is_under_way(node) for node in nodes])
 
     def _look_again(self, batch: ReadBatch, late: list[KeyRead]) -> None:
         """Everybody was asked to finish these writes. Find out who has, and ask those who have not once more.
@@ -513,8 +513,7 @@ class Reader:
         batch.attempt += 1
         for key_read in late:
             key_read.asked = 1  # Nobody's bit: it was begun, and whoever lacks it is to be asked again.
-            size = len(key_read.register or b"")
-            key_read.wake = context.now + context.patience(context.timing.resend_s, batch.attempt, size)
+            key_read.wake = context.now + context.patience(context.timing.resend_s, batch.attempt)
         for node in batch.group.nodes:
             if node in context.up:
                 context.send(node, Reads(batch.number, batch.keys))

@@ -9,6 +9,7 @@ from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos import relays
+from paxoskv.paxos.batch import LARGE_BYTES
 from paxoskv.paxos.chain import BACKING_OFF, IDLE, RELAYING, Chain, RelayJob
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.evaluations import remember
@@ -117,10 +118,8 @@ class Relaying:
         chain.relay_ballot = ballot
         chain.relay_number = number
         chain.relayed_at = sent_at
-        size = _travelling_bytes(chain)
-        chain.relay_again = sent_at + context.patience(context.timing.resend_s, 0, size)
-        # The question whether the holder is there would stand behind the relay.
-        chain.wake = sent_at + context.patience(context.timing.question_s, 0, size)
+        chain.relay_again = sent_at + context.patience(context.timing.resend_s)
+        chain.wake = sent_at + context.patience(context.timing.question_s)
         self._relays[number] = chain
 
     def _take_turns(self, chain: Chain, ballot: int) -> None:
@@ -226,18 +225,28 @@ class Relaying:
         """A tick, and no answer yet. A holder that is alive is given time: to take its key would begin a duel."""
         context = self._context
         holder = ballots.node_of(chain.relay_ballot)
-        if context.is_silent(holder):
+        if not self._may_be_copying(chain, holder) and context.is_silent(holder):
             self.take_over(chain)
             return
         waited_s = context.now - chain.relayed_at
-        if waited_s > context.patience(context.timing.holder_s, 0, 2 * _travelling_bytes(chain)):
+        is_too_late = waited_s > context.patience(context.timing.holder_s)
+        if is_too_late and not context.is_under_way(holder, chain.relay_number):
             self._refused(chain, 0)
             return
         if chain.relay_again <= context.now:
             # It may have been lost. If not, the holder knows it by its number.
             chain.relay_again = context.now + waited_s
+            if context.is_under_way(holder, chain.relay_number):
+                return
             self._chains.counters["resends"] += 1
             self._mail.relay(holder, chain.relay_number, chain.key, chain.relay_ballot, chain.unresolved)
+
+    def _may_be_copying(self, chain: Chain, holder: int) -> bool:
+        """It has said nothing for no longer than large values can keep it from that."""
+        context = self._context
+        size = relays.handled_bytes(chain.unresolved, chain.record.register if chain.record else b"")
+        quiet_s = context.now - max(chain.relayed_at, context.heard.get(holder, 0.0))
+        return size > LARGE_BYTES and holder in context.up and quiet_s < size * context.timing.copy_byte_s
 
     def take_over(self, chain: Chain) -> None:
         """Give up its relay, and take the key."""
@@ -259,10 +268,6 @@ class Relaying:
         for number, (_, operations_) in list(self._given_up.items()):
             if all(operation.done for operation in operations_):
                 del self._given_up[number]
-
-
-def _travelling_bytes(chain: Chain) -> int:
-    return relays.travelling_bytes(chain.unresolved, chain.record.register if chain.record else b"")
 
 
 def _pair(relayed: list[Operation], answer: RelayAnswer) -> list[tuple[Operation, Result]]:

@@ -85,9 +85,8 @@ def _answer_size(answer: RelayAnswer) -> int:
     return sum([16 + (len(result.value) if type(result.value) is bytes else 0) for result in answer.results])
 
 
-def travelling_bytes(relayed: Sequence[Operation], register: bytes) -> int:
-    """About what has to arrive until a relay is answered: itself at the holder, and then the key's register, which was
-    this one before, at the others."""
+def handled_bytes(relayed: Sequence[Operation], register: bytes) -> int:
+    """About what a holder handles for a relay: itself, and then the key's register, which was this one before."""
     size = sum(map(_size, relayed))
     return size + max(size, len(register))
 

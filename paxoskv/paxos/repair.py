@@ -114,11 +114,15 @@ class Repair:
             if sent:
                 if self._wake.get(peer, 0.0) > context.now:
                     continue
+                if self._directed.is_under_way(peer):
+                    self._wake[peer] = context.now + context.timing.repair_delay_s
+                    continue
                 self.add(peer, sent)  # Lost, on a link that lags.
                 sent.clear()
             if not behind:
                 behind.clear()  # Or each tick would step over the places of all that it once had.
             keys = list(islice(behind, _SLICE_KEYS))
+            self._wake[peer] = context.now + context.patience(context.timing.repair_delay_s)
             size = 0
             missing = []
             for key in keys:
@@ -139,7 +143,6 @@ class Repair:
                 elif version:
                     sent[key] = version
                     self._directed.accept(peer, key, version, register, self)
-            self._wake[peer] = context.now + context.patience(context.timing.repair_delay_s, 0, size)
             if missing:
                 self._awaits_records = True
                 self._load(missing)

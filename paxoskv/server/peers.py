@@ -33,14 +33,15 @@ _SILENT: Final = f"it has not said who it is for {_HELLO_S_MAX:g} s"
 _BLOCKED_S_MAX: Final = 0.5
 _BLOCKED_BYTES: Final = 256 * 1024
 _QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
-# A leaderless cluster goes on without who is so far behind, if the others are a majority. Large messages would only
+# A leaderless cluster goes on without who is so far behind, if the others are a majority. Large proposals would only
 # make its votes and answers later still: what it misses it gets as its link allows.
 _LAG_S_MAX: Final = 0.25
 _SMALL_BYTES: Final = 4096
 # What it has taken in less time says nothing of how fast it is.
 _GULP_S: Final = 0.05
-# A frame that takes longer than a heartbeat keeps its sender's next ones from being heard.
-_PARTIAL_S: Final = 0.05
+# A frame that takes so long keeps its sender's next ones from being heard, and its questions from being answered, for
+# about as long as anybody waits for that.
+_PARTIAL_S: Final = 0.005
 # Counted in looks and not in seconds, so that a node which did not run itself blames nobody for that.
 _QUIET_LOOKS_MAX: Final = 4
 # After so many the connection is given up for a new one, which may find a way where this one is stuck.
@@ -132,11 +133,15 @@ class PeerLink:
         transport = connection.transport
         encoded = [node.codec.encode(message) for message in messages]
         if connection.is_blocked and connection.lag_s(node.now()) > _LAG_S_MAX and node.can_spare(self):
-            small = [message for message in encoded if len(message) <= _SMALL_BYTES]
-            self.dropped_frames += len(small) < len(encoded)
-            if not small:
+            kept = [
+                each
+                for message, each in zip(messages, encoded, strict=True)
+                if len(each) <= _SMALL_BYTES or type(message) is not node.codec.shared
+            ]
+            self.dropped_frames += len(kept) < len(encoded)
+            if not kept:
                 return
-            encoded = small
+            encoded = kept
         for frame in peer.pack_frames(header, encoded, self._frame_bytes_max):
             # A write can find the connection broken, long before the loop calls connection_lost; uvloop raises at the
             # next write then.

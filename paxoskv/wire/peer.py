@@ -39,6 +39,8 @@ class Codec(Generic[MessageT]):
     encode: Callable[[MessageT], bytes]
     decode: Callable[[bytes], MessageT]
     """Takes bytes from anywhere; raises ProtocolError and nothing else."""
+    shared: type
+    """The kind of message that goes to all peers, and to the journal."""
 
 
 class PeerHello(NamedTuple):

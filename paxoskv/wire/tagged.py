@@ -45,4 +45,4 @@ def make_codec(kinds: Any, shared: type, leaving: Steps, arriving: Steps) -> Cod
             message.encoded = encoded
         return message
 
-    return Codec(encode, decode)
+    return Codec(encode, decode, shared)

@@ -149,6 +149,7 @@ def test_a_holder_that_falls_silent_is_waited_for_briefly_and_once() -> None:
     cluster.exchange(2, 3)
     assert is_ok(cluster, operation)
     cluster.engine(2).hears(1, cluster.now)
+    cluster.turn(2)
     cluster.packets.clear()
     cluster.submit(2, put(b"a", b"other"))
     assert sent(cluster, 2) == {Proposals}

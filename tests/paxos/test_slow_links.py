@@ -8,10 +8,11 @@ from harness.cluster import Cluster, Packet
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.paxos.messages import Fetches
+from paxoskv.paxos.messages import Fetches, Relays
 
 MEGABYTE = 1 << 20
 _STEP_S = 0.005
+_LONG_BYTES = 10_000
 
 
 class Links:
@@ -40,6 +41,7 @@ class Links:
 
     def _carry(self) -> None:
         cluster = self.cluster
+        amid = set()
         for packet in cluster.packets[:]:
             link = (packet.source, packet.target)
             if packet not in self._arrives:
@@ -49,8 +51,10 @@ class Links:
             if self._arrives[packet] <= cluster.now:
                 del self._arrives[packet]
                 cluster.deliver(packet)
-            elif packet.target in cluster.up:
+            elif packet.target in cluster.up and len(packet.frame) > _LONG_BYTES and link not in amid:
+                amid.add(link)
                 cluster.engine(packet.target).hears(packet.source, cluster.now)
+                cluster.turn(packet.target)
 
     def get_used_to_it(self) -> None:
         """Each node writes a large value, between many small ones, whose rounds are quick. Then nothing is counted."""
@@ -157,6 +161,52 @@ def test_a_replica_that_has_missed_large_values_gets_each_once() -> None:
     links.work({}, 20.0)
     assert cluster.engine(1).repair.counters["repaired"] >= 5
     assert links.sent_bytes < 5.1 * MEGABYTE
+
+
+def test_nor_does_one_whose_link_alone_is_slow_get_any_twice() -> None:
+    """Each slice was taken for lost after half a second and went again, for ever, since its answer came too late."""
+    links = Links(0.005)
+    cluster = links.cluster
+    cluster.crash(3)
+    for number in range(4):
+        links.work({put(b"%d" % number): 1})
+    links.work({}, 5.0)
+    links.megabyte_s, links.sent_bytes = 3.0, 0
+    cluster.restart(3)
+    links.work({}, 15.0)
+    assert not cluster.engine(1).repair.waiting
+    assert links.sent_bytes < 4.1 * MEGABYTE
+
+
+def test_a_paused_holder_of_a_large_value_is_hardly_waited_for_however_slow_links_have_been() -> None:
+    links = Links(1.0)
+    links.get_used_to_it()
+    links.megabyte_s = 0.0
+    cluster = links.cluster
+    links.work({put(b"k", 1): 1})
+    links.work({put(b"k"): node for node in (1, 2)})
+    relays = [cluster.engine(node).proposer.counters["relays_sent"] for node in (1, 2)]
+    origin, operation, began = 1 + relays.index(1), put(b"k"), cluster.now
+    cluster.submit(origin, operation)
+    assert cluster.of(origin, 3 - origin, Relays)
+    while not operation.done:
+        assert cluster.now < began + 0.25
+        cluster.exchange(origin, 3)
+        cluster.tick(_STEP_S, origin, 3)
+
+
+def test_a_large_value_that_is_lost_on_a_busy_link_goes_again() -> None:
+    cluster = Cluster()
+    cluster.crash(3)
+    cluster.run(1, put(b"k", 1))
+    lost, began = put(b"k"), cluster.now
+    cluster.submit(1, lost)
+    cluster.packets.clear()
+    while not lost.done:
+        assert cluster.now < began + 0.5
+        cluster.engine(1).hears(2, cluster.now)
+        cluster.tick(_STEP_S)
+        cluster.exchange(1, 2)
 
 
 def test_a_large_value_that_is_lost_on_quick_links_goes_again_as_soon_as_a_small_one() -> None:

@@ -16,7 +16,7 @@ from paxoskv.core.address import Address
 from paxoskv.net.unread import Unread
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.messages import Proposals
+from paxoskv.paxos.messages import Fetched, Proposals, Registers
 from paxoskv.server import clients, config, peers, run
 from paxoskv.server import node as node_module
 from paxoskv.server.clients import ClientConnection
@@ -327,7 +327,7 @@ async def test_a_peer_on_a_slow_link_gets_everything(node: Node, line: Line, mon
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("other_keeps_up", [True, False])
-async def test_who_lags_gets_small_messages_alone_if_the_others_are_a_majority(
+async def test_who_lags_gets_no_large_proposals_if_the_others_are_a_majority(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch, other_keeps_up: bool
 ) -> None:
     """Its votes and what it was asked waited behind seconds of large values, and everybody who asked it with them."""
@@ -350,6 +350,10 @@ async def test_who_lags_gets_small_messages_alone_if_the_others_are_a_majority(
         link.send([large, a_write(2)])
         link.send([large])
         assert [len(frame) < 1000 for frame in line.written[written:]] == ([True] if other_keeps_up else [False] * 2)
+        assert link.dropped_frames == (2 if other_keeps_up else 0)
+        # What it has asked for, it waits for.
+        link.send([Registers((Fetched(1, 1, large.accept_registers[0]),))])
+        assert len(line.written[-1]) > 100_000
         assert link.dropped_frames == (2 if other_keeps_up else 0)
         other._connection = link._connection = None
 
