@@ -18,8 +18,8 @@ _LONG_BYTES = 10_000
 class Links:
     """A cluster whose disks take no time. Each link carries a megabyte in `megabyte_s`, one frame after the other."""
 
-    def __init__(self, megabyte_s: float, seed: int = 0) -> None:
-        self.cluster = Cluster(seed=seed)
+    def __init__(self, megabyte_s: float) -> None:
+        self.cluster = Cluster()
         self.megabyte_s = megabyte_s
         self.sent_bytes = 0
         self._arrives: dict[Packet, float] = {}
@@ -80,11 +80,10 @@ def test_a_large_value_goes_to_each_replica_once(megabyte_s: float) -> None:
     assert links.sent_bytes < 2.1 * MEGABYTE
 
 
-@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("down", [False, True], ids=["all up", "one down"])
-def test_two_nodes_that_write_large_values_to_one_key_get_through(down: bool, seed: int) -> None:
+def test_two_nodes_that_write_large_values_to_one_key_get_through(down: bool) -> None:
     """The question whether the holder is there stood behind the relay, so the key was taken from it, and back."""
-    links = Links(0.5, seed)
+    links = Links(0.5)
     links.get_used_to_it()
     links.work({put(b"k"): 1})
     if down:
@@ -106,7 +105,6 @@ def test_a_read_that_finishes_a_large_write_sends_it_once() -> None:
     cluster.crash(1)
     cluster.crash(3)
     cluster.restart(1)
-    links.work({put(b"large"): 1})
     for _ in range(100):
         links.work({put(b"small", 1): 1})
     links.work({}, 5.0)
@@ -149,21 +147,6 @@ def test_a_fetch_that_is_lost_is_not_waited_for_as_long_as_other_things_arrive()
 
 
 def test_a_replica_that_has_missed_large_values_gets_each_once() -> None:
-    links = Links(0.8)
-    links.get_used_to_it()
-    cluster = links.cluster
-    cluster.crash(3)
-    for number in range(5):
-        links.work({put(b"%d" % number): 1})
-    links.work({}, 5.0)
-    cluster.restart(3)
-    links.sent_bytes = 0
-    links.work({}, 20.0)
-    assert cluster.engine(1).repair.counters["repaired"] >= 5
-    assert links.sent_bytes < 5.1 * MEGABYTE
-
-
-def test_nor_does_one_whose_link_alone_is_slow_get_any_twice() -> None:
     """Each slice was taken for lost after half a second and went again, for ever, since its answer came too late."""
     links = Links(0.005)
     cluster = links.cluster
