@@ -111,6 +111,12 @@ _SCAN_LENGTH: Final = 100
     "[default: key; any with one-key]",
 )
 @click.option(
+    "--linger/--no-linger",
+    default=True,
+    help="As the client library does, let writes wait for each other, for 5 ms at most, while that is seen to shorten "
+    "their wait. It counts as latency.  [default: linger]",
+)
+@click.option(
     "--rate",
     type=Number(0),
     metavar="N",
@@ -147,6 +153,7 @@ def bench(
     op: str,
     scan_length: int | None,
     route: str | None,
+    linger: bool,
     rate: float,
     seed: int,
     prefix: str,
@@ -194,6 +201,7 @@ def bench(
         op=op,
         scan_length=scan_length or _SCAN_LENGTH,
         route=route or ("any" if distribution == "one-key" else "key"),
+        linger=linger,
         rate=rate,
         seed=seed,
         prefix=prefix,

@@ -88,8 +88,10 @@ class BlockingClient:
     Any thread may call it. It does not survive a fork: the child has no such thread, and its calls raise ClientClosed.
     """
 
-    def __init__(self, endpoints: str | Iterable[str], *, timeout: float, prefer: str | int | None) -> None:
-        self._client = asynchronous.Client(endpoints, timeout=timeout, prefer=prefer)
+    def __init__(
+        self, endpoints: str | Iterable[str], *, timeout: float, prefer: str | int | None, linger: bool
+    ) -> None:
+        self._client = asynchronous.Client(endpoints, timeout=timeout, prefer=prefer, linger=linger)
         self._process = os.getpid()
         self._loop = asyncio.new_event_loop()
         self._ending: asyncio.Task[None] | None = None
@@ -335,6 +337,8 @@ async def _opened(client: asynchronous.Client) -> None:
     await client
 
 
-def connect(endpoints: str | Iterable[str], *, timeout: float = 5.0, prefer: str | int | None = None) -> BlockingClient:
+def connect(
+    endpoints: str | Iterable[str], *, timeout: float = 5.0, prefer: str | int | None = None, linger: bool = True
+) -> BlockingClient:
     """A blocking client of the cluster with these nodes; see `paxoskv.connect`. Use it in a ``with``, or `close` it."""
-    return BlockingClient(endpoints, timeout=timeout, prefer=prefer)
+    return BlockingClient(endpoints, timeout=timeout, prefer=prefer, linger=linger)

@@ -17,6 +17,7 @@ from paxoskv.client.arguments import Data, bytes_of, expiry_of, lifetime_ms_of, 
 from paxoskv.client.connection import LOST, UNSENT, Connection, favoured
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.health import Health
+from paxoskv.client.linger import Linger
 from paxoskv.client.link import CONNECT_S, Hooks, Link, Read
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.core import operations
@@ -60,13 +61,16 @@ class Client:
     happens.
     """
 
-    def __init__(self, endpoints: str | Iterable[str], *, timeout: float, prefer: str | int | None) -> None:
+    def __init__(
+        self, endpoints: str | Iterable[str], *, timeout: float, prefer: str | int | None, linger: bool
+    ) -> None:
         self._connected = asyncio.Event()
         hooks = _hooks(self, self._connected)
         everybody: list[Health] = []
         self._links = [Link(address, hooks, everybody) for address in parse_endpoints(endpoints)]
         self._timeout = seconds_of(timeout)
         self._preferred = _choose(self._links, prefer)
+        self._linger = Linger() if linger else None
         # In an order that does not depend on the order in which this client was told of them.
         ring = sorted(self._links, key=lambda link: (link.host, link.port))
         self._orders = [ring[home:] + ring[:home] for home in range(len(ring))]
@@ -553,7 +557,7 @@ class Client:
             raise (error or self._not_reached(seconds)) from None
 
     def _admit(self, link: Link, connection: Connection) -> bool:
-        """Whether this connection leads to the same cluster as the others."""
+        """Take this connection, if it leads to the same cluster as the others; whether it does."""
         assert connection.hello is not None
         cluster = connection.hello.cluster
         for other in self._links:
@@ -569,6 +573,8 @@ class Client:
                         self._conflict = f"{link.reason}; give the endpoints of one cluster, and connect again"
                     return False
         link.admitted = True
+        if self._linger is not None:
+            self._linger.add(connection)
         return True
 
     def _not_reached(self, seconds: float) -> NotReached:
@@ -620,12 +626,15 @@ def _choose(links: list[Link], prefer: str | int | None) -> Link | None:
     raise BadRequest(f"prefer is {prefer!r}, which is none of the endpoints; those are {known}")
 
 
-def connect(endpoints: str | Iterable[str], *, timeout: float = 5.0, prefer: str | int | None = None) -> Client:
+def connect(
+    endpoints: str | Iterable[str], *, timeout: float = 5.0, prefer: str | int | None = None, linger: bool = True
+) -> Client:
     """A client of the cluster with these nodes, ``"host:port,host:port"`` or an iterable of them.
 
     Use it as ``async with connect(...) as kv`` or ``kv = await connect(...)`` with ``await kv.close()``. `timeout`, in
     seconds, is for connecting and for every call that has none of its own. `prefer` is the endpoint, or its index,
-    that gets all operations while it can be reached. Raises NotReached when no node answers, and BadRequest
-    for what is no endpoint and for nodes of different clusters.
+    that gets all operations while it can be reached. With `linger`, concurrent writes wait for each other, 5 ms at
+    most, as long as the client measures that they are answered sooner for it. Raises NotReached when no node answers,
+    and BadRequest for what is no endpoint and for nodes of different clusters.
     """
-    return Client(endpoints, timeout=timeout, prefer=prefer)
+    return Client(endpoints, timeout=timeout, prefer=prefer, linger=linger)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol, cast
 
 from paxoskv.core.errors import BadRequest, NotReached, ProtocolError
-from paxoskv.core.operations import Argument, Expiry
+from paxoskv.core.operations import GET, Argument, Expiry
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
@@ -29,6 +29,7 @@ _FRAME_BYTES: Final = 256 * 1024
 _REQUEST_BYTES: Final = 66
 _BUFFER_BYTES: Final = 1024 * 1024
 _PAUSE_S: Final = 0.01
+_URGENT_MS: Final = 100
 
 
 class Callback(Protocol):
@@ -67,6 +68,10 @@ class Connection(asyncio.Protocol):
         """Called when `writes_to` has changed."""
         self.on_leaving: Callable[[], object] | None = None
         """Called when the node is about to stop."""
+        self.on_submitted: Callable[[Connection], object] | None = None
+        """Called when there is something to write, which is left to it then: it has to `flush` or `hold` soon."""
+        self.is_urgent = False
+        """Of what is to be written, something is a read, or has little time."""
         self.leaving = False
         """From then on: what is still sent keeps the connection open until the node breaks it, and is in doubt."""
         self._on_lost = on_lost
@@ -146,13 +151,19 @@ class Connection(asyncio.Protocol):
         if type(condition) is bytes:
             size += len(condition)
         self._requests_bytes = size
+        if kind == GET or timeout_ms < _URGENT_MS:
+            self.is_urgent = True
         if not self._flushing:
             self._flushing = True
-            now = self._waiting_since = self.loop.time()
+            now = self.loop.time()
+            if len(self._requests) == 1:
+                self._waiting_since = now
             if len(self.in_flight) == 1 and now - self._heard_at > _PAUSE_S:
                 # Nobody may have looked at the socket for long. The loop does once more before anything is written:
                 # what meets a connection that has ended by then certainly did not happen.
                 self.loop.call_soon(self.loop.call_soon, self.flush)
+            elif self.on_submitted is not None:
+                self.on_submitted(self)
             else:
                 self.loop.call_soon(self.flush)
         if size > _FRAME_BYTES:
@@ -182,14 +193,23 @@ class Connection(asyncio.Protocol):
         """An answer is waited for."""
         return bool(self.in_flight or self._scans)
 
+    @property
+    def unsent(self) -> int:
+        """How many operations are still to be written."""
+        return len(self._requests)
+
     def forget(self, identifier: int) -> None:
         """Drop the callback of an operation whose answer is not waited for any more."""
         if self.in_flight.pop(identifier, None) is None:
             self._scans.pop(identifier, None)
 
+    def hold(self) -> None:
+        """Write nothing yet, and call `on_submitted` again when there is more."""
+        self._flushing = False
+
     def flush(self) -> None:
         """Write what was submitted, except for what has expired by now: this process was busy, or stopped."""
-        self._flushing = False
+        self._flushing = self.is_urgent = False
         requests = self._requests
         if requests and self._transport is not None and not self._transport.is_closing():
             self._requests = []

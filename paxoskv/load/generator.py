@@ -16,6 +16,7 @@ from typing import Final
 
 from paxoskv.client.connection import UNSENT, Connection, favoured
 from paxoskv.client.endpoints import parse_endpoints
+from paxoskv.client.linger import Linger
 from paxoskv.core import operations
 from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError
 from paxoskv.core.operations import Argument
@@ -55,6 +56,7 @@ class Generator:
         self._connections: list[Connection | None] = [None] * len(self._endpoints)
         self._favoured: int | None = None
         """Whose connection writes go to, whatever their key, where a leader takes them."""
+        self._linger = Linger()
         self._dialing: set[asyncio.Task[None]] = set()
         self._measuring = False
         self._in_flight = 0
@@ -181,6 +183,8 @@ class Generator:
             self._redial(index)
             return str(error)
         connection.on_route = self._note_route
+        if self.plan.linger:
+            self._linger.add(connection)
         self._note_route()
         return ""
 

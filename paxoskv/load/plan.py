@@ -25,6 +25,8 @@ class Plan:
     scan_length: int = 100
     """Keys that the longest scan wants; each wants from 1 to so many, uniformly."""
     route: str = "key"
+    linger: bool = True
+    """Writes may wait for each other, as those of the client library do."""
     rate: float = 0.0
     seed: int = 0
     prefix: str = "bench/"
