@@ -166,6 +166,7 @@ class Batch:
         "number",
         "prepare_keys",
         "preparing",
+        "resent_at",
         "sent_at",
         "solo_prepares",
         "solo_steps",
@@ -188,6 +189,8 @@ class Batch:
         self.bytes = outbox.bytes
         self._begins = message.begins
         self.sent_at = now
+        self.resent_at: dict[int, float] | None = None
+        """When the last copy went to each who got one."""
         self.unsent: Proposals | None = None
         """What the others get when the own vote is on disk."""
         self.wake = wake
@@ -221,6 +224,14 @@ class Batch:
             ]
         keys, versions, registers = zip(*rows, strict=True) if rows else ((), (), ())
         return Proposals(self.number, (), (), (), keys, versions, registers, self._begins)
+
+    def resent(self, node: int, now: float) -> None:
+        """A copy goes there."""
+        self.resent_at = {**(self.resent_at or {}), node: now}
+
+    def sent_to_at(self, node: int) -> float:
+        """When it, or the last copy of it, went there."""
+        return (self.resent_at or {}).get(node, self.sent_at)
 
     def forget_steps(self) -> None:
         """All are chosen or given up, and their registers need not stay in memory for who is late."""

@@ -80,6 +80,7 @@ class Chain:
         "relay_again",
         "relay_ballot",
         "relay_number",
+        "relay_sent_at",
         "relayed",
         "relayed_at",
         "round_seen",
@@ -117,6 +118,8 @@ class Chain:
         self.relay_ballot = 0
         self.relay_number = 0
         self.relayed_at = 0.0
+        self.relay_sent_at = 0.0
+        """When it, or the last copy of it, was sent."""
         self.relay_again = 0.0
         """When to send it once more."""
         self.promises = 0

@@ -53,6 +53,16 @@ class Timing:
     """Where the doubling of waits ends, unless rounds take longer."""
 
 
+@dataclass(slots=True)
+class _Probe:
+    """A read of no key, sent to learn what of a link's frames is through."""
+
+    number: int
+    first_sent_at: float
+    sent_at: float = _NEVER
+    answered_at: float = float("inf")
+
+
 class Context(EngineContext[Message]):
     """One engine's surroundings, and what it knows of rounds."""
 
@@ -72,15 +82,14 @@ class Context(EngineContext[Message]):
         self.value_bytes_max = value_bytes_max
         self.now = 0.0
         self.heard: dict[int, float] = {}
-        """When each peer last said anything."""
+        """When each peer last said anything but `Listening`."""
         self._asked: dict[int, float] = {}
         """When each was last asked whether it is there."""
         self.busy_at: dict[int, float] = {}
         """When a long frame was last on its way to each, or from it."""
-        self.answered: dict[int, int] = {}
-        """The last read of no key that each has answered. What was sent before has arrived, or never will."""
-        self._probed: dict[int, float] = {}
-        """When each was last asked something to learn that."""
+        self._cleared: dict[int, float] = {}
+        """What was sent to each before then has been answered, or is lost."""
+        self._probes: dict[int, _Probe] = {}
         self.round_s = 0.0
         """Moving average of the time from sending a batch until a quorum has answered it."""
         self.floor_ballot = 0
@@ -124,15 +133,19 @@ class Context(EngineContext[Message]):
         self._operation_number += 1
         return self._operation_number
 
-    def is_silent(self, peer: int) -> bool:
+    def is_silent(self, peer: int, is_patient: bool) -> bool:
         """The peer cannot be reached, or does not answer what takes no disk.
 
         That it says nothing by itself proves nothing: all that it does may wait for disks, for as long as those take.
         So it is asked here, when it has not been heard for a while, and taken to be there until it could have answered.
+        Who `is_patient`, about a large value, takes a long frame on its way for an answer. Others are better off
+        without a peer that stands behind one.
         """
         if peer not in self.up:
             return True
         heard = self.heard.get(peer, _NEVER)
+        if is_patient:
+            heard = max(heard, self.busy_at.get(peer, _NEVER))
         if self.now - heard <= self.patience(self.timing.question_s):
             return False
         if self._asked.get(peer, _NEVER) <= heard:
@@ -143,16 +156,29 @@ class Context(EngineContext[Message]):
             self.wake_by(due)
         return self.now >= due
 
-    def is_under_way(self, peer: int, number: int) -> bool:
-        """The request of that number, or its answer, may be a long frame or stand behind one: a copy would only make
-        both later. It may be lost all the same, so a read of no key is sent after it, whose answer tells."""
+    def is_under_way(self, peer: int, sent_at: float) -> bool:
+        """What was sent then, or its answer, may be a long frame or stand behind one: a copy would only make both
+        later. It may be lost all the same, so a read of no key is sent after it, whose answer tells."""
         lately = self.now - self.patience(self.timing.resend_s)
-        if self.busy_at.get(peer, _NEVER) < lately or self.answered.get(peer, 0) > number or peer not in self.up:
+        probe = self._probes.get(peer)
+        # That answer waits for no disk, so the others are given time to follow it.
+        if probe is not None and probe.answered_at < lately:
+            self._cleared[peer] = self._probes.pop(peer).first_sent_at
+            probe = None
+        if self.busy_at.get(peer, _NEVER) < lately or sent_at < self._cleared.get(peer, _NEVER) or peer not in self.up:
             return False
-        if self._probed.get(peer, _NEVER) < lately:
-            self._probed[peer] = self.now
-            self.send(peer, Reads(self.next_batch(), ()))
+        if probe is None:
+            probe = self._probes[peer] = _Probe(self.next_batch(), self.now)
+        if probe.sent_at < lately and probe.answered_at > self.now:
+            probe.sent_at = self.now
+            self.send(peer, Reads(probe.number, ()))
         return True
+
+    def on_empty_read(self, peer: int, number: int) -> None:
+        """The peer has answered a read of no key."""
+        probe = self._probes.get(peer)
+        if probe is not None and probe.number == number:
+            probe.answered_at = min(probe.answered_at, self.now)
 
     def measured(self, sent_at: float) -> None:
         """A quorum has answered what was sent then."""

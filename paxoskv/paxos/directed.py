@@ -93,7 +93,7 @@ class Directed:
     def is_under_way(self, node: int) -> bool:
         """Something that was sent there, or its answer, may be a long frame or stand behind one."""
         last = self._last_sent.get(node, 0)
-        return last in self._sent and self._context.is_under_way(node, last)
+        return last in self._sent and self._context.is_under_way(node, self._sent[last][1])
 
     def peer_lost(self, peer: int) -> None:
         """Answers of that peer may be lost. Who waits has time-outs of its own."""
@@ -107,7 +107,7 @@ class Directed:
         for number, (node, sent_at, _) in list(self._sent.items()):
             if sent_at > oldest:
                 break
-            if not self._context.is_under_way(node, number):
+            if not self._context.is_under_way(node, sent_at):
                 del self._sent[number]
 
     @property

@@ -260,7 +260,9 @@ class PaxosEngine:
 
     def receive(self, sender: int, messages: Sequence[Message], now: float) -> None:
         self.context.advance(now)
-        self.context.heard[sender] = now
+        # Listening is no answer to anything, and comes before whatever else a frame has.
+        if not messages or type(messages[-1]) is not Listening:
+            self.context.heard[sender] = now
         handlers = self._handlers
         for message in messages:
             handlers[type(message)](sender, message)
@@ -344,7 +346,7 @@ class PaxosEngine:
 
     def _on_versions(self, sender: int, message: Any) -> None:
         if not message.versions:
-            self.context.answered[sender] = message.number
+            self.context.on_empty_read(sender, message.number)
         self.reader.on_versions(sender, message)
 
     def _on_fetches(self, sender: int, message: Any) -> None:
@@ -445,7 +447,7 @@ class PaxosEngine:
 
     def hears(self, peer: int, now: float) -> None:
         self.context.advance(now)
-        self.context.heard[peer] = self.context.busy_at[peer] = now
+        self.context.busy_at[peer] = now
         self.context.send(peer, Listening())
 
     def _on_listening(self, sender: int, message: Any) -> None:

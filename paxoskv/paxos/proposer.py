@@ -63,6 +63,8 @@ from paxoskv.paxos.witness import Witness, evaluated
 
 # So long a batch of Prepares is remembered at the most, for what it says of the time that promises take.
 _PROMISES_S_MAX = 10.0
+# And one whose steps are chosen, for a replica behind a slow link.
+_ARRIVAL_S_MAX = 10.0
 # Steps of one chain that are not chosen yet.
 _FLIGHTS_MAX = 8
 
@@ -899,7 +901,7 @@ class Proposer:
             if not message.accept_keys:
                 if batch.has_steps and now - batch.sent_at < context.timing.repair_delay_s:
                     batch.wake = batch.sent_at + context.timing.repair_delay_s
-                elif batch.bytes > LARGE_BYTES and any([context.is_under_way(node, number) for node in lagging]):
+                elif self._is_arriving(batch, lagging):
                     batch.forget_steps()
                     batch.wake = now + context.timing.repair_delay_s
                 elif (
@@ -923,7 +925,8 @@ class Proposer:
             batch.wake = now + context.patience(context.timing.resend_s, batch.attempt)
             self.counters["resends"] += 1
             for node in lagging:
-                if node in context.up and not context.is_under_way(node, number):
+                if node in context.up and not context.is_under_way(node, batch.sent_to_at(node)):
+                    batch.resent(node, now)
                     context.send(node, message)
             if votes_again:
                 votes.append(message)
@@ -935,6 +938,16 @@ class Proposer:
         for message in votes:
             # The own acceptor takes nothing while its disk hangs, and when too much waits there it drops votes.
             self._vote(message)
+
+    def _is_arriving(self, batch: Batch, lagging: list[int]) -> bool:
+        """All who lack this large batch may be about to get it. Repair would send it once more."""
+        context = self._context
+        return (
+            batch.bytes > LARGE_BYTES
+            and bool(lagging)
+            and context.now - batch.sent_at < _ARRIVAL_S_MAX
+            and all([context.is_under_way(node, batch.sent_to_at(node)) for node in lagging])
+        )
 
     def _tell_missed(self, batch: Batch) -> None:
         """Where the own acceptor has not taken the batch's steps, have it repaired by somebody who has."""

@@ -96,6 +96,7 @@ class KeyRead:
         "batch",
         "done",
         "fetch",
+        "fetched_at",
         "holders",
         "index",
         "key",
@@ -120,6 +121,7 @@ class KeyRead:
         self.fetch = 0
         self.source = 0
         """Who was asked for the register;"""
+        self.fetched_at = 0.0
         self.source_due = 0.0
         """and from when on it has to show that it is there."""
         self.wake = 0.0
@@ -369,6 +371,7 @@ class Reader:
         key_read.fetch = context.next_batch()
         # Rounds are measured by writes, and a node far from the others may only read.
         expected_s = min(3 * (context.now - key_read.batch.sent_at), context.timing.patience_s_max)
+        key_read.fetched_at = context.now
         key_read.source_due = context.now + expected_s
         key_read.wake = context.now + max(expected_s, context.patience(context.timing.resend_s))
         self._fetches[key_read.fetch] = key_read
@@ -464,7 +467,8 @@ class Reader:
             self._forget_expired(now - _EXPIRED_PAUSES * context.timing.backoff_s_max)
         self.loaded()
         for fetching in list(self._fetches.values()):
-            if fetching.source not in context.up or (fetching.source_due <= now and context.is_silent(fetching.source)):
+            source = fetching.source
+            if source not in context.up or (fetching.source_due <= now and context.is_silent(source, True)):
                 self.again(fetching)
         for batch in list(self._batches.values()):
             if batch.deadline <= now:
@@ -498,7 +502,10 @@ class Reader:
         """Its register may still be on its way: from where it was fetched, or to all who were asked to accept it."""
         context = self._context
         if key_read.register is None:
-            return context.is_under_way(key_read.source, key_read.fetch)
+            # Not for ever: it may be a small one behind other things, which somebody else has, too.
+            is_too_late = context.now - key_read.fetched_at > context.patience(context.timing.holder_s)
+            is_the_only = key_read.holders == 1 << key_read.source
+            return (is_the_only or not is_too_late) and context.is_under_way(key_read.source, key_read.fetched_at)
         awaited = key_read.asked & ~key_read.holders
         nodes = [node for node in key_read.batch.group.nodes if awaited >> node & 1]
         return bool(nodes) and all([self._directed.is_under_way(node) for node in nodes])

@@ -78,7 +78,7 @@ class Relaying:
         context = self._context
         if hint <= context.now or record is None:
             return 0
-        return 0 if context.is_silent(ballots.node_of(record.promised)) else record.promised
+        return 0 if self._is_silent(ballots.node_of(record.promised), chain, chain.waiting) else record.promised
 
     def relay(self, chain: Chain, ballot: int) -> None:
         """Send all unresolved operations on the key, ascending (B1), to the node that holds it at `ballot`."""
@@ -95,7 +95,9 @@ class Relaying:
         if not pending and not chain.unresolved:
             self._chains.close(chain)
             return
-        if relays.is_too_much(chain.unresolved, context.value_bytes_max) or context.is_silent(peer):
+        if relays.is_too_much(chain.unresolved, context.value_bytes_max) or self._is_silent(
+            peer, chain, chain.unresolved + pending
+        ):
             chain.waiting = pending
             self._take_turns(chain, ballot)
             return
@@ -117,7 +119,7 @@ class Relaying:
         chain.phase = RELAYING
         chain.relay_ballot = ballot
         chain.relay_number = number
-        chain.relayed_at = sent_at
+        chain.relayed_at = chain.relay_sent_at = sent_at
         chain.relay_again = sent_at + context.patience(context.timing.resend_s)
         chain.wake = sent_at + context.patience(context.timing.question_s)
         self._relays[number] = chain
@@ -225,28 +227,36 @@ class Relaying:
         """A tick, and no answer yet. A holder that is alive is given time: to take its key would begin a duel."""
         context = self._context
         holder = ballots.node_of(chain.relay_ballot)
-        if not self._may_be_copying(chain, holder) and context.is_silent(holder):
+        size = _handled_bytes(chain, chain.unresolved)
+        is_large = size > LARGE_BYTES
+        if not (is_large and self._may_be_copying(chain, holder, size)) and context.is_silent(holder, is_large):
             self.take_over(chain)
             return
         waited_s = context.now - chain.relayed_at
         is_too_late = waited_s > context.patience(context.timing.holder_s)
-        if is_too_late and not context.is_under_way(holder, chain.relay_number):
+        if is_too_late and not (is_large and context.is_under_way(holder, chain.relay_sent_at)):
             self._refused(chain, 0)
             return
         if chain.relay_again <= context.now:
             # It may have been lost. If not, the holder knows it by its number.
             chain.relay_again = context.now + waited_s
-            if context.is_under_way(holder, chain.relay_number):
-                return
-            self._chains.counters["resends"] += 1
-            self._mail.relay(holder, chain.relay_number, chain.key, chain.relay_ballot, chain.unresolved)
+            if not context.is_under_way(holder, chain.relay_sent_at):
+                chain.relay_sent_at = context.now
+                self._chains.counters["resends"] += 1
+                self._mail.relay(holder, chain.relay_number, chain.key, chain.relay_ballot, chain.unresolved)
+            elif not is_large:
+                self.take_over(chain)  # It stands behind what is none of its business, and other links may be free.
 
-    def _may_be_copying(self, chain: Chain, holder: int) -> bool:
-        """It has said nothing for no longer than large values can keep it from that."""
+    def _may_be_copying(self, chain: Chain, holder: int, size: int) -> bool:
+        """It has said nothing for no longer than so many bytes can keep it from that."""
         context = self._context
-        size = relays.handled_bytes(chain.unresolved, chain.record.register if chain.record else b"")
-        quiet_s = context.now - max(chain.relayed_at, context.heard.get(holder, 0.0))
-        return size > LARGE_BYTES and holder in context.up and quiet_s < size * context.timing.copy_byte_s
+        last = max(chain.relayed_at, context.heard.get(holder, 0.0), context.busy_at.get(holder, 0.0))
+        return holder in context.up and context.now - last < size * context.timing.copy_byte_s
+
+    def _is_silent(self, peer: int, chain: Chain, relayed: list[Operation]) -> bool:
+        """Too silent to be sent these."""
+        context = self._context
+        return context.is_silent(peer, peer in context.busy_at and _handled_bytes(chain, relayed) > LARGE_BYTES)
 
     def take_over(self, chain: Chain) -> None:
         """Give up its relay, and take the key."""
@@ -268,6 +278,10 @@ class Relaying:
         for number, (_, operations_) in list(self._given_up.items()):
             if all(operation.done for operation in operations_):
                 del self._given_up[number]
+
+
+def _handled_bytes(chain: Chain, relayed: list[Operation]) -> int:
+    return relays.handled_bytes(relayed, chain.record.register if chain.record else b"")
 
 
 def _pair(relayed: list[Operation], answer: RelayAnswer) -> list[tuple[Operation, Result]]:

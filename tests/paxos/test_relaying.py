@@ -107,7 +107,7 @@ def test_a_holder_that_is_silent_is_not_followed(engine: PaxosEngine, kind: int)
     answered_relay(engine, KEY)
     now = 2 * Timing().silence_s
     engine.context.advance(now)
-    assert not engine.context.is_silent(2), "it was asked for nothing"
+    assert not engine.context.is_silent(2, False), "it was asked for nothing"
     assert [type(message) for message in engine.take_effects().sends[2]] == [Reads]
     now *= 2
     engine.submit([], now)
@@ -121,13 +121,13 @@ def test_who_has_said_nothing_for_long_is_asked_before_it_is_taken_for_dead(engi
     answered_relay(engine, KEY)
     for now in (0.05, 0.1):
         engine.context.advance(now)
-        assert not engine.context.is_silent(2)
+        assert not engine.context.is_silent(2, False)
         [question] = engine.take_effects().sends[2]
         other = PaxosEngine(2, 1, PLACEMENT, random.Random(0), stored=0, joining=True)
         other.peer_up(1, 1, now)
         other.receive(1, [question], now)
         engine.receive(2, other.take_effects().sends[1], now)
-    assert not engine.context.is_silent(2)
+    assert not engine.context.is_silent(2, False)
     assert not engine.take_effects().sends
 
 

@@ -16,11 +16,15 @@ _LONG_BYTES = 10_000
 
 
 class Links:
-    """A cluster whose disks take no time. Each link carries a megabyte in `megabyte_s`, one frame after the other."""
+    """A cluster whose links carry a megabyte in `megabyte_s`, one frame after the other."""
 
-    def __init__(self, megabyte_s: float) -> None:
-        self.cluster = Cluster()
+    def __init__(self, megabyte_s: float, nodes: int = 3, commit_s: float = 0.0) -> None:
+        self.cluster = Cluster(nodes)
         self.megabyte_s = megabyte_s
+        self.slow: dict[tuple[int, int], float] = {}
+        """The same of single links, by source and target."""
+        self.commit_s = commit_s
+        self._committed_at: dict[int, float] = {}
         self.sent_bytes = 0
         self._arrives: dict[Packet, float] = {}
         self._free_at: dict[tuple[int, int], float] = {}
@@ -33,11 +37,18 @@ class Links:
             cluster.submit(node, operation)
         while cluster.now < began + seconds and not (asked and all([operation.done for operation in asked])):
             self._carry()
-            for number in cluster.up:
-                while cluster.commit(number):
-                    pass
+            self._commit()
             cluster.tick(_STEP_S)
         return cluster.now - began
+
+    def _commit(self) -> None:
+        cluster = self.cluster
+        for number in cluster.up:
+            queued = cluster.nodes[number].disk.queued
+            if queued and self._committed_at.setdefault(number, cluster.now + self.commit_s) <= cluster.now:
+                del self._committed_at[number]
+                while cluster.commit(number):
+                    pass
 
     def _carry(self) -> None:
         cluster = self.cluster
@@ -47,7 +58,8 @@ class Links:
             if packet not in self._arrives:
                 self.sent_bytes += len(packet.frame)
                 begins = max(cluster.now, self._free_at.get(link, 0.0))
-                self._arrives[packet] = self._free_at[link] = begins + len(packet.frame) / MEGABYTE * self.megabyte_s
+                takes_s = len(packet.frame) / MEGABYTE * self.slow.get(link, self.megabyte_s)
+                self._arrives[packet] = self._free_at[link] = begins + takes_s
             if self._arrives[packet] <= cluster.now:
                 del self._arrives[packet]
                 cluster.deliver(packet)
@@ -146,9 +158,10 @@ def test_a_fetch_that_is_lost_is_not_waited_for_as_long_as_other_things_arrive()
         cluster.exchange(2, 3)
 
 
-def test_a_replica_that_has_missed_large_values_gets_each_once() -> None:
+@pytest.mark.parametrize("commit_s", [0.0, 0.02])
+def test_a_replica_that_has_missed_large_values_gets_each_once(commit_s: float) -> None:
     """Each slice was taken for lost after half a second and went again, for ever, since its answer came too late."""
-    links = Links(0.005)
+    links = Links(0.005, commit_s=commit_s)
     cluster = links.cluster
     cluster.crash(3)
     for number in range(4):
@@ -201,3 +214,82 @@ def test_a_large_value_that_is_lost_on_quick_links_goes_again_as_soon_as_a_small
     links.cluster.packets.clear()
     links.work({}, 0.15)
     assert lost.done
+
+
+def test_the_copy_of_a_lost_value_is_not_copied_while_it_is_on_its_way() -> None:
+    links = Links(0.0, commit_s=0.005)
+    cluster = links.cluster
+    cluster.crash(3)
+    links.work({put(key, 1): 1 for key in (b"before", b"k")})
+    links.megabyte_s = 3.0
+    links.work({put(b"before", MEGABYTE // 4): 1}, 0.02)
+    lost, on_their_way, links.sent_bytes = put(b"k"), len(cluster.packets), 0
+    cluster.submit(1, lost)
+    del cluster.packets[on_their_way:]
+    links.work({}, 10.0)
+    assert lost.done
+    assert links.sent_bytes < 1.1 * MEGABYTE
+
+
+@pytest.mark.parametrize("steps", range(17, 23))
+def test_the_first_value_of_a_key_goes_once_though_it_leaves_after_a_question(steps: int) -> None:
+    """It is numbered before the own disk has it, and was taken for lost when a later number was answered."""
+    links = Links(0.0, commit_s=0.005)
+    links.work({put(b"before", 1): 1})
+    links.work({}, 1.0)
+    links.megabyte_s, links.sent_bytes = 0.5, 0
+    links.cluster.submit(1, put(b"before", MEGABYTE // 5))
+    links.work({}, steps * _STEP_S)
+    links.work({put(b"new"): 1})
+    assert links.sent_bytes < 2.5 * MEGABYTE
+
+
+@pytest.mark.parametrize(
+    ("link", "talks"), [((1, 2), False), ((1, 2), True), ((2, 1), False)], ids=["to it", "to it, who talks", "from it"]
+)
+def test_a_small_write_does_not_wait_for_a_holder_behind_a_long_frame(link: tuple[int, int], talks: bool) -> None:
+    links = Links(0.0)
+    links.work({put(b"k", 1): 1})
+    links.work({put(b"large", 1): link[0]})
+    links.work({put(b"k", 1): node for node in (1, 2)})
+    assert links.cluster.engine(1).proposer.relaying.hints
+    links.slow[link] = 30.0
+    links.cluster.submit(link[0], put(b"large"))
+    small, began = put(b"k", 1), links.cluster.now
+    links.cluster.submit(1, small)
+    while not small.done:
+        assert links.cluster.now < began + 0.15
+        links.work({put(b"other", 1): 2} if talks else {}, _STEP_S)
+
+
+def test_a_fetch_behind_a_long_frame_is_not_waited_for_without_end() -> None:
+    links = Links(0.0)
+    cluster = links.cluster
+    links.work({put(b"large %d" % node, 1): node for node in (1, 2)})
+    cluster.submit(1, put(b"k", 1))
+    cluster.exchange(1, 2)
+    cluster.packets.clear()
+    get = Operation(operations.GET, b"k", deadline=1e9)
+    cluster.submit(3, get)
+    while not (fetches := [packet for packet in cluster.packets if isinstance(packet.message, Fetches)]):
+        cluster.deliver(cluster.packets[0])
+    source = fetches[0].target
+    links.slow[source, 3] = 30.0
+    cluster.submit(source, put(b"large %d" % source))
+    links.work({}, 4.0)
+    assert get.done
+
+
+def test_a_replica_behind_a_long_frame_does_not_keep_another_from_being_repaired() -> None:
+    links = Links(0.0, nodes=5)
+    cluster = links.cluster
+    links.work({put(key, 1): 1 for key in (b"large", b"k")})
+    links.slow[1, 5] = 1000.0
+    links.work({put(b"large"): 1})
+    cluster.crash(4)
+    links.work({put(b"k", MEGABYTE // 8): 1})
+    cluster.restart(4)
+    links.work({}, 2.0)
+    assert cluster.engine(4).acceptor.read([b"k"]) == cluster.engine(1).acceptor.read([b"k"])
+    links.work({}, 10.0)
+    assert not cluster.engine(1).proposer.waiting, "batches are kept for as long as the frame takes"
