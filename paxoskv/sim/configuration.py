@@ -94,6 +94,8 @@ class Wire:
     loss: float
     duplicate: float
     in_order: bool
+    trickles: bool = False
+    """A frame that is late is a long one, of which its recipient gets parts all the while."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,6 +307,7 @@ def draw_swarm(
     found = _draw_faults(seed, configuration) + _draw_replacements(seed, configuration, _SWARM_SHARE)
     if rng.random() < _SWARM_SHARE:
         found += _draw_power_cuts(rng, configuration)
+    configuration = perhaps(wire=replace(configuration.wire, trickles=True))
     return replace(configuration, faults=found)
 
 

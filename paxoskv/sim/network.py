@@ -3,10 +3,14 @@
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from paxoskv.sim.configuration import Wire
 from paxoskv.sim.timeline import Timeline
+
+# A part of a late frame arrives so often; not of one that is so short, as the word about a long frame is.
+_PART_S: Final = 0.02
+_SHORT_BYTES: Final = 48
 
 
 @dataclass(slots=True)
@@ -18,6 +22,7 @@ class _Link:
     slow_s: float = 0.0
     loss: float = 0.0
     last_arrival: float = 0.0
+    trickles_until: float = 0.0
 
 
 class Observer(Protocol):
@@ -42,6 +47,8 @@ class Network:
         self.frames = 0
         self.lost = 0
         self.duplicated = 0
+        self.on_part: Callable[[int, int], None] | None = None
+        """Called with source and target when a part of a frame has arrived."""
         self._timeline = timeline
         self._rng = rng
         self._wire = wire
@@ -88,6 +95,19 @@ class Network:
             link.last_arrival = max(link.last_arrival, now + delay)
             delay = link.last_arrival - now
         self._timeline.after(delay, self._deliver, identifier, source, target, frame)
+        if wire.trickles and delay > _PART_S and len(frame) > _SHORT_BYTES:
+            now = self._timeline.now
+            if link.trickles_until <= now:
+                self._timeline.after(_PART_S, self._trickle, link, source, target)
+            link.trickles_until = max(link.trickles_until, now + delay)
+
+    def _trickle(self, link: _Link, source: int, target: int) -> None:
+        if self.on_part is not None and not link.cuts:
+            self.on_part(source, target)
+        if link.trickles_until > self._timeline.now + _PART_S:
+            self._timeline.after(_PART_S, self._trickle, link, source, target)
+        else:
+            link.trickles_until = 0.0
 
     def heal(self) -> None:
         """From now on every frame arrives, once, and none is late."""
@@ -95,4 +115,4 @@ class Network:
         assert not any(link.cuts for link in self._links.values()), "every fault has ended"
         for link in self._links.values():
             # Connections are made anew: what comes now does not queue behind what is late.
-            link.last_arrival = 0.0
+            link.last_arrival = link.trickles_until = 0.0

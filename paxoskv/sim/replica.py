@@ -268,6 +268,13 @@ class Replica:
         self._schedule()
         return True
 
+    def hear(self, source: int) -> None:
+        """A part of a peer's frame has come."""
+        if self.engine is not None and not self._paused and source in self._incarnations:
+            self._marks["parts_of_frames"] += 1
+            self.engine.hears(source, self.clock())
+            self._schedule()
+
     # Turns.
 
     def submit(self, operation: Operation) -> bool:

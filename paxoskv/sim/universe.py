@@ -123,6 +123,7 @@ class Universe:
         if trace is not None:
             trace.begin(self.timeline, configuration, self._mode)
         self._network = Network(self.timeline, self._rng("network"), configuration.wire, self._deliver, trace)
+        self._network.on_part = self._deliver_part
         self._members = Members(self.timeline, configuration.nodes, self._build)
         self._replicas = self._members.present
         self._workload = Workload(
@@ -323,6 +324,9 @@ class Universe:
                 self._trace.dropped(
                     identifier, source, target, "stale" if self._members.everybody[target].up else "down"
                 )
+
+    def _deliver_part(self, source: int, target: int) -> None:
+        self._members.everybody[target].hear(source)
 
     # Faults.
 

@@ -90,8 +90,11 @@ def test_nothing_goes_wrong_in_any_universe(first: int, mode: str) -> None:
 
 @pytest.mark.parametrize("mode", MODES)
 def test_nor_in_a_swarm(mode: str) -> None:
+    parts = 0
     for report in run.simulate_all(run.Universes(mode, None, 120, swarm=True), range(30)):
         assert report.failure is None, f"paxoskv simulate --mode {mode} --seeds {report.seed} --ops 120 --swarm"
+        parts += report.marks.get("parts_of_frames", 0)
+    assert parts, "no frame was a long one"
 
 
 @pytest.mark.parametrize(
