@@ -70,6 +70,8 @@ class Connection(asyncio.Protocol):
         """Called when the node is about to stop."""
         self.on_submitted: Callable[[Connection], object] | None = None
         """Called when there is something to write, which is left to it then: it has to `flush` or `hold` soon."""
+        self.on_answered: Callable[[Connection], object] | None = None
+        """Called when operations were answered."""
         self.is_urgent = False
         """Of what is to be written, something is a read, or has little time."""
         self.leaving = False
@@ -321,6 +323,8 @@ class Connection(asyncio.Protocol):
                 callback(answer.status, answer.value, answer.version, answer.expires_at, answer.left_ms)
             else:
                 callback(answer.status, answer.value, answer.version)
+        if self.on_answered is not None:
+            self.on_answered(self)
 
     def _receive(self, body: tuple[Any, ...]) -> None:
         kind = body[0]

@@ -19,6 +19,8 @@ _MAJORITY: Final = 4
 _CALLS_MIN: Final = 8
 # To linger in vain once is a hiccup. So often in a row is a node that hangs or is far away, whatever was won before.
 _IN_VAIN_MAX: Final = 2
+# Of the event loop, from an answer until the write that follows it, if a semaphore or a queue stands between them.
+_CALLER_ROUNDS: Final = 4
 
 # A period is measured for so many round trips of every caller, and for so long at least.
 _PERIOD_ROUND_TRIPS: Final = 10
@@ -81,8 +83,12 @@ class Trials:
     def note(self, now: float, calls: int, sent: int) -> None:
         """So many calls are under way, of which so many are sent now."""
         period = self._period
-        if period is None or now - period.ended > _IDLE_S:
+        if period is None:
             self._period = Period(now)
+        elif now - period.ended > _IDLE_S:
+            # Another job, which may be too short to be measured: what the last one has won says nothing of it.
+            self._period = Period(now)
+            self._go_on(min(self._lead, 0))
         elif period.note(now, calls, sent):
             self._period = Period(now)
             self._judge(period)
@@ -122,12 +128,14 @@ class Linger:
         self._connections: list[Connection] = []
         self._waiting: dict[Connection, None] = {}
         self._is_due = False
+        self._rounds_left = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def add(self, connection: Connection) -> None:
         """It is one of them from now on, until it is closed."""
         self._connections = [*(each for each in self._connections if not each.closed), connection]
         connection.on_submitted = self._submitted
+        connection.on_answered = self._answered
 
     def _submitted(self, connection: Connection) -> None:
         self._waiting[connection] = None
@@ -135,8 +143,22 @@ class Linger:
             self._is_due = True
             connection.loop.call_soon(self._look, connection.loop, False)
 
+    def _answered(self, connection: Connection) -> None:
+        """What lingers may have nothing left to wait for, though nobody submits anything any more."""
+        if self._timer is not None and not self._is_due and not self._rounds_left:
+            self._rounds_left = _CALLER_ROUNDS
+            connection.loop.call_soon(self._wait_for_callers, connection.loop)
+
+    def _wait_for_callers(self, loop: asyncio.AbstractEventLoop) -> None:
+        if self._rounds_left > 1:
+            self._rounds_left -= 1
+            loop.call_soon(self._wait_for_callers, loop)
+        elif self._rounds_left:
+            self._look(loop, False)
+
     def _look(self, loop: asyncio.AbstractEventLoop, is_time_up: bool) -> None:
         self._is_due = False
+        self._rounds_left = 0
         calls = unsent = 0
         may_wait = self._trials.lingers and not is_time_up
         for connection in self._connections:

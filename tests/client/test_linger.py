@@ -201,7 +201,7 @@ def test_a_time_in_which_nothing_is_asked_is_no_round_trip() -> None:
 
 
 @pytest.mark.parametrize("cluster", [ONE_MACHINE, THREE_MACHINES])
-def test_calls_that_come_by_themselves_never_linger(cluster: Cluster) -> None:
+def test_calls_that_come_in_bursts_of_their_own_never_linger(cluster: Cluster) -> None:
     async def play(model: Model) -> None:
         for _ in range(3000):
             for _ in range(int(model.rng.expovariate(1 / 8))):
@@ -209,6 +209,32 @@ def test_calls_that_come_by_themselves_never_linger(cluster: Cluster) -> None:
             await asyncio.sleep(model.rng.expovariate(1 / (2 * MS)))
 
     assert run(play, cluster).lingering_share == 0
+
+
+def test_the_last_writes_of_a_job_leave_when_nothing_is_owed_any_more() -> None:
+    async def play(model: Model) -> None:
+        workers = model.work(32)
+        await model.until_writes_linger()
+        for worker in workers:
+            worker.cancel()
+        await model.watch(2 * LINGER_S_MAX)
+
+    assert 0 < max(run(play, ONE_MACHINE).lingered_s) < 0.8 * LINGER_S_MAX
+
+
+def test_jobs_too_short_to_be_measured_do_not_linger_for_what_a_long_one_has_won() -> None:
+    async def play(model: Model) -> None:
+        workers = model.work(32)
+        await model.watch(0.5)
+        await model.until_writes_linger()
+        for _ in range(2):
+            for worker in workers:
+                worker.cancel()
+            await asyncio.sleep(1.0)
+            workers = model.work(32)
+            await model.watch(0.01)
+
+    assert run(play, ONE_MACHINE).lingering_share == 0
 
 
 def test_a_few_callers_never_linger() -> None:
