@@ -156,6 +156,10 @@ class Context(EngineContext[Message]):
             self.wake_by(due)
         return self.now >= due
 
+    def is_busy(self, peer: int) -> bool:
+        """A long frame was on its way there, or from there, just now."""
+        return self.busy_at.get(peer, _NEVER) >= self.now - self.patience(self.timing.resend_s)
+
     def is_under_way(self, peer: int, sent_at: float) -> bool:
         """What was sent then, or its answer, may be a long frame or stand behind one: a copy would only make both
         later. It may be lost all the same, so a read of no key is sent after it, whose answer tells."""
@@ -165,7 +169,7 @@ class Context(EngineContext[Message]):
         if probe is not None and probe.answered_at < lately:
             self._cleared[peer] = self._probes.pop(peer).first_sent_at
             probe = None
-        if self.busy_at.get(peer, _NEVER) < lately or sent_at < self._cleared.get(peer, _NEVER) or peer not in self.up:
+        if not self.is_busy(peer) or sent_at < self._cleared.get(peer, _NEVER) or peer not in self.up:
             return False
         if probe is None:
             probe = self._probes[peer] = _Probe(self.next_batch(), self.now)

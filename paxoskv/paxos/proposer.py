@@ -64,7 +64,7 @@ from paxoskv.paxos.witness import Witness, evaluated
 # So long a batch of Prepares is remembered at the most, for what it says of the time that promises take.
 _PROMISES_S_MAX = 10.0
 # And one whose steps are chosen, for a replica behind a slow link.
-_ARRIVAL_S_MAX = 10.0
+_ARRIVAL_S_MAX = 30.0
 # Steps of one chain that are not chosen yet.
 _FLIGHTS_MAX = 8
 
@@ -940,13 +940,14 @@ class Proposer:
             self._vote(message)
 
     def _is_arriving(self, batch: Batch, lagging: list[int]) -> bool:
-        """All who lack this large batch may be about to get it. Repair would send it once more."""
+        """All who lack this large batch, and are up, may be about to get it. Repair would send it once more."""
         context = self._context
+        awaited = [node for node in lagging if node in context.up]
         return (
             batch.bytes > LARGE_BYTES
-            and bool(lagging)
+            and bool(awaited)
             and context.now - batch.sent_at < _ARRIVAL_S_MAX
-            and all([context.is_under_way(node, batch.sent_to_at(node)) for node in lagging])
+            and all([context.is_under_way(node, batch.sent_to_at(node)) for node in awaited])
         )
 
     def _tell_missed(self, batch: Batch) -> None:

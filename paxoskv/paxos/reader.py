@@ -481,6 +481,7 @@ class Reader:
                     reached = key_read.holders | key_read.asked
                     if self._is_under_way(key_read):
                         key_read.wake = now + context.patience(context.timing.resend_s)
+                        self._fetch_elsewhere_too(key_read)
                     elif not key_read.asked:
                         self.again(key_read)
                     elif any(not reached >> node & 1 for node in batch.group.nodes):
@@ -502,13 +503,20 @@ class Reader:
         """Its register may still be on its way: from where it was fetched, or to all who were asked to accept it."""
         context = self._context
         if key_read.register is None:
-            # Not for ever: it may be a small one behind other things, which somebody else has, too.
-            is_too_late = context.now - key_read.fetched_at > context.patience(context.timing.holder_s)
-            is_the_only = key_read.holders == 1 << key_read.source
-            return (is_the_only or not is_too_late) and context.is_under_way(key_read.source, key_read.fetched_at)
+            return context.is_under_way(key_read.source, key_read.fetched_at)
         awaited = key_read.asked & ~key_read.holders
         nodes = [node for node in key_read.batch.group.nodes if awaited >> node & 1]
         return bool(nodes) and all([self._directed.is_under_way(node) for node in nodes])
+
+    def _fetch_elsewhere_too(self, key_read: KeyRead) -> None:
+        """A register that takes long may be a small one behind other things. Whichever answer comes first serves."""
+        context = self._context
+        if key_read.register is None and context.now - key_read.fetched_at > context.patience(context.timing.holder_s):
+            for node in key_read.batch.group.nodes:
+                if key_read.holders >> node & 1 and node in context.up and not context.is_busy(node):
+                    key_read.source, key_read.fetched_at = node, context.now
+                    self.fetch_items.setdefault(node, []).append(Fetch(key_read.fetch, key_read.key))
+                    return
 
     def _look_again(self, batch: ReadBatch, late: list[KeyRead]) -> None:
         """Everybody was asked to finish these writes. Find out who has, and ask those who have not once more.

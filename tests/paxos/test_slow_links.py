@@ -280,6 +280,29 @@ def test_a_fetch_behind_a_long_frame_is_not_waited_for_without_end() -> None:
     assert get.done
 
 
+def test_a_fetch_that_takes_long_is_not_given_up_for_it() -> None:
+    links = Links(0.0)
+    cluster = links.cluster
+    cluster.submit(1, put(b"k"))
+    cluster.exchange(1, 2)
+    cluster.crash(1)
+    cluster.restart(1)
+    cluster.packets.clear()
+    links.megabyte_s = 5.0
+    assert links.work({Operation(operations.GET, b"k", deadline=1e9): 3}) < 5.5
+    assert links.sent_bytes < 2.1 * MEGABYTE, "from both who have it, at the most"
+
+
+def test_a_replica_that_is_down_does_not_have_a_slow_one_sent_a_value_twice() -> None:
+    links = Links(0.0, nodes=5)
+    links.work({put(b"k", 1): 1})
+    links.cluster.crash(4)
+    links.slow[1, 5], links.sent_bytes = 1.0, 0
+    links.work({put(b"k"): 1})
+    links.work({}, 5.0)
+    assert links.sent_bytes < 4.1 * MEGABYTE, "one for each peer"
+
+
 def test_a_replica_behind_a_long_frame_does_not_keep_another_from_being_repaired() -> None:
     links = Links(0.0, nodes=5)
     cluster = links.cluster
@@ -291,5 +314,5 @@ def test_a_replica_behind_a_long_frame_does_not_keep_another_from_being_repaired
     cluster.restart(4)
     links.work({}, 2.0)
     assert cluster.engine(4).acceptor.read([b"k"]) == cluster.engine(1).acceptor.read([b"k"])
-    links.work({}, 10.0)
+    links.work({}, 30.0)
     assert not cluster.engine(1).proposer.waiting, "batches are kept for as long as the frame takes"
