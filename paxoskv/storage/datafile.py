@@ -463,6 +463,9 @@ def _check_content(path: Path, size: int, identity: Identity) -> dict[str, Any]:
     try:
         # Before SQLite opens it, and makes it anew.
         before = walfile.read_index(index)
+        if pending:
+            # A killed process may not have synced its last commit, which the new index would count all the same.
+            sync(wal)
         with contextlib.closing(sqlite3.connect(f"{uri(path)}?{flags}", uri=True)) as connection:
             # What has become text is damaged, and may not even be text.
             connection.text_factory = lambda data: data.decode(errors="replace")

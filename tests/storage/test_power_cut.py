@@ -89,6 +89,16 @@ async def test_nothing_is_lost_by_a_second_cut_during_the_start_after_the_first(
         assert [wrong async for wrong in complaints(again, cuts, tmp_path / f"after-{first}")] == []
 
 
+def test_the_wal_of_a_killed_process_is_synced_before_an_index_is_made_of_it(shim: Path, tmp_path: Path) -> None:
+    """Else a cut could leave an index with a commit that the disk never had, and the node would be refused."""
+    disk = Disk(tmp_path / "disk")
+    live(disk, shim, 0, 5, "killed")
+    killed_at = len(disk.log)
+    live(disk, shim, 1, 1, "closed")
+    done = [(operation.kind, operation.path.name[-4:]) for operation in disk.log[killed_at:]]
+    assert done.index(("sync", "-wal")) < done.index(("write", "-shm"))
+
+
 @pytest.mark.parametrize("unsynced", ["changes", "commits"])
 async def test_what_is_not_synced_is_found_out(shim: Path, tmp_path: Path, unsynced: str) -> None:
     """The canaries: `synchronous = NORMAL`, and no O_DSYNC."""
