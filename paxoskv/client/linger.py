@@ -17,7 +17,7 @@ LINGER_S_MAX: Final = 0.005
 _MAJORITY: Final = 4
 # With fewer calls under way there is no batch to speak of.
 _CALLS_MIN: Final = 8
-# To linger in vain once is a hiccup. So often in a row is a node that hangs or is far away, whatever was won before.
+# To linger in vain once is a hiccup. So often in a row is a node that is far away, whatever was won before.
 _IN_VAIN_MAX: Final = 2
 # Of the event loop, from an answer until the write that follows it, if a semaphore or a queue stands between them.
 _CALLER_ROUNDS: Final = 4
@@ -31,6 +31,8 @@ _IDLE_S: Final = 0.1
 _STEADY: Final = 0.75
 # Of the time without lingering, the most that counts as a gain.
 _GAIN: Final = 0.95
+# And the most that counts twice, since chance seldom makes so much of a difference.
+_CLEAR_GAIN: Final = 0.8
 # The other way is tried after 2 to the power of the lead periods: seldom where it is lingering, which delays calls.
 _LEAD_MIN: Final = -8
 _LEAD_MAX: Final = 4
@@ -112,7 +114,8 @@ class Trials:
                 self.lingers = not self.lingers
         else:
             lingering_s, direct_s = (period.wait_s, self._usual_s) if self.lingers else (self._usual_s, period.wait_s)
-            self._go_on(self._lead + (1 if lingering_s < _GAIN * direct_s else -1))
+            points = 2 if lingering_s < _CLEAR_GAIN * direct_s else 1 if lingering_s < _GAIN * direct_s else -1
+            self._go_on(self._lead + points)
 
     def _go_on(self, lead: int) -> None:
         self._lead = max(_LEAD_MIN, min(lead, _LEAD_MAX))
@@ -127,6 +130,8 @@ class Linger:
         self._trials = Trials()
         self._connections: list[Connection] = []
         self._waiting: dict[Connection, None] = {}
+        self._late: set[Connection] = set()
+        """Who was waited for in vain, and has not answered since. Nothing waits for them."""
         self._is_due = False
         self._rounds_left = 0
         self._timer: asyncio.TimerHandle | None = None
@@ -134,6 +139,7 @@ class Linger:
     def add(self, connection: Connection) -> None:
         """It is one of them from now on, until it is closed."""
         self._connections = [*(each for each in self._connections if not each.closed), connection]
+        self._late.intersection_update(self._connections)
         connection.on_submitted = self._submitted
         connection.on_answered = self._answered
 
@@ -145,6 +151,7 @@ class Linger:
 
     def _answered(self, connection: Connection) -> None:
         """What lingers may have nothing left to wait for, though nobody submits anything any more."""
+        self._late.discard(connection)
         if self._timer is not None and not self._is_due and not self._rounds_left:
             self._rounds_left = _CALLER_ROUNDS
             connection.loop.call_soon(self._wait_for_callers, connection.loop)
@@ -166,9 +173,11 @@ class Linger:
         for connection in self._waiting:
             unsent += connection.unsent
             may_wait = may_wait and not connection.is_urgent
+        if is_time_up:
+            self._late.update([connection for connection in self._connections if _owed(connection)])
         if calls < _CALLS_MIN:
             self._send(is_time_up)
-        elif may_wait and unsent < _MAJORITY * (calls - unsent):
+        elif may_wait and unsent < _MAJORITY * (calls - unsent - sum(map(_owed, self._late))):
             self._hold(loop)
             self._trials.note(loop.time(), calls, 0)
         else:
@@ -189,3 +198,8 @@ class Linger:
             self._timer.cancel()
             self._timer = None
             self._trials.lingered(is_time_up)
+
+
+def _owed(connection: Connection) -> int:
+    """How many answers are to come for what was written."""
+    return len(connection.in_flight) - connection.unsent

@@ -53,6 +53,7 @@ class Model:
         self.lingered_s: list[float] = []
         """Of each operation that was written, how long after it was submitted."""
         self._free_at = 0.0
+        self._stalled_until = [0.0] * 3
         self.connections = [Connection(f"node {node}", lambda *_: None) for node in range(3)]
         linger = Linger()
         for node, connection in enumerate(self.connections):
@@ -67,7 +68,12 @@ class Model:
             noise = self.rng.uniform(0.7, 1.3)
             self._free_at = max(self._free_at, now) + self.batch_s * noise * (1 + len(requests) / 4)
             frame = wire.pack_answers([wire.Answer(request.id, OK, None, 1) for request in requests])
-            self.loop.call_at(self._free_at + self.ways_s[node] * noise, self.connections[node].data_received, frame)
+            answered_at = max(self._free_at, self._stalled_until[node]) + self.ways_s[node] * noise
+            self.loop.call_at(answered_at, self.connections[node].data_received, frame)
+
+    def stall(self, node: int, seconds: float) -> None:
+        """For so long it answers nothing of what it is sent."""
+        self._stalled_until[node] = self.loop.time() + seconds
 
     def call(self, node: int | None = None, kind: int = PUT, timeout_ms: int = 5000) -> "asyncio.Future[int]":
         """One operation, through any node unless it is named; its status."""
@@ -242,7 +248,7 @@ def test_a_few_callers_never_linger() -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_node_that_is_paused_holds_up_the_writes_for_others_twice_and_then_hardly(seed: int) -> None:
+def test_a_node_that_is_paused_holds_up_the_writes_for_others_once(seed: int) -> None:
     async def play(model: Model) -> None:
         for node in range(3):
             model.work(8, node)
@@ -254,7 +260,32 @@ def test_a_node_that_is_paused_holds_up_the_writes_for_others_twice_and_then_har
 
     model = run(play, ONE_MACHINE, seed=seed)
     assert LINGER_S_MAX - 1e-9 < max(model.lingered_s) < LINGER_S_MAX + 1e-9
-    assert model.lingering_share < 0.02
+    assert sum(seconds > LINGER_S_MAX / 2 for seconds in model.lingered_s) <= 3 * 8
+
+
+def test_a_machine_that_stalls_now_and_then_does_not_end_what_has_won() -> None:
+    """As a virtual one does whose host is busy: each node in turn answers nothing for 25 ms."""
+
+    async def play(model: Model) -> None:
+        model.work(32)
+        await model.watch(0.3)
+        for stall in range(60):
+            model.stall(stall % 3, 25 * MS)
+            await asyncio.sleep(60 * MS)
+
+    assert gain(play, ONE_MACHINE) > 2
+
+
+def test_a_clear_gain_is_believed_sooner() -> None:
+    def direct_round_trips(lingering_s: float) -> int:
+        trials, now, direct = Trials(), 0.0, 0
+        for _ in range(200):
+            now += lingering_s if trials.lingers else 4 * MS
+            trials.note(now, 32, 32)
+            direct += not trials.lingers
+        return direct
+
+    assert direct_round_trips(3 * MS) < direct_round_trips(3.6 * MS) < 50
 
 
 @pytest.mark.parametrize(("kind", "timeout_ms"), [(GET, 5000), (PUT, 50)])
