@@ -158,25 +158,46 @@ class Context(EngineContext[Message]):
 
     def is_busy(self, peer: int) -> bool:
         """A long frame was on its way there, or from there, just now."""
-        return self.busy_at.get(peer, _NEVER) >= self.now - self.patience(self.timing.resend_s)
+        return self.busy_at.get(peer, _NEVER) >= self._lately
 
     def is_under_way(self, peer: int, sent_at: float) -> bool:
         """What was sent then, or its answer, may be a long frame or stand behind one: a copy would only make both
         later. It may be lost all the same, so a read of no key is sent after it, whose answer tells."""
-        lately = self.now - self.patience(self.timing.resend_s)
-        probe = self._probes.get(peer)
-        # That answer waits for no disk, so the others are given time to follow it.
-        if probe is not None and probe.answered_at < lately:
-            self._cleared[peer] = self._probes.pop(peer).first_sent_at
-            probe = None
+        self._end_probe(peer)
         if not self.is_busy(peer) or sent_at < self._cleared.get(peer, _NEVER) or peer not in self.up:
             return False
+        self._probe(peer)
+        return True
+
+    def is_backlogged(self, peer: int) -> bool:
+        """What is heard from the peer, or what it hears, is old: a question that takes no disk is long unanswered.
+
+        If none is on its way, it is asked now.
+        """
+        self._end_probe(peer)
+        probe = self._probe(peer)
+        return probe.answered_at > self.now and probe.first_sent_at < self._lately
+
+    @property
+    def _lately(self) -> float:
+        """What was sent before then should have been answered."""
+        return self.now - self.patience(self.timing.resend_s)
+
+    def _probe(self, peer: int) -> _Probe:
+        """The last one, which goes again where it may be lost; or a new one."""
+        probe = self._probes.get(peer)
         if probe is None:
             probe = self._probes[peer] = _Probe(self.next_batch(), self.now)
-        if probe.sent_at < lately and probe.answered_at > self.now:
+        if probe.sent_at < self._lately and probe.answered_at > self.now:
             probe.sent_at = self.now
             self.send(peer, Reads(probe.number, ()))
-        return True
+        return probe
+
+    def _end_probe(self, peer: int) -> None:
+        probe = self._probes.get(peer)
+        # Its answer waits for no disk, so the others are given time to follow it.
+        if probe is not None and probe.answered_at < self._lately:
+            self._cleared[peer] = self._probes.pop(peer).first_sent_at
 
     def on_empty_read(self, peer: int, number: int) -> None:
         """The peer has answered a read of no key."""

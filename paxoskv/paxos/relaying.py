@@ -237,6 +237,9 @@ class Relaying:
         if is_too_late and not (is_large and context.is_under_way(holder, chain.relay_sent_at)):
             self._refused(chain, 0)
             return
+        if not is_large and waited_s > context.patience(context.timing.resend_s) and context.is_backlogged(holder):
+            self.take_over(chain)
+            return
         if chain.relay_again <= context.now:
             # It may have been lost. If not, the holder knows it by its number.
             chain.relay_again = context.now + waited_s

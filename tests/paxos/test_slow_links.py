@@ -262,6 +262,26 @@ def test_a_small_write_does_not_wait_for_a_holder_behind_a_long_frame(link: tupl
         links.work({put(b"other", 1): 2} if talks else {}, _STEP_S)
 
 
+@pytest.mark.parametrize("link", [(1, 2), (2, 1)], ids=["to it", "from it"])
+def test_a_small_write_does_not_wait_for_a_holder_behind_many_small_frames(link: tuple[int, int]) -> None:
+    """Something came from it all the time, so it was waited for as one whose disks are slow: for seconds."""
+    links = Links(0.0)
+    cluster = links.cluster
+    others = [b"other %d" % number for number in range(200)]
+    links.work({put(key, 1): link[0] for key in others})
+    links.work({put(b"k", 1): 1})
+    links.work({put(b"k", 1): node for node in (1, 2)})
+    assert cluster.engine(1).proposer.relaying.hints
+    links.slow[link] = 30.0
+    for key in others:
+        cluster.submit(link[0], put(key, 200))
+    small, began = put(b"k", 1), cluster.now
+    cluster.submit(1, small)
+    while not small.done:
+        assert cluster.now < began + 0.5
+        links.work({}, _STEP_S)
+
+
 def test_a_fetch_behind_a_long_frame_is_not_waited_for_without_end() -> None:
     links = Links(0.0)
     cluster = links.cluster
