@@ -90,7 +90,7 @@ class Trials:
         elif now - period.ended > _IDLE_S:
             # Another job, which may be too short to be measured: what the last one has won says nothing of it.
             self._period = Period(now)
-            self._go_on(min(self._lead, 0))
+            self._count_as_lost()
         elif period.note(now, calls, sent):
             self._period = Period(now)
             self._judge(period)
@@ -101,6 +101,11 @@ class Trials:
         if self._in_vain == _IN_VAIN_MAX:
             self._in_vain = 0
             self._period = None
+            self._count_as_lost()
+
+    def _count_as_lost(self) -> None:
+        """Lingering, if it is used or tried, has to win anew. Else its next trial stays as near as it was."""
+        if self.lingers or self._lead > 0:
             self._go_on(min(self._lead - 1, 0))
 
     def _judge(self, period: Period) -> None:

@@ -243,6 +243,38 @@ def test_jobs_too_short_to_be_measured_do_not_linger_for_what_a_long_one_has_won
     assert run(play, ONE_MACHINE).lingering_share == 0
 
 
+async def jobs(model: Model, count: int, writes: int) -> None:
+    """One after the other, with pauses; in each, 32 callers write so often."""
+
+    async def caller() -> None:
+        for _ in range(writes):
+            await model.call()
+
+    for _ in range(count):
+        await asyncio.gather(*[caller() for _ in range(32)])
+        await asyncio.sleep(0.5)
+
+
+def test_trials_that_jobs_end_in_become_rare_too() -> None:
+    async def play(model: Model) -> None:
+        await jobs(model, 30, 19)
+        await model.watch(0)
+        await jobs(model, 30, 19)
+
+    assert run(play, THREE_MACHINES).lingering_share < 0.03
+
+
+def test_what_has_lost_is_tried_again_though_no_job_is_that_long() -> None:
+    async def play(model: Model) -> None:
+        await jobs(model, 1, 700)
+        model.batch_s, model.ways_s = ONE_MACHINE
+        await jobs(model, 15, 150)
+        await model.watch(0)
+        await jobs(model, 3, 150)
+
+    assert run(play, THREE_MACHINES).lingering_share > 0.3
+
+
 def test_a_few_callers_never_linger() -> None:
     assert run(callers_for(1.0, callers=7), ONE_MACHINE).lingering_share == 0
 
