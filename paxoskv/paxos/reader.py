@@ -102,8 +102,8 @@ class KeyRead:
         "key",
         "reader",
         "register",
-        "source",
         "source_due",
+        "sources",
         "version",
         "wake",
     )
@@ -119,13 +119,18 @@ class KeyRead:
         """Bits by node: who has accepted `version`, or a later step of its ballot."""
         self.asked = 0
         self.fetch = 0
-        self.source = 0
-        """Who was asked for the register;"""
+        self.sources = 0
+        """Bits by node: who was asked for the register,"""
         self.fetched_at = 0.0
+        """when the last of them was,"""
         self.source_due = 0.0
-        """and from when on it has to show that it is there."""
+        """and from when on one has to show that it is there."""
         self.wake = 0.0
         self.done = False
+
+    def nodes(self, bits: int) -> list[int]:
+        """Those of its replicas."""
+        return [node for node in self.batch.group.nodes if bits >> node & 1]
 
     def on_accepted(self, node: int, key: bytes) -> None:
         """One of the replicas that lacked it has the version now."""
@@ -363,7 +368,7 @@ class Reader:
 
     def _fetch(self, key_read: KeyRead) -> None:
         context = self._context
-        holders = [node for node in key_read.batch.group.nodes if key_read.holders >> node & 1 and node != context.node]
+        holders = [node for node in key_read.nodes(key_read.holders) if node != context.node]
         if not holders:
             # Only the own acceptor reported it, and its register is at hand then.
             self.again(key_read)
@@ -371,12 +376,16 @@ class Reader:
         key_read.fetch = context.next_batch()
         # Rounds are measured by writes, and a node far from the others may only read.
         expected_s = min(3 * (context.now - key_read.batch.sent_at), context.timing.patience_s_max)
-        key_read.fetched_at = context.now
+        key_read.sources = 0
         key_read.source_due = context.now + expected_s
         key_read.wake = context.now + max(expected_s, context.patience(context.timing.resend_s))
         self._fetches[key_read.fetch] = key_read
         self.counters["fetches"] += 1
-        node = key_read.source = context.rng.choice(holders)
+        self._fetch_from(context.rng.choice(holders), key_read)
+
+    def _fetch_from(self, node: int, key_read: KeyRead) -> None:
+        key_read.sources |= 1 << node
+        key_read.fetched_at = self._context.now
         self.fetch_items.setdefault(node, []).append(Fetch(key_read.fetch, key_read.key))
 
     def on_registers(self, sender: int, message: Registers) -> None:
@@ -467,8 +476,8 @@ class Reader:
             self._forget_expired(now - _EXPIRED_PAUSES * context.timing.backoff_s_max)
         self.loaded()
         for fetching in list(self._fetches.values()):
-            source = fetching.source
-            if source not in context.up or (fetching.source_due <= now and context.is_silent(source, True)):
+            sources = [node for node in fetching.nodes(fetching.sources) if node in context.up]
+            if all([fetching.source_due <= now and context.is_silent(node, True) for node in sources]):
                 self.again(fetching)
         for batch in list(self._batches.values()):
             if batch.deadline <= now:
@@ -503,20 +512,17 @@ class Reader:
         """Its register may still be on its way: from where it was fetched, or to all who were asked to accept it."""
         context = self._context
         if key_read.register is None:
-            return context.is_under_way(key_read.source, key_read.fetched_at)
-        awaited = key_read.asked & ~key_read.holders
-        nodes = [node for node in key_read.batch.group.nodes if awaited >> node & 1]
+            return any([context.is_under_way(node, key_read.fetched_at) for node in key_read.nodes(key_read.sources)])
+        nodes = key_read.nodes(key_read.asked & ~key_read.holders)
         return bool(nodes) and all([self._directed.is_under_way(node) for node in nodes])
 
     def _fetch_elsewhere_too(self, key_read: KeyRead) -> None:
         """A register that takes long may be a small one behind other things. Whichever answer comes first serves."""
         context = self._context
         if key_read.register is None and context.now - key_read.fetched_at > context.patience(context.timing.holder_s):
-            for node in key_read.batch.group.nodes:
-                if key_read.holders >> node & 1 and node in context.up and not context.is_busy(node):
-                    key_read.source, key_read.fetched_at = node, context.now
-                    self.fetch_items.setdefault(node, []).append(Fetch(key_read.fetch, key_read.key))
-                    return
+            others = [node for node in key_read.nodes(key_read.holders & ~key_read.sources) if node in context.up]
+            if others:
+                self._fetch_from(min(others, key=context.is_busy), key_read)
 
     def _look_again(self, batch: ReadBatch, late: list[KeyRead]) -> None:
         """Everybody was asked to finish these writes. Find out who has, and ask those who have not once more.

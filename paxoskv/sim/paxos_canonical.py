@@ -458,7 +458,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (Chain, "promises"): _bits,
     (SoloPrepares, "promises"): _bits,
     (ReadBatch, "answers"): _by_node,
-    (KeyRead, "source"): _node,
+    (KeyRead, "sources"): _bits,
     (KeyRead, "holders"): _bits,
     (KeyRead, "asked"): _bits,
     (Repair, "_behind"): _by_node,

@@ -282,7 +282,8 @@ def test_a_small_write_does_not_wait_for_a_holder_behind_many_small_frames(link:
         links.work({}, _STEP_S)
 
 
-def test_a_fetch_behind_a_long_frame_is_not_waited_for_without_end() -> None:
+@pytest.mark.parametrize("is_busy", [False, True], ids=["the other holder is idle", "it sends long frames, too"])
+def test_a_fetch_behind_a_long_frame_is_not_waited_for_without_end(is_busy: bool) -> None:
     links = Links(0.0)
     cluster = links.cluster
     links.work({put(b"large %d" % node, 1): node for node in (1, 2)})
@@ -296,7 +297,11 @@ def test_a_fetch_behind_a_long_frame_is_not_waited_for_without_end() -> None:
     source = fetches[0].target
     links.slow[source, 3] = 30.0
     cluster.submit(source, put(b"large %d" % source))
-    links.work({}, 4.0)
+    links.megabyte_s = 0.02
+    for _ in range(50):
+        if is_busy:
+            cluster.submit(3 - source, put(b"large %d" % (3 - source), MEGABYTE // 5))
+        links.work({}, 0.075)
     assert get.done
 
 
@@ -311,6 +316,25 @@ def test_a_fetch_that_takes_long_is_not_given_up_for_it() -> None:
     links.megabyte_s = 5.0
     assert links.work({Operation(operations.GET, b"k", deadline=1e9): 3}) < 5.5
     assert links.sent_bytes < 2.1 * MEGABYTE, "from both who have it, at the most"
+
+
+def test_a_fetch_that_takes_long_is_not_given_up_for_a_second_holder_that_says_nothing() -> None:
+    links = Links(0.0)
+    cluster = links.cluster
+    cluster.submit(1, put(b"k"))
+    cluster.exchange(1, 2)
+    cluster.crash(1)
+    cluster.restart(1)
+    cluster.packets.clear()
+    get = Operation(operations.GET, b"k", deadline=1e9)
+    cluster.submit(3, get)
+    while not (fetches := [packet for packet in cluster.packets if isinstance(packet.message, Fetches)]):
+        cluster.deliver(cluster.packets[0])
+    links.megabyte_s = 5.0
+    links.work({}, 1.0)
+    links.slow[3, 3 - fetches[0].target] = 1e9
+    links.work({}, 4.5)
+    assert get.done
 
 
 def test_a_replica_that_is_down_does_not_have_a_slow_one_sent_a_value_twice() -> None:
