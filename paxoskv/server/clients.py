@@ -27,6 +27,10 @@ UNREAD_S_MAX: Final = 30.0
 """How long a client may take nothing of the answers that it is owed."""
 # And how many these may be; as many as an honest client can have asked for at once.
 _UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
+# Who says nothing more in the middle of a frame is given up after so many looks, so far apart. Not by the clock: a node
+# that did not run itself has not read, either.
+_TRUNCATED_LOOKS_MAX: Final = 3
+TRUNCATED_LOOK_S: Final = 10.0
 # Of an operator's wish: its name, and what types its argument has.
 _COMMAND_CHARACTERS: Final = 64
 _COMMAND_ARGUMENT: Final = frozenset((int, bool, type(None)))
@@ -114,6 +118,9 @@ class ClientConnection(asyncio.Protocol):
         self._reading = True
         self._answers: list[wire.Answer] = []
         self._has_greeted = False
+        self._look_timer: asyncio.TimerHandle | None = None
+        self._quiet_looks = 0
+        """Since a part of the frame came that is not whole yet."""
 
     # asyncio's side.
 
@@ -128,6 +135,10 @@ class ClientConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._node.left(self)
         self._transport = None
+        if self._look_timer is not None:
+            self._look_timer.cancel()
+        if self._frames:
+            self._node.client_refused(f"the connection of {self._peername} ended in the middle of a frame")
         if self._unread is not None:
             self._unread.rest()
             self._unread = None  # It knows this connection, which need not wait for the garbage collector.
@@ -161,8 +172,26 @@ class ClientConnection(asyncio.Protocol):
                     self._receive(other)
         except ProtocolError as error:
             self._goodbye(str(error))
+        if self._frames:
+            self._quiet_looks = 0
+            if self._look_timer is None:
+                self._look_later()
 
     # Ours.
+
+    def _look_later(self) -> None:
+        self._look_timer = asyncio.get_running_loop().call_later(TRUNCATED_LOOK_S, self._look)
+
+    def _look(self) -> None:
+        """Whether the rest of a frame comes. Its beginning can take megabytes."""
+        self._look_timer = None
+        if not self._frames:
+            return
+        self._quiet_looks = self._quiet_looks + 1 if self._reading else 0
+        if self._quiet_looks < _TRUNCATED_LOOKS_MAX:
+            self._look_later()
+        else:
+            self._goodbye("it began a frame, and the rest does not come")
 
     def _receive(self, body: tuple[Any, ...]) -> None:
         kind = body[0]
@@ -354,6 +383,7 @@ class ClientConnection(asyncio.Protocol):
     def _goodbye(self, reason: str) -> None:
         self._node.log.warning("client closed", client=self._peername, reason=reason)
         self._write(framing.pack((wire.GOODBYE, reason)))
+        self._frames.clear()
         self.close()
 
     def close(self) -> None:

@@ -182,7 +182,7 @@ class Node:
         except (ProtocolError, ValueError, TypeError, msgpack.UnpackException) as error:
             # Every row has a checksum, so a defect of this program wrote it, or another version.
             path = self.config.node(self.id).data / datafile.FILE
-            what = f"is damaged (its journal or its records cannot be read: {error or type(error).__name__})"
+            what = f"is damaged (its journal or its records cannot be read: {str(error) or type(error).__name__})"
             raise datafile.refusal(path, what) from error
 
     async def _replay(self) -> int:

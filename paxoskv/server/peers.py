@@ -329,6 +329,8 @@ class PeerConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._node.peer_connections.discard(self)
+        if self._frames and self._hello is None:
+            self._refused("the connection ended in the middle of a frame")
         self._node.strangers.pop(self, None)
         self._transport = None
         if self._timer is not None:
@@ -395,9 +397,13 @@ class PeerConnection(asyncio.Protocol):
             raise ProtocolError(f"node {hello.node} has restarted since; this connection is its former one")
         node.receive(hello.node, [node.codec.decode(encoded) for encoded in frame.messages])
 
-    def _goodbye(self, reason: str) -> None:
+    def _refused(self, reason: str) -> None:
         sender = self._hello.node if self._hello else "unknown"
         self._node.refused(f"{sender}@{self._address.rpartition(':')[0]}", reason)
+
+    def _goodbye(self, reason: str) -> None:
+        self._refused(reason)
+        self._frames.clear()
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(framing.pack((peer.GOODBYE, reason)))
             self._transport.close()

@@ -42,7 +42,7 @@ def unpack(body: bytes | memoryview) -> tuple[Any, ...]:
     except RecursionError as error:
         raise ProtocolError("the frame is nested too deeply") from error
     except (ValueError, TypeError, OverflowError, msgpack.exceptions.UnpackException) as error:
-        raise ProtocolError(f"the frame is not msgpack: {error or type(error).__name__}") from error
+        raise ProtocolError(f"the frame is not msgpack: {str(error) or type(error).__name__}") from error
     if type(value) is not tuple or not value:
         raise ProtocolError(f"a frame holds an array, not {type(value).__name__}")
     return value
@@ -101,6 +101,10 @@ class FrameBuffer:
         if not 0 < length <= self._frame_bytes_max:
             raise ProtocolError(f"a frame of {length} bytes; the limit is {self._frame_bytes_max}")
         return length
+
+    def clear(self) -> None:
+        """Forget what waits for the rest of its frame."""
+        self._buffer.clear()
 
     def __len__(self) -> int:
         """Bytes that wait for the rest of their frame."""

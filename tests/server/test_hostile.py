@@ -151,6 +151,26 @@ async def test_the_log_does_not_repeat_a_stranger_at_any_length(
     assert log.stat().st_size - before < 2000
 
 
+@pytest.mark.parametrize("port", ["client", "peer"])
+async def test_a_truncated_frame_is_logged(cluster: LocalCluster, port: str) -> None:
+    node, log = cluster.config.node(2), cluster.nodes[2].log_path
+    address = node.client if port == "client" else node.peer
+    before = log.stat().st_size
+    reader, writer = await asyncio.open_connection(address.host, address.port)
+    writer.write(_frame(bytes(100))[:7])
+    writer.write_eof()
+    await reader.read()
+    writer.close()
+    async with asyncio.timeout(30):
+        while b"ended in the middle of a frame" not in log.read_bytes()[before:]:  # noqa: ASYNC110 (another process)
+            await asyncio.sleep(0.01)
+
+
+def test_what_msgpack_refuses_without_a_word_has_a_reason_all_the_same() -> None:
+    with pytest.raises(errors.ProtocolError, match="not msgpack: FormatError"):
+        framing.unpack(b"\xc1")
+
+
 async def _refusal(cluster: LocalCluster, hello: peer.PeerHello) -> str:
     address = cluster.config.node(1).peer
     reader, writer = await asyncio.open_connection(address.host, address.port)

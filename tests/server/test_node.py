@@ -27,6 +27,8 @@ from paxoskv.server.node import HANGS, Node, slice_limits
 from paxoskv.server.peers import PeerLink, _Outgoing
 from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.wire import client as wire
+from paxoskv.wire import framing
 
 
 @pytest.fixture
@@ -443,6 +445,27 @@ async def test_a_client_that_reads_nothing_is_not_read_from_and_closed_after_a_w
     client.pause_writing()
     await turns()
     assert line.is_aborted
+    client.connection_lost(None)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("why", ["the rest does not come", "it trickles", "the node does not read", "it has come"])
+async def test_a_frame_is_not_waited_for_without_end(
+    node: Node, line: Line, monkeypatch: pytest.MonkeyPatch, why: str
+) -> None:
+    monkeypatch.setattr(clients, "TRUNCATED_LOOK_S", 0.0)
+    client = client_on(node, line)
+    frame = framing.pack((wire.FAULT, 1, "x" * 100, None))
+    client.data_received(frame[:5])
+    if why == "the node does not read":
+        client.pause_writing()
+    elif why == "it has come":
+        client.data_received(frame[5:])
+    for at in range(5, 25):
+        if why == "it trickles":
+            client.data_received(frame[at : at + 1])
+        await asyncio.sleep(0)
+    assert line.is_aborted is (why == "the rest does not come")
     client.connection_lost(None)
 
 
