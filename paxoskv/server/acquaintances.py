@@ -36,6 +36,8 @@ class Acquaintances:
         self._others = frozenset(own.nodes) - {own.node}
         self._uuids = dict(uuids)
         self._lives: dict[int, int] = {}
+        self._former_lives: dict[int, int] = {}
+        """Of the processes before those."""
         self._founding: dict[int, bool] = {}
         """Those to whom there was a link, and whether they take the cluster for the one that it began as."""
         self._founders: set[int] = set()
@@ -47,7 +49,10 @@ class Acquaintances:
         """Raise ProtocolError, with a sentence, unless this is a node of our cluster on the disk that we know."""
         own = self._own
         if hello.cluster != own.cluster:
-            raise ProtocolError(f"it belongs to cluster {framing.shown(hello.cluster)}, this node to {own.cluster!r}")
+            raise ProtocolError(
+                f"node {hello.node} belongs to cluster {framing.shown(hello.cluster)}, node {own.node} to "
+                f"{own.cluster!r}; check the addresses in cluster.toml"
+            )
         if hello.mode != own.mode:
             raise ProtocolError(f"it runs in {hello.mode} mode, this cluster in {own.mode} mode")
         if hello.epoch != own.epoch:
@@ -85,6 +90,11 @@ class Acquaintances:
                 f"{known}). A node that lost its disk would break its promises: bring the old disk back, or put a new "
                 "node with an id of its own in its place (docs/operating.md)"
             )
+        if hello.life == self._former_lives.get(number):
+            raise ProtocolError(
+                f"node {number} is started twice: another process has come as incarnation {self.incarnations[number]} "
+                f"while the one of incarnation {hello.incarnation} still runs. See docs/operating.md, 'One disk twice'"
+            )
         commits = self.commits.get(number, 0)
         is_another = hello.life != self._lives.get(number)
         if is_another and hello.kept < commits:
@@ -96,7 +106,8 @@ class Acquaintances:
         if hello.incarnation < self.incarnations.get(number, 0) + is_another:
             raise ProtocolError(
                 f"node {number} was already here as incarnation {self.incarnations[number]}, and claims "
-                f"{hello.incarnation} now: either it is started twice, or its disk was restored from a copy"
+                f"{hello.incarnation} now: either it is started twice, or its disk was restored from a copy. See "
+                "docs/operating.md, 'One disk twice'"
             )
 
     def heard_of(self, hello: peer.PeerHello) -> tuple[bool, bool]:
@@ -105,6 +116,8 @@ class Acquaintances:
         is_new_disk = number not in self._uuids
         is_new = self.incarnations.get(number) != hello.incarnation
         self._uuids[number] = hello.storage_uuid
+        if self._lives.get(number, hello.life) != hello.life:
+            self._former_lives[number] = self._lives[number]
         self._lives[number] = hello.life
         self.incarnations[number] = hello.incarnation
         return is_new_disk, is_new

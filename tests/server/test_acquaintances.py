@@ -72,3 +72,11 @@ def test_another_disk_or_an_older_copy_is_refused(
     known.check(hello(2, incarnation=2, life=7, kept=5))
     with pytest.raises(ProtocolError, match=sentence):
         known.check(hello(2, **later))
+
+
+def test_a_process_that_a_copy_of_its_disk_has_overtaken_is_not_said_to_have_forgotten(known: Acquaintances) -> None:
+    meet(known, hello(2))
+    known.told(2, 5, votes=True, founder=True)
+    meet(known, hello(2, incarnation=2, life=7, kept=5))
+    with pytest.raises(ProtocolError, match="node 2 is started twice: another process has come as incarnation 2"):
+        known.check(hello(2))
