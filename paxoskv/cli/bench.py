@@ -72,7 +72,12 @@ _SCAN_LENGTH: Final = 100
     help="When to give an operation up.",
 )
 @click.option(
-    "--keys", type=click.IntRange(1), metavar="N", default=10_000, show_default=True, help="How many different ones."
+    "--keys",
+    type=click.IntRange(1, 100_000_000),
+    metavar="N",
+    default=10_000,
+    show_default=True,
+    help="How many different ones. Each takes some 70 bytes of every process.",
 )
 @click.option("--value-size", type=click.IntRange(0), metavar="BYTES", default=64, show_default=True, help="Of puts.")
 @click.option(
@@ -189,6 +194,8 @@ def bench(
         raise click.UsageError("--op scan reads many keys, and --distribution one-key has one; take another one")
     if distribution == "latest" and op in ("incr", "rmw"):
         raise click.UsageError(f"with --distribution latest writes insert new keys, and --op {op} changes old ones")
+    if rate and rate * duration < 1:
+        raise click.UsageError(f"at --rate {rate:g} no operation is due within --duration {duration:g}; raise one")
     plan = Plan(
         endpoints=list(map(str, parse_endpoints(endpoints))),
         clients=clients,

@@ -160,11 +160,12 @@ class Shot(Call):
 class Loading(Call):
     """Writes one key after the other, of those that several of its kind share."""
 
-    __slots__ = ("_keys",)
+    __slots__ = ("_attempts", "_index", "_keys")
 
     def __init__(self, generator: "Generator", keys: Iterator[int]) -> None:
         super().__init__(generator, None)
         self._keys = keys
+        self._index = self._attempts = 0
 
     def send(self) -> None:
         """Write the next key."""
@@ -172,14 +173,21 @@ class Loading(Call):
         if index is None:
             self.generator.finish_loading(self, None)
             return
+        self._index, self._attempts = index, 0
+        self._write()
+
+    def _write(self) -> None:
         self.sent = self.generator.clock()
-        if not self.generator.load_key(self, index):
+        if not self.generator.load_key(self, self._index, self._attempts):
             self.generator.finish_loading(self, NotReached("every connection broke while the keys were written"))
 
     def answered(self, status: int, value: Argument, version: int, *expiry: int) -> None:
-        """Go on, or fail for all."""
+        """Go on, ask another node, or fail for all."""
+        self._attempts += 1
         if self.generator.count(self, status, self.sent, self.sent):
             self.send()
+        elif error_class(self.kind, status).retryable and self.generator.has_others(self._attempts):
+            self._write()
         else:
             why = value.decode(errors="replace") if isinstance(value, bytes) else f"status {status}"
             error = error_class(self.kind, status)(f"the keys could not be written before the measurement: {why}")

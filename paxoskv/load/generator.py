@@ -18,7 +18,7 @@ from paxoskv.client.connection import UNSENT, Connection, favoured
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.linger import Linger
 from paxoskv.core import operations
-from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError
+from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, Unavailable
 from paxoskv.core.operations import Argument
 from paxoskv.core.scan import next_limit, prefix_end
 from paxoskv.load.calls import Call, Lane, Loading, ScanUnderWay, Shot, error_class
@@ -29,6 +29,8 @@ from paxoskv.net import collector
 
 _CONNECT_S: Final = 5.0
 _REDIAL_S: Final = 0.1
+# So long a node without a majority is left alone.
+_AVOID_S: Final = 1.0
 _OPEN_LOOP_TICK_S: Final = 0.001
 # How often operations are looked for that nobody answered in time.
 _SWEEP_S_MAX: Final = 1.0
@@ -242,10 +244,11 @@ class Generator:
             sweeping.cancel()
             self._loading = []
 
-    def load_key(self, call: Call, index: int) -> bool:
-        """Make `call` the first write of one key. False when no node is connected."""
+    def load_key(self, call: Call, index: int, attempts: int) -> bool:
+        """Make `call` the first write of one key, after so many that were refused. False when no node is connected."""
         value = b"0" if self.plan.op == "incr" else self._values[0]
-        return self._submit(call, operations.PUT, index, self._home(operations.PUT, index), value)
+        target = (self._home(operations.PUT, index) + attempts) % len(self._endpoints)
+        return self._submit(call, operations.PUT, index, target, value)
 
     def finish_loading(self, lane: Loading, error: PaxosKVError | None) -> None:
         """A lane has no more keys to write, or failed with one."""
@@ -368,7 +371,7 @@ class Generator:
 
     def count(self, call: Call, status: int, began: float, now: float) -> bool:
         """Count one answer; whether it was a success."""
-        call.connection = None
+        connection, call.connection = call.connection, None
         self._in_flight -= 1
         if self.stopping and not self._in_flight:
             self._idle.set()
@@ -385,6 +388,9 @@ class Generator:
                 outcome.histogram.record(now - began)
                 outcome.late += 1
             return True
+        if status == Unavailable.status and connection is not None and not connection.suspect:
+            connection.suspect = True
+            connection.loop.call_later(_AVOID_S, connection.probe)
         kind = error_class(call.kind, status)
         if not kind.definite and call.kind == operations.INCR:
             outcome.unknown_increments += 1
@@ -395,6 +401,10 @@ class Generator:
             if not kind.definite:
                 outcome.unknown += 1
         return False
+
+    def has_others(self, attempts: int) -> bool:
+        """Whether there are more nodes than that."""
+        return attempts < len(self._endpoints)
 
     def next_node(self, index: int) -> int:
         """Whom to ask instead of a node that refuses."""

@@ -384,6 +384,14 @@ async def _idle(nodes: list[FakeNode]) -> None:
         await node.until(node.is_idle)
 
 
+async def test_a_node_without_a_majority_is_left_out(nodes: list[FakeNode]) -> None:
+    nodes[0].refuse_with = errors.Unavailable.status
+    async with running(plan_for(nodes, load=True, clients=1)) as generator:
+        await until(lambda: generator.outcome.operations > 200)
+    assert len(nodes[1].store) == generator.plan.keys
+    assert generator.outcome.errors.total() < generator.outcome.operations / 4
+
+
 async def test_loading_that_fails_says_why(nodes: list[FakeNode]) -> None:
     for node in nodes:
         node.refuse_with = errors.Overloaded.status
