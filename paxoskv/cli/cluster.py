@@ -88,7 +88,7 @@ def cluster(
     if cache_bytes is not None:
         options += ["--cache-bytes", str(cache_bytes)]
     if trace is not None:
-        options += ["--trace", str(trace)]
+        options += ["--trace", str(trace.absolute())]
     if replace:
         launcher.check_is_as_asked(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode)
         if trace is not None:
@@ -140,7 +140,7 @@ def cluster(
             for number in [number for number in local.nodes if number not in gone]:
                 if (code := local.nodes[number].process.poll()) is not None and not stopping:
                     gone.add(number)
-                    _say_ended(as_json, local, number, code)
+                    _say_ended(as_json, local, number, code, options)
         _say(as_json, "stopping", event="stopping")
     finally:
         local.stop_all()
@@ -181,7 +181,7 @@ def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
     )
 
 
-def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int) -> None:
+def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int, options: list[str]) -> None:
     how = launcher.how_ended(code) + ("" if code < 0 else f" ({local.nodes[number].last_words})")
     # Not by their processes: one that was started again in another shell is none of ours.
     nodes = local.config.nodes
@@ -192,7 +192,7 @@ def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: i
         answer = "answers" if running == 1 else "answer"
         rest = f"nothing is read or written until a majority runs, and {running} of {len(nodes)} {answer}"
     # Not where a link leads: the data lies beside the link.
-    again = how_to_call("serve", "--config", str(local.config.path.absolute()), "--node", str(number))
+    again = how_to_call("serve", "--config", str(local.config.path.absolute()), "--node", str(number), *options)
     _say(
         as_json,
         f"node {number} {how}; {rest}. To start it again, in another shell:\n  {again}",

@@ -272,6 +272,11 @@ class LocalCluster:
                     try:
                         probe.bind((address.host, address.port))
                     except OSError as error:
+                        if answers(node, self.config.cluster):
+                            raise ConfigurationError(
+                                f"the cluster in {self.config.path.parent} runs already: node {node.id} answers at "
+                                f"{node.client}; use it, or stop it first"
+                            ) from None
                         stop = "stop what uses it, or " if error.errno == errno.EADDRINUSE else ""
                         raise ConfigurationError(
                             f"the {what} port of node {node.id}, {address}, cannot be used: {error.strerror}; {stop}"

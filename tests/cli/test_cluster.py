@@ -143,15 +143,17 @@ def test_a_replacement_with_a_wrong_option_changes_nothing(tmp_path: Path) -> No
 
 def test_a_node_that_dies_is_told_with_the_command_that_brings_it_back(tmp_path: Path) -> None:
     base = free_base_port(3)
-    with running("--dir", str(tmp_path), "--base-port", str(base)) as cluster:
+    with running("--dir", str(tmp_path), "--base-port", str(base), "--cache-bytes", "2m") as cluster:
         pid = int(cluster.until("node 2 ready").rsplit(" ", 1)[1])
         cluster.until("all 3 nodes ready")
         cluster.line()
+        assert f"runs already: node 1 answers at 127.0.0.1:{base + 1}" in refusal("--dir", str(tmp_path))
         os.kill(pid, signal.SIGKILL)
         assert cluster.line() == (
             "node 2 was killed by SIGKILL; the others go on. To start it again, in another shell:"
         )
         command = shlex.split(cluster.line())
+        assert command[-2:] == ["--cache-bytes", str(2 << 20)]
         with started(command, cwd="/", stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as node:
             assert node.stderr is not None
             assert "event=ready" in node.stderr.readline()
