@@ -238,9 +238,10 @@ def exit_code(error: PaxosKVError) -> int:
     """The exit code that tells scripts what became of the operation."""
     if not error.definite:
         return OUTCOME_UNKNOWN
-    if isinstance(error, ConditionFailed):
+    # Not their kin, such as NotAnInteger and OutOfLimits: a script that tries again after 1 would do so for ever.
+    if type(error) is ConditionFailed:
         return NOT_THERE
-    if isinstance(error, BadRequest | ConfigurationError):
+    if type(error) is BadRequest or isinstance(error, ConfigurationError):
         return BAD_USAGE
     return DEFINITE_ERROR
 
@@ -292,7 +293,7 @@ def value_fields(value: bytes | None) -> dict[str, object]:
     Exit codes:
         0    done
         1    absent, or the condition does not hold: nothing was changed
-        2    bad usage: the command line, the configuration, or the request itself
+        2    bad usage: the command line, or the configuration
         3    a definite error: what was asked for did not happen
         4    outcome unknown: it may or may not have happened
         70   a defect of paxoskv, or a node's disk that failed

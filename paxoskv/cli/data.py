@@ -17,6 +17,8 @@ from paxoskv.cli import NOT_THERE, Number, json_option, value_fields
 from paxoskv.cli.streams import answers
 from paxoskv.client.arguments import TTL_S_MAX
 from paxoskv.client.blocking import BlockingClient
+from paxoskv.core.errors import OutOfLimits
+from paxoskv.core.limits import VALUE_BYTES_CEILING
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -98,7 +100,14 @@ def _arguments(*texts: str) -> list[bytes]:
         raise click.UsageError("standard input can be only one of the arguments: give - once")
     # The shell's bytes came through the file system's encoding, which can undo itself.
     encoding = sys.getfilesystemencoding()
-    return [sys.stdin.buffer.read() if text == _STDIN else text.encode(encoding, "surrogateescape") for text in texts]
+    return [_read_stdin() if text == _STDIN else text.encode(encoding, "surrogateescape") for text in texts]
+
+
+def _read_stdin() -> bytes:
+    data = sys.stdin.buffer.read(VALUE_BYTES_CEILING + 1)
+    if len(data) > VALUE_BYTES_CEILING:
+        raise OutOfLimits(f"standard input has more than {VALUE_BYTES_CEILING} bytes, which no cluster takes")
+    return data
 
 
 def _print(options: dict[str, Any], fields: dict[str, Any], text: str | None = None) -> None:
@@ -341,7 +350,7 @@ def delete(key: str, if_version: int | None, **options: Any) -> None:
     (name,) = _arguments(key)
     with _client(options) as kv:
         found = kv.delete(name, if_version=if_version)
-    _print(options, {"found": found})
+    _print(options, {"version": 0, "found": found})
     if not found:
         _absent(name, options)
 
@@ -382,7 +391,7 @@ def incr(key: str, by: int, ttl: float | None, **options: Any) -> None:
     """Add BY (1 if not given, may be negative) to the number that KEY holds, and print the sum.
 
     An absent key counts as 0. What is no signed 64-bit decimal number, or would become none, is left alone, and the
-    exit code is 1.
+    exit code is 3.
 
     \b
     Examples:

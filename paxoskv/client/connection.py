@@ -271,7 +271,7 @@ class Connection(asyncio.Protocol):
 
     def probe(self) -> None:
         """Make the node say something, which ends `suspect`, if it can."""
-        if self._transport is not None:
+        if self._transport is not None and not self._transport.is_closing():
             self._last_id = (self._last_id + 1) & wire.ID_MAX
             self._transport.write(framing.pack((wire.STATUS, self._last_id)))
 

@@ -18,7 +18,7 @@ from paxoskv.client.deadlines import Deadlines, after
 from paxoskv.client.health import Health
 from paxoskv.core import operations
 from paxoskv.core.address import Address
-from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, Unavailable
+from paxoskv.core.errors import NotReached, OutOfLimits, PaxosKVError, Unavailable
 from paxoskv.core.operations import Argument, Expiry
 from paxoskv.net.names import Name
 
@@ -255,10 +255,10 @@ class Link:
         hello = self.connection.hello
         assert hello is not None
         if not 0 < len(key) <= hello.key_bytes_max:
-            raise BadRequest(f"a key has 1 to {hello.key_bytes_max} bytes, this one {len(key)}")
+            raise OutOfLimits(f"a key has 1 to {hello.key_bytes_max} bytes, this one {len(key)}")
         for data in (argument, condition):
             if type(data) is bytes and len(data) > hello.value_bytes_max:
-                raise BadRequest(f"a value has at most {hello.value_bytes_max} bytes, this one {len(data)}")
+                raise OutOfLimits(f"a value has at most {hello.value_bytes_max} bytes, this one {len(data)}")
 
     def check_bounds(self, start: bytes, end: bytes | None) -> None:
         """The same for a scan: no key lies beyond what has one byte more than a key may have."""
@@ -266,7 +266,7 @@ class Link:
         hello = self.connection.hello
         assert hello is not None
         if max(len(start), len(end or b"")) > hello.key_bytes_max + 1:
-            raise BadRequest(f"a bound of a scan has at most {hello.key_bytes_max + 1} bytes")
+            raise OutOfLimits(f"a bound of a scan has at most {hello.key_bytes_max + 1} bytes")
 
     async def wait_for_room(self, seconds: float) -> None:
         """Wait until another operation may be sent here, or may be better sent elsewhere.

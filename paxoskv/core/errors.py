@@ -62,9 +62,15 @@ class NumberOverflow(ConditionFailed):
 
 
 class BadRequest(PaxosKVError):
-    """The request itself is wrong: an empty or too long key, a too large value, an unknown operation."""
+    """The request itself is wrong: an argument of the wrong type, options that contradict each other."""
 
     code, status = "bad-request", 16
+
+
+class OutOfLimits(BadRequest):
+    """The key is empty, or key or value are longer than the cluster allows; the operation was never sent."""
+
+    code, status = "out-of-limits", 0
 
 
 class Overloaded(PaxosKVError):

@@ -8,6 +8,9 @@ SLICE_BYTES: Final = 256 * 1024
 HEAD_BYTES: Final = 42
 """So much of a record's beginning storage can tell without reading the rest. Both engines' records say there which
 version a key has, whether it exists, and until when."""
+VALUE_BYTES_CEILING: Final = 16 * 1024 * 1024
+"""No cluster allows longer values. One of twice as much is all that may wait for a disk, which then seems to hang; and
+a node says nothing while it copies that, for so long that Raft's leaders step down."""
 
 
 @dataclass(frozen=True, slots=True)

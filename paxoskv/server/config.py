@@ -9,16 +9,13 @@ from typing import Any
 from paxoskv.core.address import Address
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.core.limits import Capacity, Limits
+from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity, Limits
 
 NODE_MAX = 255
 EPOCH_MAX = 2**63 - 1
 KEY_BYTES_CEILING = 65_536
 # A counter has as many digits.
 VALUE_BYTES_FLOOR = 20
-# One of twice as much is all that may wait for a disk, which then seems to hang; and a node says nothing while it
-# copies that, for so long that Raft's leaders step down.
-VALUE_BYTES_CEILING = 16 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)

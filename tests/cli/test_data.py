@@ -64,7 +64,7 @@ def test_with_json_each_command_prints_one_object(paxoskv: Call) -> None:
     assert printed(paxoskv("incr", "j", "--json").stdout)["value"] == 6
     assert printed(paxoskv("append", "j", "0", "--json").stdout)["length"] == 2
     assert printed(paxoskv("cas", "j", "60", "x", "--json").stdout).keys() == {"version"}
-    assert printed(paxoskv("delete", "j", "--json").stdout) == {"found": True}
+    assert printed(paxoskv("delete", "j", "--json").stdout) == {"version": 0, "found": True}
     assert printed(paxoskv("swap", "j", "x", "--json").stdout)["found"] is False
 
 
@@ -94,7 +94,6 @@ REFUSED = {
     "delete": (["delete", "held", "--if-version", "1"], "condition-failed"),
     "cas": (["cas", "held", "other", "x"], "condition-failed"),
     "cas of what is there": (["cas", "held", "x", "--absent"], "condition-failed"),
-    "incr of a text": (["incr", "held"], "not-an-integer"),
 }
 
 
@@ -113,11 +112,15 @@ def test_a_failed_condition_exits_with_1_and_tells_how_the_key_is(paxoskv: Call,
 def test_numbers_and_values_that_would_get_too_large_are_left_alone(paxoskv: Call) -> None:
     paxoskv("put", "most", str(2**63 - 1))
     result = paxoskv("incr", "most")
-    assert result.exit_code == NOT_THERE
+    assert result.exit_code == DEFINITE
     assert result.stderr.startswith("integer-overflow: ")
+    paxoskv("put", "text", "words")
+    result = paxoskv("incr", "text", "--json")
+    error = printed(result.stdout)
+    assert (result.exit_code, error["error"], error["value"]) == (DEFINITE, "not-an-integer", "words")
     paxoskv("put", "long", "-", stdin=b"x" * 1024 * 1024)
     result = paxoskv("append", "long", "y", "--json")
-    assert (result.exit_code, printed(result.stdout)["error"]) == (NOT_THERE, "value-too-large")
+    assert (result.exit_code, printed(result.stdout)["error"]) == (DEFINITE, "value-too-large")
     assert len(result.stderr) < 200, "a long value is no part of a sentence"
 
 
@@ -156,8 +159,6 @@ def test_bad_usage_exits_with_2_and_says_what_is_wrong(paxoskv: Call, what: str)
 
 
 REQUESTS = {
-    "an empty key": (["get", ""], "a key has 1 to 1024 bytes, this one 0"),
-    "a long key": (["put", "k" * 1025, "v"], "a key has 1 to 1024 bytes, this one 1025"),
     "no endpoint": (["get", "k", "--endpoints", "here"], "'here' is no endpoint; it must be host:port"),
     "a stranger preferred": (
         ["get", "k", "--prefer", "here:1"],
@@ -177,6 +178,22 @@ def test_a_bad_request_exits_with_2_and_is_one_sentence(paxoskv: Call, what: str
     assert result.stderr.count("\n") == 1
     error = printed(paxoskv(*arguments, "--json").stdout)
     assert (error["error"], error["definite"]) == ("bad-request", True)
+
+
+@pytest.mark.parametrize(
+    ("key", "value_bytes", "complaint"),
+    [
+        ("", 1, "a key has 1 to 1024 bytes, this one 0"),
+        ("k" * 1025, 1, "a key has 1 to 1024 bytes, this one 1025"),
+        ("k", (1 << 20) + 1, "a value has at most 1048576 bytes, this one 1048577"),
+        ("k", 17 << 20, "standard input has more than 16777216 bytes, which no cluster takes"),
+    ],
+    ids=["an empty key", "a long key", "a long value", "input that may have no end"],
+)
+def test_what_is_out_of_limits_is_a_definite_error(paxoskv: Call, key: str, value_bytes: int, complaint: str) -> None:
+    result = paxoskv("put", key, "-", "--json", stdin=bytes(value_bytes))
+    assert (result.exit_code, result.stderr) == (DEFINITE, f"out-of-limits: {complaint}\n")
+    assert printed(result.stdout)["definite"] is True
 
 
 def test_a_misspelt_option_changes_nothing(paxoskv: Call) -> None:
@@ -241,7 +258,7 @@ def test_the_option_overrules_the_environment(paxoskv: Call, cluster: LocalClust
 
 def test_json_can_be_asked_for_by_the_environment(paxoskv: Call) -> None:
     assert printed(paxoskv("get", "nowhere", PAXOSKV_JSON="1").stdout)["found"] is False
-    assert printed(paxoskv("get", "", PAXOSKV_JSON="true").stdout)["error"] == "bad-request"
+    assert printed(paxoskv("get", "", PAXOSKV_JSON="true").stdout)["error"] == "out-of-limits"
     assert printed(paxoskv("get", PAXOSKV_JSON="1").stdout)["error"] == "bad-usage"
     assert paxoskv("get", "nowhere", PAXOSKV_JSON="0").stdout == ""
 

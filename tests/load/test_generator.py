@@ -388,7 +388,7 @@ async def test_a_node_without_a_majority_is_left_out(nodes: list[FakeNode]) -> N
     nodes[0].refuse_with = errors.Unavailable.status
     async with running(plan_for(nodes, load=True, clients=1)) as generator:
         await until(lambda: generator.outcome.operations > 200)
-    assert len(nodes[1].store) == generator.plan.keys
+    assert all(b"bench/%d" % number in nodes[1].store for number in range(generator.plan.keys))
     assert generator.outcome.errors.total() < generator.outcome.operations / 4
 
 
