@@ -6,7 +6,7 @@ from typing import Final
 
 from paxoskv.core.context import EngineContext
 from paxoskv.core.limits import Capacity
-from paxoskv.core.placement import Placement
+from paxoskv.core.placement import Placement, ReplicaSet
 from paxoskv.paxos.messages import Message, Reads
 
 _NEVER: Final = float("-inf")
@@ -169,14 +169,22 @@ class Context(EngineContext[Message]):
         self._probe(peer)
         return True
 
-    def is_backlogged(self, peer: int) -> bool:
-        """What is heard from the peer, or what it hears, is old: a question that takes no disk is long unanswered.
+    def is_backlogged(self, peer: int, group: ReplicaSet) -> bool:
+        """What is heard from the peer, or what it hears, is old, and a majority of the group does better: a question
+        that takes no disk is long unanswered, while those have answered theirs at once.
 
-        If none is on its way, it is asked now.
+        Who has not been asked of late is asked now.
         """
-        self._end_probe(peer)
-        probe = self._probe(peer)
-        return probe.answered_at > self.now and probe.first_sent_at < self._lately
+        is_late, prompt = False, 1
+        for node in group.nodes:
+            if node in self.up:
+                self._end_probe(node)
+                probe = self._probe(node)
+                if node == peer:
+                    is_late = probe.answered_at > self.now and probe.first_sent_at < self._lately
+                else:
+                    prompt += probe.answered_at - probe.first_sent_at < self.patience(self.timing.resend_s) / 2
+        return is_late and prompt >= group.quorum
 
     @property
     def _lately(self) -> float:
@@ -195,9 +203,13 @@ class Context(EngineContext[Message]):
 
     def _end_probe(self, peer: int) -> None:
         probe = self._probes.get(peer)
+        if probe is None:
+            return
         # Its answer waits for no disk, so the others are given time to follow it.
-        if probe is not None and probe.answered_at < self._lately:
+        if probe.answered_at < self._lately:
             self._cleared[peer] = self._probes.pop(peer).first_sent_at
+        elif probe.answered_at > self.now and self.was_paused_since(probe.first_sent_at):
+            del self._probes[peer]
 
     def on_empty_read(self, peer: int, number: int) -> None:
         """The peer has answered a read of no key."""

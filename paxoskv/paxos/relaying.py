@@ -237,7 +237,8 @@ class Relaying:
         if is_too_late and not (is_large and context.is_under_way(holder, chain.relay_sent_at)):
             self._refused(chain, 0)
             return
-        if not is_large and waited_s > context.patience(context.timing.resend_s) and context.is_backlogged(holder):
+        is_late = waited_s > context.patience(context.timing.resend_s)
+        if is_late and not is_large and context.is_backlogged(holder, chain.group):
             self.take_over(chain)
             return
         if chain.relay_again <= context.now:

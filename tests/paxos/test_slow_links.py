@@ -23,6 +23,8 @@ class Links:
         self.megabyte_s = megabyte_s
         self.slow: dict[tuple[int, int], float] = {}
         """The same of single links, by source and target."""
+        self.way_s = 0.0
+        """How long a frame takes besides, on every link."""
         self.commit_s = commit_s
         self._committed_at: dict[int, float] = {}
         self.sent_bytes = 0
@@ -59,7 +61,8 @@ class Links:
                 self.sent_bytes += len(packet.frame)
                 begins = max(cluster.now, self._free_at.get(link, 0.0))
                 takes_s = len(packet.frame) / MEGABYTE * self.slow.get(link, self.megabyte_s)
-                self._arrives[packet] = self._free_at[link] = begins + takes_s
+                self._free_at[link] = begins + takes_s
+                self._arrives[packet] = self._free_at[link] + self.way_s
             if self._arrives[packet] <= cluster.now:
                 del self._arrives[packet]
                 cluster.deliver(packet)
@@ -280,6 +283,42 @@ def test_a_small_write_does_not_wait_for_a_holder_behind_many_small_frames(link:
     while not small.done:
         assert cluster.now < began + 0.5
         links.work({}, _STEP_S)
+
+
+def takeovers(cluster: Cluster) -> int:
+    return sum([cluster.engine(node).proposer.counters["takeovers"] for node in cluster.up])
+
+
+def test_a_holder_keeps_its_key_where_all_links_have_become_slow() -> None:
+    links = Links(0.0)
+    cluster = links.cluster
+    for node in (1, 2, 3) * 10:
+        links.work({put(b"k", 1): node})
+    links.way_s = 0.15
+    writes = {put(b"k", 1): node for node in cluster.up}
+    links.work(writes, _STEP_S)
+    while not all(write.done for write in writes):
+        links.work({Operation(operations.GET, b"other", deadline=1e9): node for node in cluster.up}, 2 * _STEP_S)
+    assert takeovers(cluster) == 0
+
+
+def test_who_did_not_run_does_not_take_its_holder_for_backlogged() -> None:
+    cluster = Cluster()
+    context = cluster.engine(1).context
+    group = context.placement.replicas(b"k")
+
+    def is_backlogged_after(*steps_s: float) -> bool:
+        """Node 3 answers at once, node 2 never."""
+        for step_s in (*steps_s, 0.0):
+            cluster.tick(step_s, 1)
+            context.advance(cluster.now)
+            found = context.is_backlogged(2, group)
+            cluster.turn(1)
+            cluster.exchange(1, 3)
+        return found
+
+    assert not is_backlogged_after(0.0, 0.3)
+    assert is_backlogged_after(0.06, 0.06)
 
 
 @pytest.mark.parametrize("is_busy", [False, True], ids=["the other holder is idle", "it sends long frames, too"])
