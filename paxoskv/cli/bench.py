@@ -194,7 +194,7 @@ def bench(
         raise click.UsageError("--op scan reads many keys, and --distribution one-key has one; take another one")
     if distribution == "latest" and op in ("incr", "rmw"):
         raise click.UsageError(f"with --distribution latest writes insert new keys, and --op {op} changes old ones")
-    if rate and rate * duration < 1:
+    if rate and rate * duration <= 1:
         raise click.UsageError(f"at --rate {rate:g} no operation is due within --duration {duration:g}; raise one")
     plan = Plan(
         endpoints=list(map(str, parse_endpoints(endpoints))),

@@ -132,7 +132,7 @@ class Lane(Call):
         elif not generator.stopping:
             refusal = errors.BY_STATUS.get(status)
             if self.home is not None and refusal is not None and refusal.retryable:
-                self.home = generator.next_node(self.target)
+                self.home = generator.next_node(self.home)
             asyncio.get_running_loop().call_later(_REFUSED_S, self._again)
 
 

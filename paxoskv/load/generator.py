@@ -18,7 +18,7 @@ from paxoskv.client.connection import UNSENT, Connection, favoured
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.linger import Linger
 from paxoskv.core import operations
-from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, Unavailable
+from paxoskv.core.errors import NotReached, OutOfLimits, PaxosKVError, Unavailable
 from paxoskv.core.operations import Argument
 from paxoskv.core.scan import next_limit, prefix_end
 from paxoskv.load.calls import Call, Lane, Loading, ScanUnderWay, Shot, error_class
@@ -80,7 +80,7 @@ class Generator:
     async def run(self, ready: Callable[[], Awaitable[None]] | None = None) -> Outcome:
         """Connect, write every key once, await `ready`, warm up, measure, and wait for what is in flight.
 
-        Raises NotReached, BadRequest for what the cluster does not take, and what a write of `load` failed with.
+        Raises NotReached, OutOfLimits for what the cluster does not take, and what a write of `load` failed with.
         """
         try:
             await self._connect()
@@ -168,11 +168,11 @@ class Generator:
         if hello is None:
             raise NotReached("; ".join(reason for reason in attempts if reason))
         if self.plan.value_size > hello.value_bytes_max:
-            raise BadRequest(
+            raise OutOfLimits(
                 f"values of {self.plan.value_size} bytes; this cluster takes {hello.value_bytes_max} at most"
             )
         if not 0 < len(self._keys.names[-1]) <= hello.key_bytes_max:
-            raise BadRequest(
+            raise OutOfLimits(
                 f"keys of {len(self._keys.names[-1])} bytes; this cluster takes {hello.key_bytes_max} at most"
             )
         self._values = [self._rng.randbytes(self.plan.value_size) for _ in range(_VALUES)]
@@ -356,10 +356,11 @@ class Generator:
         return True
 
     def _reach(self, call: Call, kind: int, target: int) -> Connection | None:
-        """The connection that an operation goes through, `target`'s where that is usable. None when there is none."""
+        """The connection that an operation goes through, `target`'s or the next usable one. None when there is none."""
         connection = self._connections[target]
         if connection is None or connection.suspect:
-            usable = [(i, other) for i, other in enumerate(self._connections) if other is not None]
+            order = [*range(target, len(self._connections)), *range(target)]
+            usable = [(i, other) for i in order if (other := self._connections[i]) is not None]
             if not usable:
                 return None
             target, connection = next((pair for pair in usable if not pair[1].suspect), usable[0])

@@ -209,7 +209,7 @@ def test_a_counter_that_cannot_be_read_is_not_called_wrong() -> None:
 @pytest.mark.parametrize(
     ("options", "code"),
     [
-        (["--value-size", "300000000"], 2),
+        (["--value-size", "300000000"], 3),
         (["--op", "incr", "--distribution", "latest"], 2),
         (["--prefix", "\udcff/", "--op", "incr", "--distribution", "one-key"], 0),
     ],
@@ -225,5 +225,5 @@ def test_what_cannot_begin_is_one_sentence(paxoskv: Call, processes: str) -> Non
     assert result.stderr == "not-reached: 127.0.0.1:1: Connection refused\n"
     assert json.loads(result.stdout)["error"] == "not-reached"
     result = paxoskv(*SHORT, "--processes", processes, "--value-size", "2000000")
-    assert result.exit_code == 2
-    assert result.stderr == "bad-request: values of 2000000 bytes; this cluster takes 1048576 at most\n"
+    assert result.exit_code == 3
+    assert result.stderr == "out-of-limits: values of 2000000 bytes; this cluster takes 1048576 at most\n"

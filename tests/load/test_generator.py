@@ -392,6 +392,14 @@ async def test_a_node_without_a_majority_is_left_out(nodes: list[FakeNode]) -> N
     assert generator.outcome.errors.total() < generator.outcome.operations / 4
 
 
+async def test_clients_stay_spread_while_all_nodes_refuse(nodes: list[FakeNode]) -> None:
+    for node in nodes:
+        node.refuse_with = errors.Unavailable.status
+    async with running(plan_for(nodes, clients=8, route="any")):
+        await until(lambda: seen(nodes) > 80)
+        assert min(len(node.seen) for node in nodes) > 20
+
+
 async def test_loading_that_fails_says_why(nodes: list[FakeNode]) -> None:
     for node in nodes:
         node.refuse_with = errors.Overloaded.status
