@@ -116,9 +116,9 @@ class Connection(asyncio.Protocol):
                 connection.close(reason)
             raise NotReached(f"{address}: {reason}") from None
         except ProtocolError as error:
-            raise NotReached(
-                f"{address}: {error}; check that this is the client port of a paxoskv node of this version"
-            ) from None
+            is_full = wire.FULL in str(error)
+            hint = "" if is_full else "; check that this is the client port of a paxoskv node of this version"
+            raise NotReached(f"{address}: {error}{hint}") from None
         except OSError as error:
             raise NotReached(f"{address}: {explain(error)}") from None
         except asyncio.CancelledError:
@@ -309,7 +309,7 @@ class Connection(asyncio.Protocol):
             if self.leaving:
                 self._leave()
         except ProtocolError as error:
-            self._reason = str(error)
+            self._reason = f"it has too many connections; {wire.FULL}" if data == wire.TOO_MANY else str(error)
             if self._transport is not None:
                 self._transport.abort()
 

@@ -37,7 +37,7 @@ _COMMAND_ARGUMENT: Final = frozenset((int, bool, type(None)))
 _ANSWERS_BYTES_MAX: Final = 512 * 1024
 # Commands of Redis begin with "*" or with something that can be typed.
 _TYPED: Final = frozenset(b"\t\r\n\v\f" + bytes(range(0x20, 0x7F)))
-# Who is one too many is told so when it says something, or after this. But so many at a time at the most.
+# Who is one too many is told so when it says something, or after this; beyond so many of them, at once.
 _REFUSAL_S: Final = 1.0
 _REFUSALS_MAX: Final = 32
 # What an argument holds besides bytes of a value, by kind.
@@ -60,10 +60,20 @@ class ClientPort(asyncio.Protocol):
         keep_alive(transport)
         self._node.silent_connections.add(self)
         if self._node.client_count > self._node.clients_max + _REFUSALS_MAX:
-            self._transport.abort()
+            self._refuse()
         elif self._is_too_many():
             # In case that it never says anything.
-            self._timer = asyncio.get_running_loop().call_later(_REFUSAL_S, self.close)
+            self._timer = asyncio.get_running_loop().call_later(_REFUSAL_S, self._refuse)
+
+    def _refuse(self, speaks_redis: bool = True) -> None:
+        """Who has said nothing is told as by Redis, which our client understands, too."""
+        transport = self._transport
+        if transport is None or transport.is_closing():
+            return
+        text = f"this node takes {self._node.clients_max} connections at once; {wire.FULL}"
+        transport.write(wire.TOO_MANY if speaks_redis else framing.pack((wire.GOODBYE, text)))
+        self._node.client_refused(text)
+        transport.close()
 
     def _is_too_many(self) -> bool:
         return self._node.client_count > self._node.clients_max
@@ -79,13 +89,7 @@ class ClientPort(asyncio.Protocol):
         assert transport is not None
         speaks_redis = data[0] in _TYPED
         if self._is_too_many():
-            text = f"this node takes {self._node.clients_max} connections at once; close some, or use another node"
-            if speaks_redis:
-                transport.write(b"-ERR max number of clients reached\r\n")
-            else:
-                transport.write(framing.pack((wire.GOODBYE, text)))
-            self._node.client_refused(text)
-            transport.close()
+            self._refuse(speaks_redis)
             return
         self._node.silent_connections.discard(self)
         self._transport = None

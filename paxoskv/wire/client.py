@@ -85,6 +85,11 @@ class Answer(Fields):
     """Until then, by the node's clock."""
 
 
+FULL: Final = "close some, or use another node"
+"""How a GOODBYE ends that is for want of room."""
+TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
+"""What a node without room for a connection says in place of any frame, where it does not know what is spoken."""
+
 _REQUESTS: Final = Decoder(tuple[int, Annotated[list[Request], Meta(max_length=REQUESTS_MAX)]])
 _ANSWERS: Final = Decoder(tuple[int, list[Answer]])
 

@@ -369,7 +369,10 @@ def test_connections_beyond_the_descriptors_are_refused_and_the_others_go_on(tmp
             with contextlib.suppress(ConnectionError):
                 line.sendall(b"PING\r\n")
                 refused += line.recv(100) == b"-ERR max number of clients reached\r\n"
-        assert refused >= 1
+        assert refused >= 150
+        refusal = pytest.raises(paxoskv.NotReached, match=r"close some, or use another node(?!; check)")
+        with refusal, paxoskv.sync.connect(f"127.0.0.1:{port}", timeout=2) as kv:
+            kv.get("k")
         assert early.incr("n") == 1
         assert early.info("clients")["connected_clients"] <= allowed
         for line in lines:
