@@ -1,7 +1,11 @@
 """How long a client is put up with that asks and does not read what it is told; whatever it speaks."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from typing import Final
+
+# Where room is short, it is taken from who has read nothing for so many looks.
+_IDLE_LOOKS_MAX: Final = 4
 
 
 class Unread:
@@ -23,6 +27,8 @@ class Unread:
         self._give_up = give_up
         self._watched = watched
         self._timer: asyncio.TimerHandle | None = None
+        self._seen_taken_bytes = 0
+        self._idle_looks = 0
 
     @property
     def waiting_bytes(self) -> int:
@@ -42,6 +48,18 @@ class Unread:
             self._timer.cancel()
             self._timer = None
 
+    def look(self) -> bool:
+        """Whether the client has taken nothing since some calls of this."""
+        taken_bytes = self._taken_bytes()
+        self._idle_looks = self._idle_looks + 1 if taken_bytes == self._seen_taken_bytes else 0
+        self._seen_taken_bytes = taken_bytes
+        return self._idle_looks >= _IDLE_LOOKS_MAX
+
+    def give_up(self) -> None:
+        """Wait for the client no longer."""
+        self.rest()
+        self._give_up()
+
     def _judge(self, taken_bytes: int) -> None:
         # A slow client goes on for ever: what counts is that it takes something.
         if self._taken_bytes() == taken_bytes:
@@ -52,3 +70,17 @@ class Unread:
 
     def _taken_bytes(self) -> int:
         return self.written_bytes - self.waiting_bytes
+
+
+def make_room(watched: Collection[Unread], bytes_max: int) -> int:
+    """To be called regularly. While so much lies here that other clients are refused, give up those who do not read,
+    the one that is owed most first. Answers how many it were."""
+    owed_bytes = sum([unread.waiting_bytes for unread in watched])
+    idle = sorted([unread for unread in watched if unread.look()], key=lambda unread: unread.waiting_bytes)
+    count = 0
+    while idle and owed_bytes >= bytes_max:
+        unread = idle.pop()
+        owed_bytes -= unread.waiting_bytes
+        unread.give_up()
+        count += 1
+    return count

@@ -21,7 +21,7 @@ from paxoskv.core.errors import ConfigurationError, ProtocolError
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import ScanOperation
-from paxoskv.net.unread import Unread
+from paxoskv.net.unread import Unread, make_room
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.redis.session import Sessions
 from paxoskv.server.acquaintances import Acquaintances, listed
@@ -453,6 +453,8 @@ class Node:
             self._tell_all()
             for link in self.links.values():
                 link.look()
+            if count := make_room(self.unread, self.options.capacity.answer_bytes):
+                self.log.warning("clients closed", count=count, reason="what they do not read leaves others no room")
             self._clocks.look(self.wall_ms(), time.monotonic())
             if self._joining and not self._scheduled:
                 self._schedule()  # It may wait for nothing but time.

@@ -13,7 +13,7 @@ import pytest
 
 from paxoskv.core import operations
 from paxoskv.core.address import Address
-from paxoskv.net.unread import Unread
+from paxoskv.net.unread import Unread, make_room
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Fetched, Proposals, Registers
@@ -467,6 +467,21 @@ async def test_a_frame_is_not_waited_for_without_end(
         await asyncio.sleep(0)
     assert line.is_aborted is (why == "the rest does not come")
     client.connection_lost(None)
+
+
+async def test_where_room_is_short_it_is_taken_from_who_is_owed_most_and_does_not_read() -> None:
+    watched: set[Unread] = set()
+    with socket.socket() as connection:
+        reading, most, little = lines = [Line(connection) for _ in range(3)]
+    for line, size in zip(lines, (3000, 2000, 1000), strict=True):
+        unread = Unread(line, 1e9, line.abort, watched)
+        unread.written_bytes = line.unread_bytes = size
+        unread.watch()
+    reading.taken_at_each_look = 1
+    assert [make_room(watched, 5000) for _ in range(6)] == [0, 0, 0, 1, 0, 0]
+    assert (reading.is_aborted, most.is_aborted, little.is_aborted) == (False, True, False)
+    for unread in list(watched):
+        unread.rest()
 
 
 async def test_a_client_that_is_slow_is_put_up_with_for_as_long_as_it_reads_something(line: Line) -> None:
