@@ -344,7 +344,8 @@ def test_a_fetch_behind_a_long_frame_is_not_waited_for_without_end(is_busy: bool
     assert get.done
 
 
-def test_a_fetch_that_takes_long_is_not_given_up_for_it() -> None:
+def a_megabyte_that_node_3_lacks() -> Links:
+    """And nobody knows that, so that it is not repaired."""
     links = Links(0.0)
     cluster = links.cluster
     cluster.submit(1, put(b"k"))
@@ -352,19 +353,19 @@ def test_a_fetch_that_takes_long_is_not_given_up_for_it() -> None:
     cluster.crash(1)
     cluster.restart(1)
     cluster.packets.clear()
+    return links
+
+
+def test_a_fetch_that_takes_long_is_not_given_up_for_it() -> None:
+    links = a_megabyte_that_node_3_lacks()
     links.megabyte_s = 5.0
     assert links.work({Operation(operations.GET, b"k", deadline=1e9): 3}) < 5.5
     assert links.sent_bytes < 2.1 * MEGABYTE, "from both who have it, at the most"
 
 
 def test_a_fetch_that_takes_long_is_not_given_up_for_a_second_holder_that_says_nothing() -> None:
-    links = Links(0.0)
+    links = a_megabyte_that_node_3_lacks()
     cluster = links.cluster
-    cluster.submit(1, put(b"k"))
-    cluster.exchange(1, 2)
-    cluster.crash(1)
-    cluster.restart(1)
-    cluster.packets.clear()
     get = Operation(operations.GET, b"k", deadline=1e9)
     cluster.submit(3, get)
     while not (fetches := [packet for packet in cluster.packets if isinstance(packet.message, Fetches)]):
