@@ -116,10 +116,10 @@ for _name, _unit, _is_relative, _since in (
     ("expireat", 1000, False, "1.2.0"),
     ("pexpireat", 1, False, "2.6.0"),
 ):
-    _what = ("in" if _is_relative else "at") + (" milliseconds" if _unit == 1 else " seconds")
-    _time = ("milliseconds" if _unit == 1 else "seconds") if _is_relative else "unix-time-" + _what.split()[1]
-    _syntax = f"key {_time} [NX|XX|GT|LT]"
-    command(_name, -3, "write fast", ONE_KEY, "generic", _since, f"Lets a key expire, {_what}.", _syntax)(
+    _units = "milliseconds" if _unit == 1 else "seconds"
+    _when = "in so many" if _is_relative else "at a Unix time in"
+    _syntax = f"key {'' if _is_relative else 'unix-time-'}{_units} [NX|XX|GT|LT]"
+    command(_name, -3, "write fast", ONE_KEY, "generic", _since, f"Lets a key expire {_when} {_units}.", _syntax)(
         _expire(_name, _unit, _is_relative)
     )
 for _name, _unit, _is_relative, _since in (
@@ -128,8 +128,9 @@ for _name, _unit, _is_relative, _since in (
     ("expiretime", 1000, False, "7.0.0"),
     ("pexpiretime", 1, False, "7.0.0"),
 ):
-    _what = ("How long" if _is_relative else "When") + (", in milliseconds" if _unit == 1 else ", in seconds")
-    command(_name, 2, "readonly fast", ONE_KEY, "generic", _since, f"{_what}, until a key expires.", "key")(
+    _units = "milliseconds" if _unit == 1 else "seconds"
+    _what = "How long a key has left to live" if _is_relative else "The Unix time at which a key expires"
+    command(_name, 2, "readonly fast", ONE_KEY, "generic", _since, f"{_what}, in {_units}.", "key")(
         _remaining(_unit, _is_relative)
     )
 
