@@ -81,7 +81,8 @@ def _real_redis(folder: Path) -> Iterator[Target]:
         port = int(probe.getsockname()[1])
     folder.mkdir()
     process = subprocess.Popen(
-        [_needed("redis-server"), "--port", str(port), "--dir", str(folder), *_APPEND_ALWAYS], stdout=subprocess.DEVNULL
+        [_needed("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--dir", str(folder), *_APPEND_ALWAYS],
+        stdout=subprocess.DEVNULL,
     )
     try:
         ends = time.monotonic() + _READY_S_MAX

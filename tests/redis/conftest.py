@@ -6,6 +6,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from typing import NoReturn
 
 import pytest
 import redis
@@ -27,18 +28,25 @@ def door(ports: list[int]) -> Iterator[redis.Redis]:
         yield client
 
 
+def _go_without(reason: str) -> NoReturn:
+    """Skip the test; on CI nothing may be passed over."""
+    if os.environ.get("CI"):
+        pytest.fail(reason)
+    pytest.skip(reason)
+
+
 @pytest.fixture(scope="session")
 def real_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     """The port of a real Redis."""
     server = shutil.which("redis-server")
     if server is None:
-        refuse = pytest.fail if os.environ.get("CI") else pytest.skip
-        refuse("redis-server is not installed, so nothing is compared with it; on Debian: apt-get install redis-server")
+        _go_without("there is no redis-server to compare with; on Debian: apt-get install redis-server")
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port = int(probe.getsockname()[1])
+    folder = tmp_path_factory.mktemp("redis")
     process = subprocess.Popen(
-        [server, "--port", str(port), "--save", "", "--dir", str(tmp_path_factory.mktemp("redis"))],
+        [server, "--bind", "127.0.0.1", "--port", str(port), "--save", "", "--dir", str(folder)],
         stdout=subprocess.DEVNULL,
     )
     try:
@@ -55,3 +63,13 @@ def real_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     finally:
         process.terminate()
         process.wait()
+
+
+@pytest.fixture(scope="session")
+def port_of_7_0(real_port: int) -> int:
+    """The port of a real Redis of the version whose answers ours are, byte by byte. Later ones differ in details."""
+    with redis.Redis(port=real_port) as client:
+        version = str(client.info("server")["redis_version"])
+    if not version.startswith("7.0."):
+        _go_without(f"answers are compared with those of Redis 7.0, as Debian 12 has it; this one is {version}")
+    return real_port

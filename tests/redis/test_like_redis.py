@@ -50,8 +50,8 @@ class Line:
 
 
 @pytest.fixture
-def both(ports: list[int], real_port: int) -> Iterator[tuple[Line, Line]]:
-    ours, theirs = Line(ports[0]), Line(real_port)
+def both(ports: list[int], port_of_7_0: int) -> Iterator[tuple[Line, Line]]:
+    ours, theirs = Line(ports[0]), Line(port_of_7_0)
     ours(b"FLUSHALL")
     theirs(b"FLUSHALL")
     yield ours, theirs
@@ -313,9 +313,9 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("what", BROKEN)
-def test_broken_bytes_are_refused_in_the_words_of_redis(ports: list[int], real_port: int, what: str) -> None:
+def test_broken_bytes_are_refused_in_the_words_of_redis(ports: list[int], port_of_7_0: int, what: str) -> None:
     answers = []
-    for port in (ports[0], real_port):
+    for port in (ports[0], port_of_7_0):
         with socket.create_connection(("127.0.0.1", port), timeout=10) as line:
             line.sendall(BROKEN[what])
             answer = b""
