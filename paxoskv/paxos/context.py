@@ -171,20 +171,20 @@ class Context(EngineContext[Message]):
 
     def is_backlogged(self, peer: int, group: ReplicaSet) -> bool:
         """What is heard from the peer, or what it hears, is old, and a majority of the group does better: a question
-        that takes no disk is long unanswered, while those have answered theirs at once.
+        that takes no disk is long unanswered, while those have answered theirs in half the time.
 
         Who has not been asked of late is asked now.
         """
-        is_late, prompt = False, 1
+        probes: dict[int, _Probe] = {}
         for node in group.nodes:
             if node in self.up:
                 self._end_probe(node)
-                probe = self._probe(node)
-                if node == peer:
-                    is_late = probe.answered_at > self.now and probe.first_sent_at < self._lately
-                else:
-                    prompt += probe.answered_at - probe.first_sent_at < self.patience(self.timing.resend_s) / 2
-        return is_late and prompt >= group.quorum
+                probes[node] = self._probe(node)
+        late = probes.pop(peer, None)
+        if late is None or late.answered_at <= self.now or late.first_sent_at >= self._lately:
+            return False
+        half_s = (self.now - late.first_sent_at) / 2
+        return 1 + sum([probe.answered_at - probe.first_sent_at < half_s for probe in probes.values()]) >= group.quorum
 
     @property
     def _lately(self) -> float:

@@ -25,6 +25,8 @@ class Links:
         """The same of single links, by source and target."""
         self.way_s = 0.0
         """How long a frame takes besides, on every link."""
+        self.far: dict[int, float] = {}
+        """And how much longer to and from single nodes."""
         self.commit_s = commit_s
         self._committed_at: dict[int, float] = {}
         self.sent_bytes = 0
@@ -62,7 +64,8 @@ class Links:
                 begins = max(cluster.now, self._free_at.get(link, 0.0))
                 takes_s = len(packet.frame) / MEGABYTE * self.slow.get(link, self.megabyte_s)
                 self._free_at[link] = begins + takes_s
-                self._arrives[packet] = self._free_at[link] + self.way_s
+                way_s = self.way_s + sum([self.far.get(node, 0.0) for node in link])
+                self._arrives[packet] = self._free_at[link] + way_s
             if self._arrives[packet] <= cluster.now:
                 del self._arrives[packet]
                 cluster.deliver(packet)
@@ -265,11 +268,16 @@ def test_a_small_write_does_not_wait_for_a_holder_behind_a_long_frame(link: tupl
         links.work({put(b"other", 1): 2} if talks else {}, _STEP_S)
 
 
-@pytest.mark.parametrize("link", [(1, 2), (2, 1)], ids=["to it", "from it"])
-def test_a_small_write_does_not_wait_for_a_holder_behind_many_small_frames(link: tuple[int, int]) -> None:
+@pytest.mark.parametrize(
+    ("link", "far_s"),
+    [((1, 2), 0.0), ((2, 1), 0.0), ((2, 1), 0.03)],
+    ids=["to it", "from it", "from it, and the third node is far"],
+)
+def test_a_small_write_does_not_wait_for_a_holder_behind_many_small_frames(link: tuple[int, int], far_s: float) -> None:
     """Something came from it all the time, so it was waited for as one whose disks are slow: for seconds."""
     links = Links(0.0)
     cluster = links.cluster
+    links.far[3] = far_s
     others = [b"other %d" % number for number in range(200)]
     links.work({put(key, 1): link[0] for key in others})
     links.work({put(b"k", 1): 1})
