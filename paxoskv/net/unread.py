@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Callable, Collection
 from typing import Final
 
+from paxoskv.net.sockets import unacknowledged_bytes
+
 # Where room is short, it is taken from who has read nothing for so many looks.
 _IDLE_LOOKS_MAX: Final = 4
 
@@ -69,16 +71,20 @@ class Unread:
             self.watch()
 
     def _taken_bytes(self) -> int:
-        return self.written_bytes - self.waiting_bytes
+        # The kernel holds megabytes, and asks for more only when a third of them is gone: seconds, for a slow reader.
+        return self.written_bytes - self.waiting_bytes - unacknowledged_bytes(self._transport)
 
 
-def make_room(watched: Collection[Unread], bytes_max: int) -> int:
-    """To be called regularly. While so much lies here that other clients are refused, give up those who do not read,
-    the one that is owed most first. Answers how many it were."""
+def make_room(watched: Collection[Unread], bytes_max: int, has_refused: bool) -> int:
+    """To be called regularly; `has_refused` says that the node was overloaded since the last call. If so, or if it owes
+    `bytes_max`, give up those who do not read until it owes half of that, the one that is owed most first. Answers how
+    many it were."""
     owed_bytes = sum([unread.waiting_bytes for unread in watched])
     idle = sorted([unread for unread in watched if unread.look()], key=lambda unread: unread.waiting_bytes)
+    if owed_bytes < bytes_max and not has_refused:
+        return 0
     count = 0
-    while idle and owed_bytes >= bytes_max:
+    while idle and owed_bytes > bytes_max // 2:
         unread = idle.pop()
         owed_bytes -= unread.waiting_bytes
         unread.give_up()

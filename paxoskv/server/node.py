@@ -159,6 +159,8 @@ class Node:
         self._tasks: set[asyncio.Task[None]] = set()
         self._refusals: dict[str, str] = {}
         self._client_refused_from = 0.0
+        self._overloaded = 0
+        """How often the engine had been, when it was last asked."""
         self._wanted: list[bytes] = []
         """Keys that storage is asked for when it has brought the last ones."""
         self._loading = False
@@ -453,11 +455,16 @@ class Node:
             self._tell_all()
             for link in self.links.values():
                 link.look()
-            if count := make_room(self.unread, self.options.capacity.answer_bytes):
-                self.log.warning("clients closed", count=count, reason="what they do not read leaves others no room")
+            self._make_room()
             self._clocks.look(self.wall_ms(), time.monotonic())
             if self._joining and not self._scheduled:
                 self._schedule()  # It may wait for nothing but time.
+
+    def _make_room(self) -> None:
+        """Take it from clients that do not read, where others lack it."""
+        before, self._overloaded = self._overloaded, self._engine.status()["engine"]["overloaded"]
+        if count := make_room(self.unread, self.options.capacity.answer_bytes, self._overloaded > before):
+            self.log.warning("clients closed", count=count, reason="what they do not read leaves others no room")
 
     def _tell_all(self) -> None:
         """What peers have to know of this node."""

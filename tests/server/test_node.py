@@ -13,6 +13,7 @@ import pytest
 
 from paxoskv.core import operations
 from paxoskv.core.address import Address
+from paxoskv.core.results import Result
 from paxoskv.net.unread import Unread, make_room
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.engine import PaxosEngine
@@ -478,10 +479,52 @@ async def test_where_room_is_short_it_is_taken_from_who_is_owed_most_and_does_no
         unread.written_bytes = line.unread_bytes = size
         unread.watch()
     reading.taken_at_each_look = 1
-    assert [make_room(watched, 5000) for _ in range(6)] == [0, 0, 0, 1, 0, 0]
+    assert [make_room(watched, 9000, False) for _ in range(6)] == [0, 0, 0, 0, 0, 0], "it has refused nobody"
+    assert [make_room(watched, 9000, True) for _ in range(2)] == [1, 0]
     assert (reading.is_aborted, most.is_aborted, little.is_aborted) == (False, True, False)
     for unread in list(watched):
         unread.rest()
+
+
+async def test_one_client_that_leaves_others_too_little_room_is_given_up(node: Node, line: Line) -> None:
+    """It was owed just less than the bound, and what others asked for was refused for a minute."""
+    unread = Unread(line, 1e9, line.abort, node.unread)
+    unread.written_bytes = line.unread_bytes = node.options.capacity.answer_bytes - 1
+    unread.watch()
+    for _ in range(10):
+        node._make_room()
+    assert not line.is_aborted
+    engine = node._engine
+    assert isinstance(engine, PaxosEngine)
+    engine.owes(line.unread_bytes)
+    for _ in range(2):
+        engine.context.answer(operations.Operation(operations.GET, b"k"), Result(operations.OK, bytes(10_000), 1))
+    node._make_room()
+    assert line.is_aborted
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="others do not say what a socket has not sent")
+async def test_who_reads_less_than_wakes_the_writer_is_not_taken_for_idle() -> None:
+    """At 500 KB a second it was disconnected as one that does not read."""
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        client.settimeout(10)
+        client.connect(server.getsockname())
+        accepted, _ = server.accept()
+        transport, _ = await asyncio.get_running_loop().connect_accepted_socket(asyncio.Protocol, accepted)
+        unread = Unread(transport, 1e9, transport.abort, set())
+        unread.written_bytes = 16 << 20
+        transport.write(bytes(unread.written_bytes))
+        looks = []
+        # The loop does not go round, so the transport is never asked for more.
+        for _ in range(10):
+            wanted = 32 * 1024
+            while wanted:
+                wanted -= len(client.recv(wanted))
+            looks.append(unread.look())
+        transport.abort()
+        await turns()
+    assert not any(looks)
 
 
 async def test_a_client_that_is_slow_is_put_up_with_for_as_long_as_it_reads_something(line: Line) -> None:
