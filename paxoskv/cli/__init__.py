@@ -1,5 +1,7 @@
 """The command line. Commands are imported when they are called, so that `paxoskv get` need not load the server."""
 
+import atexit
+import gc
 import importlib
 import itertools
 import json
@@ -83,6 +85,8 @@ class _Group(click.Group):
     def main(self, *args: Any, **options: Any) -> Any:
         """As click has it, but the exit code stands whatever becomes of the words: 1 means that nothing changed."""
         repair_standard_streams()
+        # Python's last collection, of all that was imported, takes a fifth of a short command's time.
+        atexit.register(gc.freeze)
         try:
             # What click answers here is the code of --help, --version and the like.
             options["standalone_mode"] = False
