@@ -64,9 +64,10 @@ class EngineContext(Generic[MessageT]):
                 self.in_flight_bytes -= value_bytes(None, operation.condition)
             value = result.value
             if type(value) is bytes:
+                bound = self.capacity.answer_bytes
                 if (
-                    self.owed_bytes < self.capacity.answer_bytes
-                    or (len(value) <= _SMALL_BYTES and self.owed_bytes < 2 * self.capacity.answer_bytes)
+                    self.owed_bytes < bound
+                    or self.owed_bytes + _RESERVE_SHARES * len(value) <= bound + bound // 2
                     or not _may_ask_again(operation, result)
                 ):
                     self.owed_bytes += len(value)
@@ -167,8 +168,10 @@ def _may_ask_again(operation: Operation, result: Result) -> bool:
 _UNKNOWN: Final = float("-inf")
 _NEVER: Final = float("inf")
 _ALONE_S: Final = 1.0
-# To refuse so little saves hardly anything, until there are very many.
-_SMALL_BYTES: Final = 1024
+# Beyond what clients may be owed there is half as much again, and a value may take one of so many shares of what is
+# left of that. So those who took all room leave some for smaller values than theirs (dynamic thresholds; Choudhury and
+# Hahne, IEEE/ACM Transactions on Networking 6(2), 1998).
+_RESERVE_SHARES: Final = 512
 ALONE: Final = Result(
     errors.Unavailable.status,
     b"this node is cut off from the majority; nothing was changed, ask another node",

@@ -40,7 +40,7 @@ class Capacity:
     operation_bytes: int = 256 * 1024 * 1024
     """Of the values that come with them. Past it further ones are refused, too."""
     answer_bytes: int = 256 * 1024 * 1024
-    """Of the values that clients have asked for and not taken yet. Past it further gets are refused."""
+    """Of the values that clients have asked for and not taken yet. Past it gets are refused, the largest first."""
     backlog_bytes: int = 32 * 1024 * 1024
     """Journaled and not on disk. Past it nothing more is taken: this disk hangs, not others', and memory is finite."""
     excess_bytes: int = 64 * 1024 * 1024

@@ -58,9 +58,9 @@ def test_one_value_is_taken_however_large() -> None:
 
 def test_clients_are_owed_no_more_values_than_so_much() -> None:
     """Eight thousand gets of a megabyte, all at once from one client, were as many megabytes in the node."""
-    context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(answer_bytes=10_000), 1)
+    context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(answer_bytes=1_000_000), 1)
 
-    def status(kind: int = operations.GET, reply: Any = None, size: int = 6000) -> int:
+    def status(kind: int = operations.GET, reply: Any = None, size: int = 600_000) -> int:
         operation = Operation(kind, b"k", reply=reply)
         assert context.admit(operation)
         context.answer(operation, Result(operations.OK, bytes(size), 1))
@@ -71,11 +71,26 @@ def test_clients_are_owed_no_more_values_than_so_much() -> None:
     assert status(operations.TAKE) == operations.OK, "it has happened"
     assert status(operations.RENEW) == errors.OutcomeUnknown.status, "so has this, but one value can be had without end"
     assert status(reply=Inner(lambda *_: None)) == operations.OK, "nobody has to take it"
-    assert errors.Overloaded.status in [status(size=100) for _ in range(100)], "but MGET asks for any number of those"
+    assert errors.Overloaded.status in [status(size=100) for _ in range(3000)], "but MGET asks for any number of those"
     context.end_turn(Effects())
     assert status() == operations.OK
-    context.owed_bytes = 10_000  # What was written in former turns, and is not read yet.
+    context.owed_bytes = 1_000_000  # What was written in former turns, and is not read yet.
     assert status() == errors.Overloaded.status
+
+
+@pytest.mark.parametrize("size", [1 << 20, 1 << 16, 1 << 13])
+def test_who_asks_for_less_than_those_who_have_taken_all_room_is_answered(size: int) -> None:
+    """Two clients that read megabytes slowly had every get of 4 KB refused, for as long as they read."""
+    context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(), 1)
+
+    def is_answered(value: bytes) -> bool:
+        context.answer(Operation(operations.GET, b"k"), Result(operations.OK, value, 1))
+        return context.answers.pop()[1].status == operations.OK
+
+    large = bytes(size)
+    while is_answered(large):
+        assert context.owed_bytes < 1.5 * context.capacity.answer_bytes
+    assert all([is_answered(bytes(4000)) for _ in range(500)])
 
 
 def test_who_is_cut_off_from_the_majority_refuses_after_a_while() -> None:

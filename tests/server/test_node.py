@@ -498,7 +498,7 @@ async def test_one_client_that_leaves_others_too_little_room_is_given_up(node: N
     assert isinstance(engine, PaxosEngine)
     engine.owes(line.unread_bytes)
     for _ in range(2):
-        engine.context.answer(operations.Operation(operations.GET, b"k"), Result(operations.OK, bytes(10_000), 1))
+        engine.context.answer(operations.Operation(operations.GET, b"k"), Result(operations.OK, bytes(1 << 20), 1))
     node._make_room()
     assert line.is_aborted
 
