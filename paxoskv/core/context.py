@@ -39,6 +39,8 @@ class EngineContext(Generic[MessageT]):
         """Those among them that no client waits for, and that take no room from clients."""
         self.overloaded = 0
         """How many operations were refused as too many."""
+        self.refused_values = 0
+        """Those of them whose values clients had no room for."""
         self.up: set[int] = set()
         """Peers that can be reached."""
         self._alone_since = _UNKNOWN if quorum > 1 else _NEVER
@@ -73,6 +75,7 @@ class EngineContext(Generic[MessageT]):
                     self.owed_bytes += len(value)
                 else:
                     self.overloaded += 1
+                    self.refused_values += 1
                     result = _RENEWED if operation.kind == RENEW else _OWED
             self.answers.append((operation, result))
 

@@ -8,6 +8,9 @@ from paxoskv.net.sockets import unacknowledged_bytes
 
 # Where room is short, it is taken from who has read nothing for so many looks.
 _IDLE_LOOKS_MAX: Final = 4
+# A client's kernel takes a little after the client has stopped. So patience begins anew with whatever was taken last,
+# which is found out so often within it.
+_CHECKS: Final = 30
 
 
 class Unread:
@@ -40,8 +43,7 @@ class Unread:
     def watch(self) -> None:
         """From now on the client has to take something every so often."""
         self._watched.add(self)
-        taken_bytes = self._taken_bytes()
-        self._timer = asyncio.get_running_loop().call_later(self._patience_s, self._judge, taken_bytes)
+        self._check_later(self._taken_bytes(), _CHECKS)
 
     def rest(self) -> None:
         """It has caught up, or is gone."""
@@ -62,13 +64,18 @@ class Unread:
         self.rest()
         self._give_up()
 
-    def _judge(self, taken_bytes: int) -> None:
+    def _check_later(self, taken_bytes: int, checks_left: int) -> None:
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(self._patience_s / _CHECKS, self._check, taken_bytes, checks_left)
+
+    def _check(self, former_bytes: int, checks_left: int) -> None:
         # A slow client goes on for ever: what counts is that it takes something.
-        if self._taken_bytes() == taken_bytes:
-            self._timer = None
-            self._give_up()
+        if (taken_bytes := self._taken_bytes()) != former_bytes:
+            self._check_later(taken_bytes, _CHECKS)
+        elif checks_left > 1:
+            self._check_later(taken_bytes, checks_left - 1)
         else:
-            self.watch()
+            self.give_up()
 
     def _taken_bytes(self) -> int:
         # The kernel holds megabytes, and asks for more only when a third of them is gone: seconds, for a slow reader.
@@ -76,17 +83,19 @@ class Unread:
 
 
 def make_room(watched: Collection[Unread], bytes_max: int, has_refused: bool) -> int:
-    """To be called regularly; `has_refused` says that the node was overloaded since the last call. If so, or if it owes
-    `bytes_max`, give up those who do not read until it owes half of that, the one that is owed most first. Answers how
-    many it were."""
+    """To be called regularly; `has_refused` says that a value was refused for lack of room since the last call. If so,
+    or if `bytes_max` are owed, give up those who do not read, the one that is owed most first, for as long as that
+    helps: until half of it is free, or the rest of them hold no more than an eighth. Answers how many it were."""
     owed_bytes = sum([unread.waiting_bytes for unread in watched])
     idle = sorted([unread for unread in watched if unread.look()], key=lambda unread: unread.waiting_bytes)
     if owed_bytes < bytes_max and not has_refused:
         return 0
+    idle_bytes = sum([unread.waiting_bytes for unread in idle])
+    wanted_bytes = min(owed_bytes - bytes_max // 2, idle_bytes - bytes_max // 8)
     count = 0
-    while idle and owed_bytes > bytes_max // 2:
+    while idle and wanted_bytes > 0:
         unread = idle.pop()
-        owed_bytes -= unread.waiting_bytes
+        wanted_bytes -= unread.waiting_bytes
         unread.give_up()
         count += 1
     return count

@@ -709,6 +709,7 @@ class PaxosEngine:
                 **self.counters,
                 **self.parking.counters,
                 "overloaded": self.context.overloaded,
+                "refused_values": self.context.refused_values,
                 **self.proposer.status(),
                 **self.reader.status(),
                 **self.repair.status(),

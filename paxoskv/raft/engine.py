@@ -674,6 +674,7 @@ class RaftEngine:
                 **self._counters,
                 **self.follower.counters,
                 "overloaded": self.context.overloaded,
+                "refused_values": self.context.refused_values,
                 **election.counters,
                 **self.origin.counters,
                 **self.scanner.counters,

@@ -159,8 +159,8 @@ class Node:
         self._tasks: set[asyncio.Task[None]] = set()
         self._refusals: dict[str, str] = {}
         self._client_refused_from = 0.0
-        self._overloaded = 0
-        """How often the engine had been, when it was last asked."""
+        self._refused_values = 0
+        """As the engine last counted them."""
         self._wanted: list[bytes] = []
         """Keys that storage is asked for when it has brought the last ones."""
         self._loading = False
@@ -462,8 +462,8 @@ class Node:
 
     def _make_room(self) -> None:
         """Take it from clients that do not read, where others lack it."""
-        before, self._overloaded = self._overloaded, self._engine.status()["engine"]["overloaded"]
-        if count := make_room(self.unread, self.options.capacity.answer_bytes, self._overloaded > before):
+        before, self._refused_values = self._refused_values, self._engine.status()["engine"]["refused_values"]
+        if count := make_room(self.unread, self.options.capacity.answer_bytes, self._refused_values > before):
             self.log.warning("clients closed", count=count, reason="what they do not read leaves others no room")
 
     def _tell_all(self) -> None:

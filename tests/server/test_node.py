@@ -6,7 +6,8 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -53,9 +54,9 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     await storage.close()
 
 
-async def turns() -> None:
-    """Let the event loop go round a few times."""
-    for _ in range(5):
+async def turns(count: int = 5) -> None:
+    """Let the event loop go round so many times."""
+    for _ in range(count):
         await asyncio.sleep(0)
 
 
@@ -441,10 +442,10 @@ async def test_a_client_that_reads_nothing_is_not_read_from_and_closed_after_a_w
     assert not line.is_read
     client.resume_writing()
     assert line.is_read
-    await turns()
+    await turns(100)
     assert not line.is_aborted, "it has caught up in time"
     client.pause_writing()
-    await turns()
+    await turns(100)
     assert line.is_aborted
     client.connection_lost(None)
 
@@ -491,16 +492,50 @@ async def test_one_client_that_leaves_others_too_little_room_is_given_up(node: N
     unread = Unread(line, 1e9, line.abort, node.unread)
     unread.written_bytes = line.unread_bytes = node.options.capacity.answer_bytes - 1
     unread.watch()
-    for _ in range(10):
-        node._make_room()
-    assert not line.is_aborted
     engine = node._engine
     assert isinstance(engine, PaxosEngine)
+    for _ in range(10):
+        engine.context.overloaded += 1
+        node._make_room()
+    assert not line.is_aborted, "too many operations are not its doing"
     engine.owes(line.unread_bytes)
     for _ in range(2):
         engine.context.answer(operations.Operation(operations.GET, b"k"), Result(operations.OK, bytes(1 << 20), 1))
     node._make_room()
     assert line.is_aborted
+
+
+async def test_who_pauses_and_is_owed_little_does_not_pay_for_those_who_read_slowly() -> None:
+    watched: set[Unread] = set()
+    with socket.socket() as connection:
+        reading, pausing = Line(connection), Line(connection)
+    for line, size in ((reading, 9000), (pausing, 300)):
+        unread = Unread(line, 1e9, line.abort, watched)
+        unread.written_bytes = line.unread_bytes = size
+        unread.watch()
+    reading.taken_at_each_look = 1
+    assert not any([make_room(watched, 8000, True) for _ in range(10)])
+    for unread in list(watched):
+        unread.rest()
+
+
+async def test_patience_ends_so_long_after_the_last_byte_was_taken(line: Line, monkeypatch: pytest.MonkeyPatch) -> None:
+    """What the client's kernel took in the first moment got a client that never read a second period."""
+    timers: list[tuple[float, Callable[[], None]]] = []
+    monkeypatch.setattr(
+        asyncio.get_running_loop(), "call_later", lambda delay, *call: timers.append((delay, partial(*call)))
+    )
+    unread = Unread(line, 30.0, line.abort, set())
+    unread.written_bytes = line.unread_bytes = 100_000
+    unread.watch()
+    line.unread_bytes -= 1
+    waited_s = 0.0
+    while not line.is_aborted:
+        delay_s, call = timers.pop()
+        waited_s += delay_s
+        call()
+    monkeypatch.undo()
+    assert 30 <= waited_s < 32
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="others do not say what a socket has not sent")
@@ -534,16 +569,14 @@ async def test_a_client_that_is_slow_is_put_up_with_for_as_long_as_it_reads_some
     line.write(bytes(100_000))
     line.taken_at_each_look = 1
     unread.watch()
-    for _ in range(20):
-        await turns()
+    await turns(100)
     line.taken_at_each_look = 0
-    for _ in range(20):
+    for _ in range(100):
         # As much comes on top as it has taken.
         unread.written_bytes += 1
         await asyncio.sleep(0)
     assert not given_up
-    for _ in range(20):
-        await turns()
+    await turns(100)
     assert given_up == [True]
 
 
