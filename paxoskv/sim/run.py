@@ -118,8 +118,12 @@ class Universes:
 def simulate_all(universes: Universes, seeds: Iterable[int], jobs: int = 1) -> Iterator[Report]:
     """Run universes on so many cores; reports in the order of the seeds. Raises ValueError at a seed that is none."""
     if jobs == 1:
+        thresholds = gc.get_threshold()
         _collect_seldom()
-        yield from map(universes.simulate, seeds)
+        try:
+            yield from map(universes.simulate, seeds)
+        finally:
+            gc.set_threshold(*thresholds)  # The process is the caller's.
         return
     # Spawned rather than forked, so that every universe also proves that it depends on nothing but its configuration.
     # A Ctrl-C is for this process alone, which ends the others: they are born with the signal blocked. First comes the
@@ -136,7 +140,6 @@ def simulate_all(universes: Universes, seeds: Iterable[int], jobs: int = 1) -> I
 
 def _collect_seldom() -> None:
     """A universe is garbage all at once, so looking for some after every 700 objects finds none, and takes time."""
-    gc.freeze()
     gc.set_threshold(_COLLECTED_OBJECTS)
 
 

@@ -1,5 +1,6 @@
 """Universes: the same seed is the same universe, the engine stands them, and its former bugs stay found."""
 
+import gc
 import subprocess
 import sys
 from dataclasses import replace
@@ -184,3 +185,11 @@ def test_a_fault_does_not_start_a_new_node_that_has_no_configuration_yet() -> No
     universe = Universe(replace(draw(2, "raft", 3, 60), faults=faults))
     assert universe.run().failure is None
     assert universe._members.everybody[4].disk.incarnation == 1
+
+
+def test_universes_leave_the_collector_of_their_process_as_it_was() -> None:
+    """What later tests left behind was hardly ever collected."""
+    before = gc.get_threshold(), gc.get_freeze_count()
+    list(run.simulate_all(run.Universes("paxos", None, 10), range(1)))
+    assert gc.get_threshold() == before[0]
+    assert gc.get_freeze_count() <= before[1]
