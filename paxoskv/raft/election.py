@@ -18,6 +18,8 @@ FOLLOWER: Final = "follower"
 TRYING: Final = "pre-candidate"
 CANDIDATE: Final = "candidate"
 LEADER: Final = "leader"
+# Of the shortest election time-outs; two trials at least.
+_LEFT_OUT_TIMEOUTS: Final = 4
 
 
 class Election:
@@ -41,6 +43,7 @@ class Election:
         self.heard_at = float("-inf")
         """When a leader was last heard of."""
         self._stand_at = float("-inf")
+        self._trying_since = float("-inf")
         self._excused = False
         """It has waited, since it heard of a leader, for what was said while it did not run."""
         self._voters: set[int] = set()
@@ -145,6 +148,13 @@ class Election:
         heard_at = max(self.heard_at, context.began_at) if self.bound else self.heard_at
         return self.role == LEADER or context.now < heard_at + context.timing.election_s
 
+    @property
+    def is_left_out(self) -> bool:
+        """Trial after trial has come to nothing, though trials wait for no disk: as where the others follow a leader
+        that this node cannot reach."""
+        context = self._context
+        return self.role == TRYING and context.now > self._trying_since + _LEFT_OUT_TIMEOUTS * context.timing.election_s
+
     def _stand(self) -> None:
         self.postpone()
         if not self.may_stand or self.joining or (self.bound and self._hears_leader):
@@ -153,6 +163,8 @@ class Election:
             self._campaign(by_transfer=False)
             return
         self.counters["trials"] += 1
+        if self.role != TRYING:
+            self._trying_since = self._context.now
         self._become(TRYING, self.term, 0)
         self._voters = {self._context.node}
         self._ask(self.term + 1, is_trial=True, by_transfer=False)

@@ -26,7 +26,7 @@ from paxoskv.raft.messages import (
     Rejected,
     Stored,
 )
-from paxoskv.raft.origin import BEHIND, HANGING, Origin
+from paxoskv.raft.origin import BEHIND, HANGING, LEADERLESS, Origin
 
 
 class Follower:
@@ -230,6 +230,8 @@ class Follower:
         election = self._election
         leader = election.leader
         if not leader or leader not in context.up:
+            if election.is_left_out:
+                self._origin.refuse(LEADERLESS)
             return
         origin = self._origin
         self._lag.observe(self._leader_committed, self._machine.applied, context.now)

@@ -367,6 +367,9 @@ BEHIND: Final = Result(
 HANGING: Final = Result(
     errors.Unavailable.status, b"this node's disk hangs, or is full; nothing was changed, ask another node", 0
 )
+LEADERLESS: Final = Result(
+    errors.Unavailable.status, b"this node has found no leader for a while; nothing was changed, ask another node", 0
+)
 _UNREAD: Final = Result(
     errors.Unavailable.status,
     b"this node's disk has not read the key yet; nothing was changed, ask another node",

@@ -72,6 +72,7 @@ _IGNORED: Final = frozenset(
         "_scratch",
         "_stuck_since",
         "_ticked_at",
+        "_trying_since",
         "_turn_bytes",
         "_unordered",
         "absent_at",

@@ -5,7 +5,7 @@ from harness.raft import Cluster
 
 from paxoskv.core.operations import APPEND, GET, OK, PUT, Operation
 from paxoskv.raft import messages
-from paxoskv.raft.origin import BEHIND
+from paxoskv.raft.origin import BEHIND, LEADERLESS
 
 
 def returned() -> Cluster:
@@ -64,3 +64,28 @@ def test_who_is_always_a_little_behind_forwards_at_once(steps: int) -> None:
             engine.loaded({before: disk.records[before]}, cluster.now)
             cluster.turn(3)
         assert engine.machine.applied < engine.log.committed
+
+
+def test_who_cannot_reach_the_leader_that_the_others_follow_sends_its_clients_away() -> None:
+    """Each call waited there for its deadline, for as long as that one link was cut."""
+    cluster = Cluster()
+    cluster.elect(1)
+
+    def without_the_link(seconds: float) -> None:
+        for _ in range(round(seconds / 0.05)):
+            cluster.tick(0.05)
+            while cluster.packets:
+                if {cluster.packets[0].source, cluster.packets[0].target} == {1, 3}:
+                    del cluster.packets[0]
+                else:
+                    cluster.deliver(cluster.packets[0])
+
+    early, late = (Operation(GET, b"k", deadline=1e9) for _ in range(2))
+    without_the_link(1.0)
+    cluster.submit(3, early)
+    assert cluster.result(early) is None, "an election may take so long"
+    without_the_link(2.0)
+    cluster.submit(3, late)
+    assert (cluster.leader(), cluster.result(early), cluster.result(late)) == (1, LEADERLESS, LEADERLESS)
+    cluster.settle(0.2)
+    assert cluster.run(3, Operation(PUT, b"k", b"v", deadline=1e9)).status == OK

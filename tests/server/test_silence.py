@@ -1,6 +1,7 @@
 """Peers that say nothing, while their connections stand."""
 
 import signal
+from itertools import islice, repeat
 from pathlib import Path
 
 import pytest
@@ -28,8 +29,9 @@ def test_a_node_whose_peers_are_silent_says_so_and_refuses_until_it_hears_them(t
         for number in (2, 3):
             cluster.signal(number, signal.SIGSTOP)
         try:
-            refusals = (refusal(door) for _ in range(10))
-            assert any("cut off from the majority" in text for text in refusals)
+            # Raft mode refuses for want of a leader even before it knows why.
+            refusals = (text for text in map(refusal, repeat(door)) if "found no leader" not in text)
+            assert any("cut off from the majority" in text for text in islice(refusals, 10))
             assert states() <= {"silent", "down"}
         finally:
             for number in (2, 3):
