@@ -517,11 +517,12 @@ class Node:
                 self._schedule()
         link.wake()
 
-    def peer_up(self, hello: peer.PeerHello) -> None:
-        """The link to a peer works."""
+    def met(self, hello: peer.PeerHello) -> None:
+        """The connection to a peer is made."""
         self.acquaintances.met(hello)
         self.heard_of(hello)
-        self._engine.peer_up(hello.node, hello.incarnation, self.now())
+        if self.links[hello.node].up:
+            self._engine.peer_up(hello.node, hello.incarnation, self.now())
         if not self._scheduled:
             self._schedule()
 

@@ -46,6 +46,7 @@ _PARTIAL_S: Final = 0.005
 _QUIET_LOOKS_MAX: Final = 4
 # After so many the connection is given up for a new one, which may find a way where this one is stuck.
 _SILENT_LOOKS_MAX: Final = 14
+_LONG_SILENT: Final = "nothing has come from it for long; see that it can reach this node's peer port"
 # The same where the peer says that nothing comes. Not at once: who was paused reads that of the past.
 _UNHEARD_LOOKS_MAX: Final = 3
 
@@ -92,7 +93,7 @@ class PeerLink:
                 connection.give_up("it hears nothing from this node")
                 return
         if self.quiet_looks > _SILENT_LOOKS_MAX:
-            connection.give_up("nothing has come from it for long")
+            connection.give_up(_LONG_SILENT)
         elif self.quiet_looks == _QUIET_LOOKS_MAX + 1:
             self.reason = "nothing comes from it, though the connection stands"
             self._node.log.warning("peer silent", peer=self.target.id, address=self.target.peer, reason=self.reason)
@@ -174,11 +175,8 @@ class PeerLink:
                     hello = await connection.introduced
                 self._node.acquaintances.check(hello, expected=self.target.id)
                 self._connection = connection
-                self.quiet_looks, self._unheard_looks = 0, None
                 backoff = _BACKOFF_S_MIN
-                self.reason = ""
-                self._node.log.info("peer connected", peer=hello.node, incarnation=hello.incarnation)
-                self._node.peer_up(hello)
+                self._connected(hello)
                 reason = await connection.lost
             except TimeoutError:
                 reason = f"no answer within {_CONNECT_TIMEOUT_S:.0f} s"
@@ -205,6 +203,18 @@ class PeerLink:
                 async with asyncio.timeout(backoff * random.uniform(0.5, 1.0)):
                     await self._wakeup.wait()
             backoff = min(backoff * 2, _BACKOFF_S_MAX)
+
+    def _connected(self, hello: peer.PeerHello) -> None:
+        self._unheard_looks = None
+        if self.state == "silent":
+            # That the way there works says nothing of the way back, which is another connection.
+            self.quiet_looks = _QUIET_LOOKS_MAX + 1
+            self.reason = _LONG_SILENT
+        else:
+            self.quiet_looks = 0
+            self.reason = ""
+            self._node.log.info("peer connected", peer=hello.node, incarnation=hello.incarnation)
+        self._node.met(hello)
 
     async def _connect(self) -> "_Outgoing":
         """To one of the addresses that the peer's host has. Raises OSError with the reason."""
@@ -374,6 +384,7 @@ class PeerConnection(asyncio.Protocol):
             if self._transport is not None and not self._transport.is_closing():
                 self._transport.write(peer.pack_hello(node.hello))
             node.heard_of(hello)
+            self._link.heard()
             return
         frame = peer.parse_frame(body)
         if not isinstance(frame, peer.Frame):

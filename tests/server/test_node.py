@@ -31,6 +31,7 @@ from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
+from paxoskv.wire import peer as peer_wire
 
 
 @pytest.fixture
@@ -280,6 +281,24 @@ def link_on(node: Node, line: Line) -> PeerLink:
     line.written.clear()
     line.unread_bytes = 0
     return link
+
+
+async def test_a_silent_peer_that_takes_a_new_connection_is_silent_still(node: Node, line: Line) -> None:
+    """Behind a firewall that let nothing in, a node believed in its majority anew every seven seconds."""
+    engine = node._engine
+    assert isinstance(engine, PaxosEngine)
+    hello = node.hello._replace(node=2, storage_uuid="another")
+    link = link_on(node, line)
+    link._connected(hello)
+    assert 2 in engine.context.up
+    while not line.is_aborted:
+        link.look()
+    link._connected(hello)
+    assert (link.state, engine.context.up) == ("silent", set())
+    incoming = peers.PeerConnection(node)
+    incoming.connection_made(line)
+    incoming.data_received(peer_wire.pack_hello(hello))
+    assert (link.state, engine.context.up) == ("up", {2})
 
 
 @pytest.mark.interpreted
