@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol, cast
 
 from paxoskv.core.errors import BadRequest, NotReached, ProtocolError
 from paxoskv.core.operations import GET, Argument, Expiry
+from paxoskv.net.sockets import forget_unsent, keep_alive, unacknowledged_bytes
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
@@ -66,6 +67,8 @@ class Connection(asyncio.Protocol):
         """The id of the node that takes writes with the least detour, as far as this one knows one."""
         self.on_route: Callable[[], object] | None = None
         """Called when `writes_to` has changed."""
+        self.on_heard: Callable[[], object] | None = None
+        """Called when `suspect` ends."""
         self.on_leaving: Callable[[], object] | None = None
         """Called when the node is about to stop."""
         self.on_submitted: Callable[[Connection], object] | None = None
@@ -279,12 +282,16 @@ class Connection(asyncio.Protocol):
         """Close the connection; callbacks that are left get LOST or UNSENT, and the reason."""
         if self._transport is not None:
             self._reason = reason
+            if not self._transport.is_closing() and (self.suspect or unacknowledged_bytes(self._transport)):
+                # A write that was given up must not arrive a minute later, over what was written since.
+                forget_unsent(self._transport)
             self._transport.abort()
 
     # asyncio's side.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
+        keep_alive(transport)
         self._transport.set_write_buffer_limits(high=_BUFFER_BYTES)
         self._transport.write(wire.pack_hello())
 
@@ -297,7 +304,10 @@ class Connection(asyncio.Protocol):
             self.on_room()
 
     def data_received(self, data: bytes) -> None:
-        self.suspect = self.leaving
+        if self.suspect and not self.leaving:
+            self.suspect = False
+            if self.on_heard is not None:
+                self.on_heard()
         self.heard = True
         self._heard_at = self.loop.time()
         try:

@@ -32,6 +32,7 @@ _BACKOFF_S_MAX: Final = 0.5
 # A node that let a call expire, and then says nothing for so long, gets a new connection: the old one may lead to a
 # machine that lost its power, of which TCP would never hear.
 _SILENCE_S_MAX: Final = 10.0
+_PROBE_S: Final = 0.1
 # Operations in flight on one connection past which callers wait.
 _IN_FLIGHT_MAX: Final = 8192
 _SMALL_BYTES: Final = 4096
@@ -47,6 +48,8 @@ class Hooks:
     """Whether a new connection leads to the cluster of the others."""
     connected: Callable[[], None]
     """There is a link with a connection."""
+    heard: Callable[[], None]
+    """A node that was gone, or silent, has said something."""
     route: Callable[[], None]
     """A node has said something else about where writes are best sent, or says nothing any more."""
 
@@ -140,6 +143,7 @@ class Link:
         self._attempted = asyncio.Event()
         self._waiting: collections.deque[asyncio.Future[bool]] = collections.deque()
         self._suspected_at = 0.0
+        self._probe_at = 0.0
         self._verdict: asyncio.TimerHandle | None = None
         self._write_deadlines = Deadlines()
         self._read_deadlines = Deadlines()
@@ -211,11 +215,13 @@ class Link:
                     self.connection = connection
                     connection.on_room = self._wake
                     connection.on_leaving = self.wake_all
+                    connection.on_heard = self._hooks.heard
                     connection.on_route = self._hooks.route
                     self._hooks.route()
                     self._lost.clear()
                     self._attempted.set()
                     self._hooks.connected()
+                    self._hooks.heard()
                     began = asyncio.get_running_loop().time()
                     await self._lost.wait()
                     if asyncio.get_running_loop().time() - began > _BACKOFF_S_MAX:
@@ -455,6 +461,18 @@ class Link:
             connection.probe()
             self._verdict = after(_SILENCE_S_MAX, self._judge, connection)
 
+    def holds_writes_back(self) -> bool:
+        """Whether the node is to say something first: a write that is sent into silence is in doubt, and one that is
+        not has certainly not happened. It is asked to, now and then."""
+        connection = self.connection
+        if connection is None or not connection.suspect:
+            return False
+        now = connection.loop.time()
+        if now >= self._probe_at:
+            self._probe_at = now + _PROBE_S
+            connection.probe()
+        return True
+
     def _judge(self, connection: Connection) -> None:
         self._verdict = None
         if connection.suspect:
@@ -467,15 +485,20 @@ class Link:
 
     async def status(self, seconds: float) -> dict[str, Any]:
         """What the node says of itself, or that it does not answer."""
+        asked: Connection | None = None
         try:
             async with asyncio.timeout(seconds):
                 if self.connection is None:
                     await self.first_attempt(min(seconds, CONNECT_S))
-                if self.connection is None:
+                if (asked := self.connection) is None:
                     return self._down(self.reason or "no answer")
-                return {**await self.connection.status(), "address": self.address, "up": True}
-        except (TimeoutError, PaxosKVError) as error:
-            return self._down(str(error) or f"no answer within {seconds:g} s")
+                return {**await asked.status(), "address": self.address, "up": True}
+        except TimeoutError:
+            if asked is not None:
+                self.suspect(asked)
+            return self._down(f"no answer within {seconds:g} s")
+        except PaxosKVError as error:
+            return self._down(str(error))
 
     def _down(self, reason: str) -> dict[str, Any]:
         return {"address": self.address, "up": False, "error": self._named(reason)}

@@ -1,8 +1,10 @@
 """Options of TCP that asyncio does not set, and what it does not tell."""
 
 import asyncio
+import contextlib
 import fcntl
 import socket
+import struct
 import sys
 import termios
 from typing import Final
@@ -44,6 +46,13 @@ def unacknowledged_bytes(transport: asyncio.BaseTransport) -> int:
         return int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     except OSError:
         return 0
+
+
+def forget_unsent(transport: asyncio.BaseTransport) -> None:
+    """Have the kernel drop what has not arrived when the connection is closed. Else it goes on sending that for
+    minutes, also after this process has ended."""
+    with contextlib.suppress(OSError):  # It is closed already.
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
 def give_up_soon(transport: asyncio.BaseTransport) -> None:

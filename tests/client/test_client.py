@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import math
+import socket
+import sys
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
@@ -901,6 +903,56 @@ async def test_a_node_that_stays_silent_gets_a_new_connection(pair: Pair, monkey
         await first.until(lambda: first.accepted == 2)
 
 
+async def test_who_only_asks_for_the_status_gets_a_new_connection_too(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A monitor called a node down for minutes after it was back at another address."""
+    monkeypatch.setattr(link_module, "_SILENCE_S_MAX", 0.05)
+    async with paxoskv.connect(node.address) as kv:
+        node.hang = True
+        assert not (await kv.status(timeout=0.02))[0]["up"]
+        await node.until(lambda: node.accepted == 2)
+
+
+async def test_no_write_is_sent_into_silence_though_there_is_no_other_node(node: FakeNode) -> None:
+    """While the client's own network was gone, the writes of ten seconds were all in doubt."""
+    async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
+        node.hang = True
+        with pytest.raises(paxoskv.OutcomeUnknown):
+            await kv.put("k", "v", timeout=0.05)
+        with pytest.raises(paxoskv.Unavailable, match="it says nothing, so this call was never sent"):
+            await kv.put("k", "v", timeout=0.1)
+        asked = node.statuses_seen
+        patient = asyncio.create_task(kv.incr("n"))
+        await node.until(lambda: node.statuses_seen > asked + 1)
+        assert len(node.seen) == 1
+        node.hang = False
+        assert (await patient).value == 1
+    assert node.accepted == 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it takes a kernel that holds half a megabyte for a socket")
+async def test_a_write_that_was_given_up_does_not_arrive_after_the_connection_is_closed(node: FakeNode) -> None:
+    """The kernel went on sending it: a minute later, when the network was back, it undid a newer write."""
+    async with paxoskv.connect(node.address) as kv:
+        (session,) = node.connections
+        session.pause_reading()
+        with pytest.raises(paxoskv.OutcomeUnknown):
+            await kv.put("k", bytes(512 * 1024), timeout=0.1)
+    session.resume_reading()
+    await node.until(node.is_idle)
+    assert not node.seen
+
+
+async def test_a_client_that_asks_nothing_hears_of_a_machine_that_is_gone(node: FakeNode) -> None:
+    """Else its first write after that machine's reboot would be in doubt."""
+    async with paxoskv.connect(node.address) as kv:
+        connection = kv._links[0].connection
+        assert connection is not None
+        assert connection._transport is not None
+        assert connection._transport.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+
+
 async def test_a_node_that_does_not_read_holds_up_only_what_can_still_be_given_up(node: FakeNode) -> None:
     """What never left is a definite failure; what did is not."""
     outcomes = []
@@ -1102,7 +1154,7 @@ async def test_a_node_whose_connection_had_lasted_is_sought_at_once_and_one_that
 
     monkeypatch.setattr(asyncio, "sleep", note)
     connected = asyncio.Event()
-    hooks = link_module.Hooks(admit=lambda *_: True, connected=connected.set, route=lambda: None)
+    hooks = link_module.Hooks(admit=lambda *_: True, connected=connected.set, heard=lambda: None, route=lambda: None)
     link = link_module.Link(Address("127.0.0.1", node.port), hooks, [])
     # Pauses grow while it is not to be had.
     node.instead_of_hello = b"\0\0\0\0"

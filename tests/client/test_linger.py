@@ -6,6 +6,7 @@ import selectors
 import statistics
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from client.fake_node import FakeNode
@@ -115,7 +116,7 @@ class Model:
 
 class _Transport(asyncio.Transport):
     def __init__(self, model: Model, node: int) -> None:
-        super().__init__()
+        super().__init__({"socket": Mock()})
         self._model, self._node = model, node
         self._frames = framing.FrameBuffer(1 << 20)
 
