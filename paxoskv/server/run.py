@@ -207,9 +207,10 @@ async def _listen(address: Address, factory: Callable[[], asyncio.Protocol], wha
     except OSError as error:
         # The numbers of a name's resolution are none of the system's.
         if isinstance(error, socket.gaierror):
+            wait = "start it again when a name server answers, or " if error.errno == socket.EAI_AGAIN else ""
             raise ConfigurationError(
-                f"the {what} port {address} cannot be listened on: {error.strerror}; give an address of this machine, "
-                f"in cluster.toml or with --listen-{what}"
+                f"the {what} port {address} cannot be listened on: {error.strerror}; {wait}give an address of this "
+                f"machine, in cluster.toml or with --listen-{what}"
             ) from None
         reason = os.strerror(error.errno) if error.errno else error.strerror or str(error)
         way_out = {
