@@ -98,6 +98,7 @@ class Origin:
                 "unknown_outcomes",
                 "expired_reads",
                 "refused_while_behind",
+                "refused_without_leader",
             ),
             0,
         )
@@ -279,6 +280,7 @@ class Origin:
 
     def refuse(self, result: Result) -> None:
         """Send clients to other nodes, with this result; but those whose operations are in batches have to wait."""
+        counter = "refused_without_leader" if result is LEADERLESS else "refused_while_behind"
         waiting, self._waiting = self._waiting, []
         reads, self._reads = self._reads, []
         requests, self._requests = self._requests, {}
@@ -291,7 +293,7 @@ class Origin:
         ]
         for operations_ in refused:
             for operation in operations_:
-                self.counters["refused_while_behind"] += not operation.done
+                self.counters[counter] += not operation.done
                 self._context.answer(operation, result)
 
     # Time.
