@@ -18,7 +18,7 @@ from paxoskv.client.connection import LOST, UNSENT, Connection, favoured
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.health import Health
 from paxoskv.client.linger import Linger
-from paxoskv.client.link import CONNECT_S, Hooks, Link, Read
+from paxoskv.client.link import CONNECT_S, Held, Hooks, Link, Read
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.core import operations
 from paxoskv.core.errors import (
@@ -65,9 +65,9 @@ class Client:
         self, endpoints: str | Iterable[str], *, timeout: float, prefer: str | int | None, linger: bool
     ) -> None:
         self._connected = asyncio.Event()
-        self._news = asyncio.Event()
-        """A node is back, or the client ends: no pause need go on."""
-        hooks = _hooks(self, self._connected, self._news)
+        self._held = Held()
+        """Writes that wait for a node that was silent, or gone, to say something."""
+        hooks = _hooks(self, self._connected, self._held)
         everybody: list[Health] = []
         self._links = [Link(address, hooks, everybody) for address in parse_endpoints(endpoints)]
         self._timeout = seconds_of(timeout)
@@ -77,7 +77,7 @@ class Client:
         ring = sorted(self._links, key=lambda link: (link.host, link.port))
         self._orders = [ring[home:] + ring[:home] for home in range(len(ring))]
         """Whom to ask first, and whom then, by a key's home."""
-        self._closed = False
+        self._closing = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop that it began in, and where its connections are."""
         self._process = 0
@@ -97,7 +97,7 @@ class Client:
         loop = asyncio.get_running_loop()
         if self._loop is None:
             self._loop, self._process = loop, os.getpid()
-            if not self._closed:
+            if not self._closing.is_set():
                 for link in self._links:
                     link.start()
         elif self._process != os.getpid():
@@ -144,7 +144,7 @@ class Client:
 
     def __del__(self) -> None:
         loop = getattr(self, "_loop", None)  # Not there if it was refused.
-        if loop is not None and not self._closed and not loop.is_closed() and self._process == os.getpid():
+        if loop is not None and not self._closing.is_set() and not loop.is_closed() and self._process == os.getpid():
             warnings.warn("a client of paxoskv was never closed", ResourceWarning, source=self, stacklevel=2)
             for link in self._links:
                 with contextlib.suppress(RuntimeError):  # The loop is closed by now.
@@ -161,8 +161,8 @@ class Client:
             if self._process != os.getpid():
                 return  # The connections are the parent's, which goes on with them.
             self._start()
-        self._closed = True
-        self._news.set()
+        self._closing.set()
+        self._held.release()
         self._connected.set()  # Whoever waits for a connection shall see that there will be none.
         # All at once and now, so that whoever is cancelled here leaves nothing behind.
         for link in self._links:
@@ -387,7 +387,7 @@ class Client:
         """One dictionary for each node, in the order of the endpoints; ``{"address", "up": False, "error"}`` for those
         that do not answer."""
         self._start()  # An answer does not need anybody to be up, so neither does asking.
-        if self._closed:
+        if self._closing.is_set():
             raise ClientClosed(CLOSED)
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         return await asyncio.gather(*[link.status(seconds) for link in self._links])
@@ -485,8 +485,11 @@ class Client:
                     avoid.add(link)
                 continue
             if read is None and link.holds_writes_back():
-                error = error or Unavailable(f"{link.address}: it says nothing, so this call was never sent")
-                avoid.add(link)
+                error = error or Unavailable(f"{link.address}: it had fallen silent, so this call was never sent")
+                # All others are silent, too, or gone; or they have refused, and are asked again after a pause.
+                await self._held.wait(min(left, pause) if avoid else left)
+                avoid.clear()
+                pause = min(pause * 2, _PAUSE_S_MAX)
                 continue
             if error is not None and kind != operations.GET and left < min(_ATTEMPT_S_MIN, seconds / 4):
                 # An attempt that has no time left would turn what did not happen into what may have happened.
@@ -517,18 +520,16 @@ class Client:
             avoid.add(link)
 
     def _check_open(self) -> None:
-        if self._closed:
+        if self._closing.is_set():
             raise ClientClosed(CLOSED)
         if self._conflict:
             raise BadRequest(self._conflict)
 
     async def _pause(self, seconds: float) -> None:
-        """Sleep for up to so long; not past a node's return, or the client's end."""
-        self._check_open()
-        self._news.clear()
+        """Sleep for up to so long; not past the client's end."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._rng.uniform(0.5, 1.0) * seconds):
-                await self._news.wait()
+                await self._closing.wait()
 
     def _route(self) -> None:
         """Some node has said something else about where writes are best sent, or says nothing any more."""
@@ -591,7 +592,7 @@ class Client:
         return NotReached(f"no node could be reached within {seconds:g} s: {reasons}")
 
 
-def _hooks(client: Client, connected: asyncio.Event, news: asyncio.Event) -> Hooks:
+def _hooks(client: Client, connected: asyncio.Event, held: Held) -> Hooks:
     """What its links tell a client, as long as there is one: their tasks do not keep it."""
     known = weakref.ref(client)
 
@@ -604,7 +605,7 @@ def _hooks(client: Client, connected: asyncio.Event, news: asyncio.Event) -> Hoo
         if listens is not None:
             listens._route()
 
-    return Hooks(admit, connected.set, news.set, route)
+    return Hooks(admit, connected.set, held.release, route)
 
 
 def _checked(kind: int, answer: Answered) -> Answered:

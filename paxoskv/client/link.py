@@ -121,6 +121,31 @@ class Read:
             connection.forget(identifier)
 
 
+class Held:
+    """Calls that wait, and go on together in the order in which they came. An Event takes time in proportion to all
+    that wait for each one that gives up."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[asyncio.Future[None], None] = {}
+
+    async def wait(self, seconds: float) -> None:
+        """Until `release`, for so long at most."""
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[None] = loop.create_future()
+        self._waiting[future] = None
+        timer = loop.call_later(seconds, _resolve, future, None)
+        try:
+            await future
+        finally:
+            timer.cancel()
+            del self._waiting[future]
+
+    def release(self) -> None:
+        """Let all go on."""
+        for future in self._waiting:
+            _resolve(future, None)
+
+
 class Link:
     """One node of the cluster: its connection while there is one, and the task that makes a new one when not."""
 
@@ -456,7 +481,7 @@ class Link:
         connection.suspect = True
         self.wake_all()
         loop = asyncio.get_running_loop()
-        self._suspected_at = loop.time()
+        self._suspected_at = self._probe_at = loop.time()
         if self._verdict is None:  # Else it was asked a moment ago. A node that is late needs no more work.
             connection.probe()
             self._verdict = after(_SILENCE_S_MAX, self._judge, connection)

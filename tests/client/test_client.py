@@ -920,15 +920,47 @@ async def test_no_write_is_sent_into_silence_though_there_is_no_other_node(node:
         node.hang = True
         with pytest.raises(paxoskv.OutcomeUnknown):
             await kv.put("k", "v", timeout=0.05)
-        with pytest.raises(paxoskv.Unavailable, match="it says nothing, so this call was never sent"):
+        with pytest.raises(paxoskv.Unavailable, match="so this call was never sent"):
             await kv.put("k", "v", timeout=0.1)
-        asked = node.statuses_seen
-        patient = asyncio.create_task(kv.incr("n"))
-        await node.until(lambda: node.statuses_seen > asked + 1)
+        patient = []
+        for _ in range(30):
+            patient.append(asyncio.create_task(kv.incr("n")))
+            await asyncio.sleep(0.003)
         assert len(node.seen) == 1
         node.hang = False
-        assert (await patient).value == 1
+        node.say_writes_to(0)
+        assert [(await call).value for call in patient] == list(range(1, 31)), "in the order in which they came"
     assert node.accepted == 1
+
+
+@pytest.mark.parametrize("refuses", [False, True], ids=["the only node", "the other refuses"])
+async def test_who_tries_again_and_again_with_little_time_hears_that_a_node_is_back(pair: Pair, refuses: bool) -> None:
+    """Each call failed without ever waiting, so nothing else ran any more, and the node was never heard."""
+    first, second = pair
+    second.refuse_with = errors.Unavailable.status
+    async with both(pair) if refuses else paxoskv.connect(first.address) as kv:
+        await ready(kv, 1 + refuses)
+        first.hang = True
+        with pytest.raises(paxoskv.OutcomeUnknown):
+            await kv.put("k", "v", timeout=0.05)
+        first.hang = False
+        for _ in range(1000):
+            with contextlib.suppress(paxoskv.PaxosKVError):
+                await kv.put("k", "v", timeout=0.02)
+                break
+        assert len(first.seen) > 1
+
+
+async def test_a_write_that_waits_for_a_silent_node_ends_with_the_client(node: FakeNode) -> None:
+    async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
+        node.hang = True
+        with pytest.raises(paxoskv.OutcomeUnknown):
+            await kv.put("k", "v", timeout=0.05)
+        waiting = asyncio.create_task(kv.put("k", "v"))
+        await asyncio.sleep(0)
+    async with asyncio.timeout(ENDLESS / 4):
+        with pytest.raises(paxoskv.ClientClosed):
+            await waiting
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it takes a kernel that holds half a megabyte for a socket")
