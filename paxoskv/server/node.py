@@ -508,6 +508,7 @@ class Node:
             self.spawn(self._storage.remember_peer(hello.node, hello.storage_uuid))
         link = self.links[hello.node]
         if is_new:
+            link.restarted(hello.incarnation)
             # What was received of the former one, and not handled yet, is answered to nobody.
             self._messages = [received for received in self._messages if received[0] != hello.node]
             self._engine.peer_up(hello.node, hello.incarnation, self.now())

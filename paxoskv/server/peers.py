@@ -47,6 +47,9 @@ _QUIET_LOOKS_MAX: Final = 4
 # After so many the connection is given up for a new one, which may find a way where this one is stuck.
 _SILENT_LOOKS_MAX: Final = 14
 _LONG_SILENT: Final = "nothing has come from it for long; see that it can reach this node's peer port"
+_UNACKNOWLEDGED: Final = (
+    "it takes nothing of what is sent; if that recurs while new connections succeed, see that large packets pass (MTU)"
+)
 # The same where the peer says that nothing comes. Not at once: who was paused reads that of the past.
 _UNHEARD_LOOKS_MAX: Final = 3
 
@@ -59,6 +62,10 @@ class PeerLink:
         self.target = target
         self._name = Name(target.peer.host)
         self._connection: _Outgoing | None = None
+        self._incarnation = 0
+        """Of the peer, to which the connection leads."""
+        self._dialing: asyncio.Timeout | None = None
+        """Ends the attempt to connect that is under way."""
         self._wakeup = asyncio.Event()
         self._frame_bytes_max = node.limits.frame_bytes_max
         self._header: peer.Header | None = None
@@ -162,6 +169,15 @@ class PeerLink:
         """The peer was heard of: connect now rather than when the back-off ends."""
         self._wakeup.set()
 
+    def restarted(self, incarnation: int) -> None:
+        """The peer was started anew. After a power cut TCP does not know that, nor that it may be elsewhere now: what
+        leads to its former self, or was dialed while it was gone, would keep its answers from it for seconds."""
+        if self._connection is not None:
+            if self._incarnation != incarnation:
+                self._connection.give_up("it was started again")
+        elif self._dialing is not None and not self._dialing.expired():
+            self._dialing.reschedule(0)
+
     async def run(self) -> None:
         """Keep the link up, for ever."""
         backoff = _BACKOFF_S_MIN
@@ -170,7 +186,7 @@ class PeerLink:
             reason = ""
             connection: _Outgoing | None = None
             try:
-                connection = await self._connect()
+                connection = await self._dial()
                 async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                     hello = await connection.introduced
                 self._node.acquaintances.check(hello, expected=self.target.id)
@@ -205,7 +221,7 @@ class PeerLink:
             backoff = min(backoff * 2, _BACKOFF_S_MAX)
 
     def _connected(self, hello: peer.PeerHello) -> None:
-        self._unheard_looks = None
+        self._incarnation, self._unheard_looks = hello.incarnation, None
         if self.state == "silent":
             # That the way there works says nothing of the way back, which is another connection.
             self.quiet_looks = _QUIET_LOOKS_MAX + 1
@@ -215,6 +231,19 @@ class PeerLink:
             self.reason = ""
             self._node.log.info("peer connected", peer=hello.node, incarnation=hello.incarnation)
         self._node.met(hello)
+
+    async def _dial(self) -> "_Outgoing":
+        """As `_connect`, which begins anew when the peer is `restarted`."""
+        while True:
+            dialing = self._dialing = asyncio.timeout(None)
+            try:
+                async with dialing:
+                    return await self._connect()
+            except TimeoutError:
+                if not dialing.expired():
+                    raise
+            finally:
+                self._dialing = None
 
     async def _connect(self) -> "_Outgoing":
         """To one of the addresses that the peer's host has. Raises OSError with the reason."""
@@ -300,7 +329,7 @@ class _Outgoing(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         if exc is not None:
-            self._reason = str(exc)
+            self._reason = _UNACKNOWLEDGED if isinstance(exc, TimeoutError) else str(exc)
         if not self.introduced.done():
             self.introduced.set_exception(ProtocolError(self._reason))
             self.introduced.exception()  # It may be that nobody waits for it any more.

@@ -283,6 +283,32 @@ def link_on(node: Node, line: Line) -> PeerLink:
     return link
 
 
+async def test_the_connection_to_a_peer_ends_with_its_incarnation(node: Node, line: Line) -> None:
+    """Back from a power cut at another address, a node was answered by nobody for three seconds."""
+    hello = node.hello._replace(node=2, storage_uuid="another")
+    link_on(node, line)._connected(hello)
+    node.heard_of(hello)
+    assert not line.is_aborted
+    node.heard_of(hello._replace(incarnation=hello.incarnation + 1))
+    assert line.is_aborted
+
+
+@pytest.mark.interpreted
+async def test_a_peer_that_is_back_is_dialed_anew_at_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    attempts: list[asyncio.Future[object]] = []
+
+    async def connect() -> object:
+        attempts.append(asyncio.get_running_loop().create_future())
+        return await attempts[-1]
+
+    monkeypatch.setattr(node.links[2], "_connect", connect)
+    node.spawn(node.links[2].run())
+    await turns()
+    node.heard_of(node.hello._replace(node=2, storage_uuid="another"))
+    await turns()
+    assert [attempt.cancelled() for attempt in attempts] == [True, False]
+
+
 async def test_a_silent_peer_that_takes_a_new_connection_is_silent_still(node: Node, line: Line) -> None:
     """Behind a firewall that let nothing in, a node believed in its majority anew every seven seconds."""
     engine = node._engine
