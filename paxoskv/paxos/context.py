@@ -103,6 +103,8 @@ class Context(EngineContext[Message]):
         self.joining = False
         """The own acceptor does not have all yet that a vote stands on (7): it accepts, and answers no question."""
         self._resumed_at = 0.0
+        self._majority_at = _NEVER
+        """When a majority came within reach again."""
         self._batch_number = 0
         # 24 bits of incarnation above 40 bits of counting, so that numbers of one node never repeat (B13).
         self._operation_number = incarnation << 40
@@ -217,9 +219,15 @@ class Context(EngineContext[Message]):
         if probe is not None and probe.number == number:
             probe.answered_at = min(probe.answered_at, self.now)
 
+    def peer_up(self, peer: int) -> None:
+        """It can be reached."""
+        if peer not in self.up and len(self.up) + 1 < self.quorum:
+            self._majority_at = self.now
+        super().peer_up(peer)
+
     def measured(self, sent_at: float) -> None:
-        """A quorum has answered what was sent then."""
-        if self.was_paused_since(sent_at):
+        """A quorum has answered what was sent then. How long there was none says nothing of how long rounds take."""
+        if self.was_paused_since(sent_at) or sent_at < self._majority_at:
             return
         seconds = self.now - sent_at
         self.round_s += (seconds - self.round_s) * 0.05 if self.round_s else seconds

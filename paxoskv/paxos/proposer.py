@@ -273,10 +273,16 @@ class Proposer:
         self.relaying.peer_lost(peer)
 
     def peer_returned(self, peer: int) -> None:
-        """Send it unchosen steps again, now."""
+        """Send it unchosen steps again, and ask for the promises that it has not given, now."""
+        now = self._context.now
         for batch in self._batches.values():
             if not batch.acks >> peer & 1 and batch.unsent is None:
-                batch.wake = self._context.now
+                batch.wake = now
+                if batch.solo_prepares is not None:
+                    batch.solo_prepares.wake = now
+        for chain in self.chains.values():
+            if chain.phase == PREPARING and not chain.promises >> peer & 1:
+                chain.wake = now
 
     # The life of a chain.
 

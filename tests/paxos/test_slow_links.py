@@ -408,3 +408,35 @@ def test_a_replica_behind_a_long_frame_does_not_keep_another_from_being_repaired
     assert cluster.engine(4).acceptor.read([b"k"]) == cluster.engine(1).acceptor.read([b"k"])
     links.work({}, 30.0)
     assert not cluster.engine(1).proposer.waiting, "batches are kept for as long as the frame takes"
+
+
+def after_an_outage(cluster: Cluster, seconds: float, *asked: Operation) -> float:
+    """Node 1 is asked just before it is cut off for so long. How long it takes to answer once it is back."""
+    cluster.submit(1, *asked)
+    for peer in (2, 3):
+        cluster.cut(1, peer)
+    for _ in range(round(seconds / _STEP_S)):
+        cluster.tick(_STEP_S)
+        cluster.exchange(1)
+    began = cluster.now
+    for peer in (2, 3):
+        cluster.connect(1, peer)
+    while not all([operation.done for operation in asked]):
+        cluster.tick(_STEP_S)
+        cluster.exchange(1, 2, 3)
+    return cluster.now - began
+
+
+def test_an_outage_is_not_taken_for_a_round() -> None:
+    """A quiet node waited four times as long as the outage had been for whatever was lost next: for twelve seconds."""
+    cluster = Cluster()
+    cluster.run(1, put(b"k", 1))
+    after_an_outage(cluster, 4.0, put(b"k", 1))
+    assert cluster.engine(1).context.round_s < 0.1
+
+
+@pytest.mark.parametrize("seconds", [0.02, 0.9], ids=["it has no chain yet", "it has been asked again"])
+def test_a_prepare_that_an_outage_has_lost_goes_again_when_that_ends(seconds: float) -> None:
+    cluster = Cluster()
+    cluster.run(2, put(b"k", 1))
+    assert after_an_outage(cluster, seconds, put(b"k", 1)) < 0.05
