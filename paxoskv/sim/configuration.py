@@ -146,6 +146,8 @@ class Configuration:
     """Operations that a node takes at a time,"""
     crowd: int
     """and with more than how many it is crowded."""
+    answer_bytes: int
+    """Of the values that a node answers in one turn; past it reads are refused."""
     backlog_bytes: int
     """Of rows that wait for a node's disk; past it the node takes no more from others."""
     parked_messages: int
@@ -176,6 +178,7 @@ class Configuration:
         return Capacity(
             operations=self.in_flight,
             crowd=self.crowd,
+            answer_bytes=self.answer_bytes,
             backlog_bytes=self.backlog_bytes,
             excess_bytes=self.backlog_bytes // 16,
             window_bytes=self.backlog_bytes // 16,
@@ -308,6 +311,7 @@ def draw_swarm(
     if rng.random() < _SWARM_SHARE:
         found += _draw_power_cuts(rng, configuration)
     configuration = perhaps(wire=replace(configuration.wire, trickles=True))
+    configuration = perhaps(answer_bytes=1)
     return replace(configuration, faults=found)
 
 
@@ -380,6 +384,7 @@ def _draw_capacity(seed: int, mode: str) -> dict[str, int]:
         "scanners": rng.choice((0, 0, 0, 1, 2)),
         "page_bytes": rng.choice((usual.page_bytes, 200, 1)),
         "in_flight": rng.choice((*[usual.operations] * 7, 4)),
+        "answer_bytes": usual.answer_bytes,
         "backlog_bytes": rng.choice((*[usual.backlog_bytes] * 5, _LITTLE_BACKLOG_BYTES[mode])),
         "parked_messages": rng.choice((*[usual.parked_messages] * 5, 1)),
         "repairs": rng.choice((*[usual.repairs] * 5, 1)),
