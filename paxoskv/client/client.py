@@ -66,7 +66,7 @@ class Client:
     ) -> None:
         self._connected = asyncio.Event()
         self._held = Held()
-        """Writes that wait for a node that was silent, or gone, to say something."""
+        """Calls that no node takes at the moment."""
         hooks = _hooks(self, self._connected, self._held)
         everybody: list[Health] = []
         self._links = [Link(address, hooks, everybody) for address in parse_endpoints(endpoints)]
@@ -77,7 +77,7 @@ class Client:
         ring = sorted(self._links, key=lambda link: (link.host, link.port))
         self._orders = [ring[home:] + ring[:home] for home in range(len(ring))]
         """Whom to ask first, and whom then, by a key's home."""
-        self._closing = asyncio.Event()
+        self._closed = False
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop that it began in, and where its connections are."""
         self._process = 0
@@ -97,7 +97,7 @@ class Client:
         loop = asyncio.get_running_loop()
         if self._loop is None:
             self._loop, self._process = loop, os.getpid()
-            if not self._closing.is_set():
+            if not self._closed:
                 for link in self._links:
                     link.start()
         elif self._process != os.getpid():
@@ -144,7 +144,7 @@ class Client:
 
     def __del__(self) -> None:
         loop = getattr(self, "_loop", None)  # Not there if it was refused.
-        if loop is not None and not self._closing.is_set() and not loop.is_closed() and self._process == os.getpid():
+        if loop is not None and not self._closed and not loop.is_closed() and self._process == os.getpid():
             warnings.warn("a client of paxoskv was never closed", ResourceWarning, source=self, stacklevel=2)
             for link in self._links:
                 with contextlib.suppress(RuntimeError):  # The loop is closed by now.
@@ -161,7 +161,7 @@ class Client:
             if self._process != os.getpid():
                 return  # The connections are the parent's, which goes on with them.
             self._start()
-        self._closing.set()
+        self._closed = True
         self._held.release()
         self._connected.set()  # Whoever waits for a connection shall see that there will be none.
         # All at once and now, so that whoever is cancelled here leaves nothing behind.
@@ -387,7 +387,7 @@ class Client:
         """One dictionary for each node, in the order of the endpoints; ``{"address", "up": False, "error"}`` for those
         that do not answer."""
         self._start()  # An answer does not need anybody to be up, so neither does asking.
-        if self._closing.is_set():
+        if self._closed:
             raise ClientClosed(CLOSED)
         seconds = self._timeout if timeout is None else seconds_of(timeout)
         return await asyncio.gather(*[link.status(seconds) for link in self._links])
@@ -484,10 +484,11 @@ class Client:
                     error = failure
                     avoid.add(link)
                 continue
-            if read is None and link.holds_writes_back():
+            if read is None and not link.usable:
+                # A write that is sent into silence is in doubt, and one that is not has certainly not happened.
                 error = error or Unavailable(f"{link.address}: it had fallen silent, so this call was never sent")
                 # All others are silent, too, or gone; or they have refused, and are asked again after a pause.
-                await self._held.wait(min(left, pause) if avoid else left)
+                await self._held.wait(min(left, pause) if avoid else left, self._links)
                 avoid.clear()
                 pause = min(pause * 2, _PAUSE_S_MAX)
                 continue
@@ -520,16 +521,15 @@ class Client:
             avoid.add(link)
 
     def _check_open(self) -> None:
-        if self._closing.is_set():
+        if self._closed:
             raise ClientClosed(CLOSED)
         if self._conflict:
             raise BadRequest(self._conflict)
 
     async def _pause(self, seconds: float) -> None:
-        """Sleep for up to so long; not past the client's end."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._rng.uniform(0.5, 1.0) * seconds):
-                await self._closing.wait()
+        """Sleep for up to so long; not past a node's return, or the client's end."""
+        self._check_open()
+        await self._held.wait(self._rng.uniform(0.5, 1.0) * seconds, self._links)
 
     def _route(self) -> None:
         """Some node has said something else about where writes are best sent, or says nothing any more."""

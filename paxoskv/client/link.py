@@ -122,23 +122,37 @@ class Read:
 
 
 class Held:
-    """Calls that wait, and go on together in the order in which they came. An Event takes time in proportion to all
-    that wait for each one that gives up."""
+    """Calls that wait for a node to come back, and go on together in the order in which they came.
+
+    Not an Event, which takes time in proportion to all that wait for each one that gives up.
+    """
 
     def __init__(self) -> None:
         self._waiting: dict[asyncio.Future[None], None] = {}
+        self._probing: asyncio.TimerHandle | None = None
 
-    async def wait(self, seconds: float) -> None:
-        """Until `release`, for so long at most."""
+    async def wait(self, seconds: float, links: list[Link]) -> None:
+        """Until `release`, for so long at most. Those of `links` that are silent are asked to speak meanwhile."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         self._waiting[future] = None
+        if self._probing is None:
+            self._probe(links)
         timer = loop.call_later(seconds, _resolve, future, None)
         try:
             await future
         finally:
             timer.cancel()
             del self._waiting[future]
+            if not self._waiting and self._probing is not None:
+                self._probing.cancel()
+                self._probing = None
+
+    def _probe(self, links: list[Link]) -> None:
+        # Again and again, since a machine that was reset says so only when something is sent to it.
+        for link in links:
+            link.probe_if_silent()
+        self._probing = asyncio.get_running_loop().call_later(2 * _PROBE_S, self._probe, links)
 
     def release(self) -> None:
         """Let all go on."""
@@ -486,17 +500,12 @@ class Link:
             connection.probe()
             self._verdict = after(_SILENCE_S_MAX, self._judge, connection)
 
-    def holds_writes_back(self) -> bool:
-        """Whether the node is to say something first: a write that is sent into silence is in doubt, and one that is
-        not has certainly not happened. It is asked to, now and then."""
+    def probe_if_silent(self) -> None:
+        """Ask a node that is suspected to say something, unless this has done so a moment ago."""
         connection = self.connection
-        if connection is None or not connection.suspect:
-            return False
-        now = connection.loop.time()
-        if now >= self._probe_at:
+        if connection is not None and connection.suspect and (now := connection.loop.time()) >= self._probe_at:
             self._probe_at = now + _PROBE_S
             connection.probe()
-        return True
 
     def _judge(self, connection: Connection) -> None:
         self._verdict = None

@@ -951,6 +951,22 @@ async def test_who_tries_again_and_again_with_little_time_hears_that_a_node_is_b
         assert len(first.seen) > 1
 
 
+async def test_all_silent_nodes_are_asked_for_a_sign_of_life_for_as_long_as_a_write_waits(pair: Pair) -> None:
+    """Nothing else finds out that a machine was reset, or that the node which was not picked is well."""
+    first, second = pair
+    async with both(pair) as kv:
+        await ready(kv, 2)
+        first.hang = second.hang = True
+        await kv.status(timeout=0.02)
+        asked = min(first.statuses_seen, second.statuses_seen)
+        waiting = asyncio.create_task(kv.put("k", "v"))
+        for node in pair:
+            await node.until(lambda node=node: node.statuses_seen > asked + 3)
+        second.hang = False
+        await waiting
+    assert (len(first.seen), len(second.seen), first.accepted, second.accepted) == (0, 1, 1, 1)
+
+
 async def test_a_write_that_waits_for_a_silent_node_ends_with_the_client(node: FakeNode) -> None:
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         node.hang = True
