@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, cast
 
 from paxoskv.core.errors import BadRequest, NotReached, ProtocolError
 from paxoskv.core.operations import GET, Argument, Expiry
-from paxoskv.net.sockets import forget_unsent, keep_alive, unacknowledged_bytes
+from paxoskv.net.sockets import forget_unsent, keep_alive
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
@@ -89,6 +89,8 @@ class Connection(asyncio.Protocol):
         self._requests: list[wire.Request] = []
         self._requests_bytes = 0
         self._flushing = False
+        self._has_given_up = False
+        """Some operation was forgotten before its answer."""
         self._waiting_since = 0.0
         """When the first of those requests was submitted."""
         self._asked: dict[int, asyncio.Future[Any]] = {}
@@ -207,6 +209,8 @@ class Connection(asyncio.Protocol):
         """Drop the callback of an operation whose answer is not waited for any more."""
         if self.in_flight.pop(identifier, None) is None:
             self._scans.pop(identifier, None)
+        else:
+            self._has_given_up = True
 
     def hold(self) -> None:
         """Write nothing yet, and call `on_submitted` again when there is more."""
@@ -282,7 +286,7 @@ class Connection(asyncio.Protocol):
         """Close the connection; callbacks that are left get LOST or UNSENT, and the reason."""
         if self._transport is not None:
             self._reason = reason
-            if not self._transport.is_closing() and (self.suspect or unacknowledged_bytes(self._transport)):
+            if not self._transport.is_closing() and (self.in_flight or self._has_given_up):
                 # A write that was given up must not arrive a minute later, over what was written since.
                 forget_unsent(self._transport)
             self._transport.abort()

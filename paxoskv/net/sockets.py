@@ -1,12 +1,9 @@
-"""Options of TCP that asyncio does not set, and what it does not tell."""
+"""Options of TCP that asyncio does not set."""
 
 import asyncio
 import contextlib
-import fcntl
 import socket
 import struct
-import sys
-import termios
 from typing import Final
 
 # After so long without a word TCP asks whether the other end is there, so often, so far apart.
@@ -34,18 +31,6 @@ def keep_little(transport: asyncio.BaseTransport) -> None:
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         connection = transport.get_extra_info("socket")
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT_BYTES)
-
-
-def unacknowledged_bytes(transport: asyncio.BaseTransport) -> int:
-    """What the kernel has taken, and the other end has not; 0 where it does not say, or the connection is closed."""
-    descriptor = transport.get_extra_info("socket").fileno()
-    if descriptor < 0:
-        return 0
-    try:
-        # On a socket Linux calls it SIOCOUTQ.
-        return int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
-    except OSError:
-        return 0
 
 
 def forget_unsent(transport: asyncio.BaseTransport) -> None:

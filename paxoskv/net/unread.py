@@ -1,10 +1,11 @@
 """How long a client is put up with that asks and does not read what it is told; whatever it speaks."""
 
 import asyncio
+import fcntl
+import sys
+import termios
 from collections.abc import Callable, Collection
 from typing import Final
-
-from paxoskv.net.sockets import unacknowledged_bytes
 
 # Where room is short, it is taken from who has read nothing for so many looks.
 _IDLE_LOOKS_MAX: Final = 4
@@ -79,7 +80,19 @@ class Unread:
 
     def _taken_bytes(self) -> int:
         # The kernel holds megabytes, and asks for more only when a third of them is gone: seconds, for a slow reader.
-        return self.written_bytes - self.waiting_bytes - unacknowledged_bytes(self._transport)
+        return self.written_bytes - self.waiting_bytes - _unacknowledged_bytes(self._transport)
+
+
+def _unacknowledged_bytes(transport: asyncio.BaseTransport) -> int:
+    """What the kernel has taken, and the other end has not; 0 where it does not say, or the connection is closed."""
+    descriptor = transport.get_extra_info("socket").fileno()
+    if descriptor < 0:
+        return 0
+    try:
+        # On a socket Linux calls it SIOCOUTQ.
+        return int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    except OSError:
+        return 0
 
 
 def make_room(watched: Collection[Unread], bytes_max: int, has_refused: bool) -> int:
