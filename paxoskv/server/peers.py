@@ -46,12 +46,12 @@ _PARTIAL_S: Final = 0.005
 _QUIET_LOOKS_MAX: Final = 4
 # After so many the connection is given up for a new one, which may find a way where this one is stuck.
 _SILENT_LOOKS_MAX: Final = 14
+# The same where the peer says that nothing comes. Not at once: who was paused reads that of the past.
+_UNHEARD_LOOKS_MAX: Final = 3
 _LONG_SILENT: Final = "nothing has come from it for long; see that it can reach this node's peer port"
 _UNACKNOWLEDGED: Final = (
     "it takes nothing of what is sent; if that recurs while new connections succeed, see that large packets pass (MTU)"
 )
-# The same where the peer says that nothing comes. Not at once: who was paused reads that of the past.
-_UNHEARD_LOOKS_MAX: Final = 3
 
 
 class PeerLink:
