@@ -500,7 +500,7 @@ class Client:
                 # It can be asked of another node when one does not answer; a write that was sent cannot.
                 answer = await link.read(key, _patience(left), left, read)
             else:
-                answer = await link.exchange(kind, key, argument, condition, left, expiry, lifetime_ms)
+                answer = await link.exchange(kind, key, argument, condition, left, seconds, expiry, lifetime_ms)
             if 0 <= answer[0] < operations.CONDITION_FAILED:
                 return _checked(kind, answer)
             status, value, version = answer[:3]

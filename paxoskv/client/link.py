@@ -368,10 +368,12 @@ class Link:
         argument: Argument,
         condition: Argument,
         seconds: float,
-        expiry: Expiry = None,
-        lifetime_ms: int | None = None,
+        timeout: float,
+        expiry: Expiry,
+        lifetime_ms: int | None,
     ) -> Answered:
-        """Send one operation, and wait so long for its answer; LOST as status when none came."""
+        """Send one operation, and wait for the `seconds` that are left of the call's `timeout`; LOST as status when no
+        answer came."""
         connection = self.connection
         assert connection is not None
         loop = connection.loop
@@ -388,7 +390,7 @@ class Link:
         def expired() -> None:
             if not future.done():
                 self.suspect(connection)
-                future.set_result((LOST, b"no answer within %.3g s" % seconds, 0))
+                future.set_result((LOST, b"no answer within %g s" % timeout, 0))
 
         timeout_ms = node_timeout_ms(seconds)
         identifier = connection.submit(kind, key, argument, condition, timeout_ms, answered, expiry, lifetime_ms)

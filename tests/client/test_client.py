@@ -776,18 +776,37 @@ def test_whatever_nodes_do_a_write_happens_at_most_once_and_its_error_tells_the_
 # Time.
 
 
-async def test_a_call_has_a_timeout_of_its_own_and_the_node_gives_up_before_the_caller(node: FakeNode) -> None:
+async def test_a_call_has_a_timeout_of_its_own_and_the_node_gives_up_before_the_caller(
+    node: FakeNode, clock: Clock
+) -> None:
     """So that its answer, which knows more than silence does, comes in time."""
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         await kv.put("k", "v")
         await kv.put("k", "v", timeout=2.0)
-        node.hang = True
-        with pytest.raises(paxoskv.OutcomeUnknown, match=r"no answer within 0\.05"):
-            await kv.put("k", "v", timeout=0.05)
+        await kv.put("k", "v", timeout=0.05)
     timeouts_ms = [request.timeout_ms for request in node.seen]
     assert 50_000 < timeouts_ms[0] < 60_000
     assert 1_500 < timeouts_ms[1] < 2_000
     assert 1 <= timeouts_ms[2] < 50
+
+
+async def test_a_write_without_an_answer_names_the_timeout_that_its_caller_gave(pair: Pair, clock: Clock) -> None:
+    """It named what was left of it: "no answer within 0.0498 s"."""
+
+    def refuse(identifier: int) -> tuple[Any, ...]:
+        clock.now += 0.3
+        return identifier, errors.Overloaded.status, b"because the test says so", 0
+
+    first, second = pair
+    first.answer_as = refuse
+    async with both(pair) as kv:
+        await ready(kv, 2)
+        second.hang = True
+        write = asyncio.create_task(kv.put("k", "v", timeout=2))
+        await second.until(lambda: bool(second.seen))
+        clock.now += 1.8
+        with pytest.raises(paxoskv.OutcomeUnknown, match=f"{second.address}: no answer within 2 s, after the put"):
+            await write
 
 
 def stop_and_go_on(clock: Clock, monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
