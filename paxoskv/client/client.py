@@ -58,7 +58,7 @@ class Client:
 
     Errors are subclasses of `PaxosKVError`; `error.definite` says whether the operation certainly did not happen. Only
     what is definite is retried, and reads. A call that is cancelled is not taken back: what was asked for most likely
-    happens.
+    happens. Calls that are under way at the same time take effect in any order; await one to have it before another.
     """
 
     def __init__(
@@ -67,7 +67,9 @@ class Client:
         self._connected = asyncio.Event()
         self._held = Held()
         """Calls that no node takes at the moment."""
-        hooks = _hooks(self, self._connected, self._held)
+        self._paused = Held()
+        """Calls that all nodes have refused. That one of those speaks is no reason to ask it again any sooner."""
+        hooks = _hooks(self, self._connected, self._held, self._paused)
         everybody: list[Health] = []
         self._links = [Link(address, hooks, everybody) for address in parse_endpoints(endpoints)]
         self._timeout = seconds_of(timeout)
@@ -163,6 +165,7 @@ class Client:
             self._start()
         self._closed = True
         self._held.release()
+        self._paused.release()
         self._connected.set()  # Whoever waits for a connection shall see that there will be none.
         # All at once and now, so that whoever is cancelled here leaves nothing behind.
         for link in self._links:
@@ -443,6 +446,8 @@ class Client:
         """Those of them that may answer a get yet."""
         pause = _PAUSE_S_MIN
         error: PaxosKVError | None = None
+        held: PaxosKVError | None = None
+        """The error, as long as it says no more than that the call was held."""
         while True:
             self._check_open()
             link = self._pick(key, avoid, kind)
@@ -471,26 +476,27 @@ class Client:
                     await self._pause(pause)
                     pause = min(pause * 2, _PAUSE_S_MAX)
                     continue
-                await self._wait_for_link(deadline, seconds, error)
+                await self._wait_for_link(deadline, seconds, None if error is held else error)
                 continue
             link.check(key, argument, condition)
             left = deadline - loop.time()
             if left <= 0:
                 raise error or Unavailable(f"not sent within {seconds:g} s, so it did not happen")
+            if read is None and link.is_silent:
+                # A write that is sent into silence is in doubt, and one that is not has certainly not happened.
+                if error is None:
+                    error = held = Unavailable(f"{link.address}: it had fallen silent, so this call was never sent")
+                # All others are silent, too, or gone; or they have refused, and are asked again after a pause.
+                await self._held.wait(min(left, pause) if avoid else left, self._links)
+                avoid.clear()
+                pause = min(pause * 2, _PAUSE_S_MAX)
+                continue
             if not link.has_room:
                 try:
                     await link.wait_for_room(_patience(left))
                 except Unavailable as failure:
                     error = failure
                     avoid.add(link)
-                continue
-            if read is None and not link.usable:
-                # A write that is sent into silence is in doubt, and one that is not has certainly not happened.
-                error = error or Unavailable(f"{link.address}: it had fallen silent, so this call was never sent")
-                # All others are silent, too, or gone; or they have refused, and are asked again after a pause.
-                await self._held.wait(min(left, pause) if avoid else left, self._links)
-                avoid.clear()
-                pause = min(pause * 2, _PAUSE_S_MAX)
                 continue
             if error is not None and kind != operations.GET and left < min(_ATTEMPT_S_MIN, seconds / 4):
                 # An attempt that has no time left would turn what did not happen into what may have happened.
@@ -529,7 +535,7 @@ class Client:
     async def _pause(self, seconds: float) -> None:
         """Sleep for up to so long; not past a node's return, or the client's end."""
         self._check_open()
-        await self._held.wait(self._rng.uniform(0.5, 1.0) * seconds, self._links)
+        await self._paused.wait(self._rng.uniform(0.5, 1.0) * seconds, self._links)
 
     def _route(self) -> None:
         """Some node has said something else about where writes are best sent, or says nothing any more."""
@@ -592,7 +598,7 @@ class Client:
         return NotReached(f"no node could be reached within {seconds:g} s: {reasons}")
 
 
-def _hooks(client: Client, connected: asyncio.Event, held: Held) -> Hooks:
+def _hooks(client: Client, connected: asyncio.Event, held: Held, paused: Held) -> Hooks:
     """What its links tell a client, as long as there is one: their tasks do not keep it."""
     known = weakref.ref(client)
 
@@ -605,7 +611,11 @@ def _hooks(client: Client, connected: asyncio.Event, held: Held) -> Hooks:
         if listens is not None:
             listens._route()
 
-    return Hooks(admit, connected.set, held.release, route)
+    def on_connected() -> None:
+        connected.set()
+        paused.release()
+
+    return Hooks(admit, on_connected, held.release, route)
 
 
 def _checked(kind: int, answer: Answered) -> Answered:

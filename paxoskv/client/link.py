@@ -136,8 +136,10 @@ class Held:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         self._waiting[future] = None
+        for link in links:
+            link.probe_if_silent()
         if self._probing is None:
-            self._probe(links)
+            self._probing = loop.call_later(2 * _PROBE_S, self._probe, links)
         timer = loop.call_later(seconds, _resolve, future, None)
         try:
             await future
@@ -194,6 +196,11 @@ class Link:
     def usable(self) -> bool:
         """Connected, and not known to be hanging."""
         return self.connection is not None and not self.connection.suspect
+
+    @property
+    def is_silent(self) -> bool:
+        """Connected and suspected, though it has not said that it stops."""
+        return self.connection is not None and self.connection.suspect and not self.connection.leaving
 
     @property
     def has_room(self) -> bool:
@@ -390,7 +397,7 @@ class Link:
         def expired() -> None:
             if not future.done():
                 self.suspect(connection)
-                future.set_result((LOST, b"no answer within %g s" % timeout, 0))
+                future.set_result((LOST, b"the call's %g s ended with no answer" % timeout, 0))
 
         timeout_ms = node_timeout_ms(seconds)
         identifier = connection.submit(kind, key, argument, condition, timeout_ms, answered, expiry, lifetime_ms)

@@ -17,6 +17,7 @@ import paxoskv
 from paxoskv.client import link as link_module
 from paxoskv.core import errors, operations
 from paxoskv.core.address import Address
+from paxoskv.core.placement import home_index
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
@@ -805,7 +806,7 @@ async def test_a_write_without_an_answer_names_the_timeout_that_its_caller_gave(
         write = asyncio.create_task(kv.put("k", "v", timeout=2))
         await second.until(lambda: bool(second.seen))
         clock.now += 1.8
-        with pytest.raises(paxoskv.OutcomeUnknown, match=f"{second.address}: no answer within 2 s, after the put"):
+        with pytest.raises(paxoskv.OutcomeUnknown, match=f"{second.address}: the call's 2 s ended with no"):
             await write
 
 
@@ -984,6 +985,94 @@ async def test_all_silent_nodes_are_asked_for_a_sign_of_life_for_as_long_as_a_wr
         second.hang = False
         await waiting
     assert (len(first.seen), len(second.seen), first.accepted, second.accepted) == (0, 1, 1, 1)
+
+
+async def turns() -> None:
+    """Enough of them for whatever needs no time to go to a node and back."""
+    for _ in range(100):
+        await asyncio.sleep(0)
+
+
+async def fall_silent(kv: paxoskv.Client, clock: Clock, *nodes: FakeNode) -> None:
+    """Have these nodes say nothing any more, and the client know it."""
+    for node in nodes:
+        node.hang = True
+    status = asyncio.create_task(kv.status(timeout=1))
+    await turns()
+    clock.now += 1.1
+    await status
+    await turns()
+
+
+async def test_a_node_that_is_late_now_and_then_does_not_end_the_pause_after_refusals(
+    node: FakeNode, clock: Clock
+) -> None:
+    """An overloaded cluster is late, too, and was asked five times as often for it."""
+    node.refuse_with = errors.Overloaded.status
+    async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
+        refused = asyncio.create_task(kv.put("k", "v"))
+        await node.until(lambda: bool(node.seen))
+        await turns()
+        (link,) = kv._links
+        assert link.connection is not None
+        link.suspect(link.connection)
+        await node.until(lambda: node.statuses_seen == 1)
+        await turns()
+        assert link.usable
+        assert len(node.seen) == 1
+        node.refuse_with = None
+        clock.now += 1
+        await refused
+
+
+async def test_each_write_that_is_held_has_the_silent_nodes_asked_unless_they_just_were(
+    node: FakeNode, clock: Clock
+) -> None:
+    """One with little time failed beside a healthy node, since another one's next probe was not due."""
+    async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
+        await fall_silent(kv, clock, node)
+        first = asyncio.create_task(kv.put("k", "v"))
+        await turns()
+        node.hang = False
+        clock.now += 0.15
+        second = asyncio.create_task(kv.put("k", "v"))
+        await turns()
+        assert (first.done(), second.done()) == (True, True)
+
+
+async def test_a_write_does_not_wait_for_room_at_a_silent_node_when_another_is_back(
+    pair: Pair, clock: Clock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It did for a third of its time."""
+    monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 1)
+    first, second = pair
+    async with both(pair) as kv:
+        await ready(kv, 2)
+        key = next(key for key in map(str, range(99)) if kv._orders[home_index(key.encode(), 2)][0] is kv._links[0])
+        first.hang = True
+        in_the_way = asyncio.create_task(kv.put(key, "v"))
+        await fall_silent(kv, clock, first, second)
+        write = asyncio.create_task(kv.put(key, "v"))
+        await turns()
+        second.hang = False
+        second.say_writes_to(0)
+        await turns()
+        assert write.done()
+        in_the_way.cancel()
+
+
+async def test_a_write_that_was_held_for_a_node_that_then_went_says_that_it_is_gone(
+    node: FakeNode, clock: Clock
+) -> None:
+    async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
+        await fall_silent(kv, clock, node)
+        write = asyncio.create_task(kv.put("k", "v", timeout=5))
+        await turns()
+        await node.stop()
+        await turns()
+        clock.now += 6
+        with pytest.raises(paxoskv.NotReached, match="no node could be reached within 5 s"):
+            await write
 
 
 async def test_a_write_that_waits_for_a_silent_node_ends_with_the_client(node: FakeNode) -> None:
