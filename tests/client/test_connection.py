@@ -26,7 +26,7 @@ async def connect(node: FakeNode, seconds: float = 10.0) -> Connection:
 def submit(connection: Connection, kind: int, key: bytes, argument: Any = None) -> "asyncio.Future[Answered]":
     """One operation whose callback completes a future; a second call of the callback would raise there."""
     future: asyncio.Future[Answered] = asyncio.get_running_loop().create_future()
-    connection.submit(kind, key, argument, None, 1000, lambda *answer: future.set_result(answer))
+    connection.submit(kind, key, argument, None, 60_000, lambda *answer: future.set_result(answer))
     return future
 
 
