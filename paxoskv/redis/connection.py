@@ -15,6 +15,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, PUT, SETRANGE, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.net.unfinished import SMALL_BYTES
 from paxoskv.net.unread import Unread
 from paxoskv.redis import replies
 from paxoskv.redis.commands import find
@@ -61,6 +62,8 @@ class RedisConnection(asyncio.Protocol):
         self._key_bytes_max = host.key_bytes_max
         self._value_bytes_max = host.value_bytes_max
         self._parser = Parser(COMMAND_BYTES_MAX)
+        self._is_counted = False
+        """Among those with a large part of a request."""
         self._session: Session | None = None
         self._transport: asyncio.Transport | None = None
         self._calls: deque[Call] = deque()
@@ -123,6 +126,7 @@ class RedisConnection(asyncio.Protocol):
         self._sessions.line.backlogged.discard(self)
         self._sessions.early_bytes -= len(self._early)
         self._early.clear()
+        self._drop_unfinished()
         if self._session is not None:
             self._sessions.remove(self._session)
             self._session.pending = int  # It knows this connection, as does the next.
@@ -252,10 +256,27 @@ class RedisConnection(asyncio.Protocol):
             self._commands.extend(self._parser.feed(data))
         except RespError as error:
             self._commands.extend(error.commands)
-            self._commands.append([])
-            self._refusal = f"ERR {error}"
+            self._refuse(f"ERR {error}")
+        kept_bytes = self._parser.kept_bytes()
+        if kept_bytes > SMALL_BYTES or self._is_counted:
+            self._is_counted = self._host.unfinished.holds(self._give_up, kept_bytes)
         if self._parser.has_more:
             self._resume_soon()
+
+    def _refuse(self, refusal: str) -> None:
+        """Answer what came before, then this, and close. Nothing is parsed any more, since a command waits."""
+        self._commands.append([])
+        self._refusal = refusal
+        self._drop_unfinished()
+
+    def _drop_unfinished(self) -> None:
+        self._parser = Parser(COMMAND_BYTES_MAX)
+        if self._is_counted:
+            self._is_counted = self._host.unfinished.holds(self._give_up, 0)
+
+    def _give_up(self, reason: str) -> None:
+        self._refuse(f"TRYAGAIN {reason}")
+        self._proceed()
 
     def _resume_soon(self) -> None:
         if not self._resuming:

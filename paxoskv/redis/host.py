@@ -5,6 +5,7 @@ from typing import Any, Protocol
 
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import ScanOperation
+from paxoskv.net.unfinished import Unfinished
 from paxoskv.net.unread import Unread
 
 
@@ -34,6 +35,10 @@ class Host(Protocol):
     @property
     def unread(self) -> set[Unread]:
         """Connections that do not read as fast as they are answered."""
+
+    @property
+    def unfinished(self) -> Unfinished:
+        """Requests of which a part has come."""
 
     def now(self) -> float:
         """Seconds, never decreasing."""

@@ -27,6 +27,8 @@ _PLAIN: Final = {
 _PLAIN_BYTES: Final = 13
 _PLAIN_BYTES_MAX: Final = 16 * 1024
 _RUN_BYTES_MAX: Final = 64 * 1024
+# What the interpreter needs for an element, besides its bytes.
+_ELEMENT_BYTES: Final = 48
 
 
 class RespError(Exception):
@@ -66,6 +68,10 @@ class Parser:
         """The header of an array has not all arrived."""
         self.has_more = False
         """Of a command of very many elements some were taken; `feed` goes on, with b"" too."""
+
+    def kept_bytes(self) -> int:
+        """The memory that it takes for what has come, and is no whole command yet."""
+        return self._command_bytes + _ELEMENT_BYTES * len(self._command) + len(self._rest) + self._parts_bytes
 
     def plain(self, data: bytes) -> tuple[bytes, bytes | None] | None:
         """Key and value, if `feed` would make one `GET key` or `SET key value` of these bytes and keep nothing.

@@ -125,6 +125,8 @@ class ClientConnection(asyncio.Protocol):
         self._look_timer: asyncio.TimerHandle | None = None
         self._quiet_looks = 0
         """Since a part of the frame came that is not whole yet."""
+        self._is_counted = False
+        """Among those with a large part of a request."""
 
     # asyncio's side.
 
@@ -143,6 +145,7 @@ class ClientConnection(asyncio.Protocol):
             self._look_timer.cancel()
         if self._frames:
             self._node.client_refused(f"the connection of {self._peername} ended in the middle of a frame")
+        self._drop_unfinished()
         if self._unread is not None:
             self._unread.rest()
             self._unread = None  # It knows this connection, which need not wait for the garbage collector.
@@ -180,8 +183,15 @@ class ClientConnection(asyncio.Protocol):
             self._quiet_looks = 0
             if self._look_timer is None:
                 self._look_later()
+            self._is_counted = self._node.unfinished.holds(self._goodbye, len(self._frames))
+        elif self._is_counted:
+            self._drop_unfinished()
 
     # Ours.
+
+    def _drop_unfinished(self) -> None:
+        self._frames.clear()
+        self._is_counted = self._node.unfinished.holds(self._goodbye, 0)
 
     def _look_later(self) -> None:
         self._look_timer = asyncio.get_running_loop().call_later(TRUNCATED_LOOK_S, self._look)
@@ -387,7 +397,7 @@ class ClientConnection(asyncio.Protocol):
     def _goodbye(self, reason: str) -> None:
         self._node.log.warning("client closed", client=self._peername, reason=reason)
         self._write(framing.pack((wire.GOODBYE, reason)))
-        self._frames.clear()
+        self._drop_unfinished()
         self.close()
 
     def close(self) -> None:

@@ -8,7 +8,6 @@ while a commit is on its way the next one grows by itself.
 import asyncio
 import contextlib
 import random
-import resource
 import time
 from collections.abc import Sequence
 from typing import Any, Final
@@ -17,10 +16,11 @@ import msgpack
 
 from paxoskv.core.build import COMPILED
 from paxoskv.core.engine import Engine, Scan
-from paxoskv.core.errors import ConfigurationError, ProtocolError
+from paxoskv.core.errors import ProtocolError
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import ScanOperation
+from paxoskv.net.unfinished import Unfinished
 from paxoskv.net.unread import Unread, make_room
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.redis.session import Sessions
@@ -30,6 +30,7 @@ from paxoskv.server.clocks import Clocks
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.peers import PeerConnection, PeerLink
+from paxoskv.server.resources import clients_max
 from paxoskv.server.stall import WriteStall
 from paxoskv.storage import datafile
 from paxoskv.storage.contract import Storage
@@ -41,8 +42,6 @@ FULL: Final = "full"
 HANGS: Final = "hangs"
 BEHIND: Final = "behind"
 
-_CLIENTS_MAX: Final = 100_000
-_OWN_FILES: Final = 128
 # Of a checkpoint, between two commits, in records and bytes: 128 records cost about as much as a commit. In slices of
 # eight times as many, twice as many or more are written in a second, while commits take two to three times as long.
 _SLICE: Final = (128, SLICE_BYTES)
@@ -58,22 +57,6 @@ _FAREWELL_S_MAX: Final = 1.0
 
 TASK_FAILED: Final = "a task of the node failed"
 """What the loop's exception handler is told of the node's own tasks, of which none may fail."""
-
-
-def _clients_max() -> int:
-    """As many connections as there are file descriptors, but for those that the node needs itself.
-
-    Raises ConfigurationError where none would be left.
-    """
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _CLIENTS_MAX + _OWN_FILES if hard == resource.RLIM_INFINITY else min(hard, _CLIENTS_MAX + _OWN_FILES)
-    if wanted <= _OWN_FILES:
-        raise ConfigurationError(
-            f"this process may have {hard} files open, of which a node needs {_OWN_FILES} for itself; raise the limit "
-            "(ulimit -n, or LimitNOFILE of its service) by one for each client"
-        )
-    resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
-    return wanted - _OWN_FILES
 
 
 def slice_limits(journal_bytes: int, wanted_bytes: int, is_pressing: bool) -> tuple[int, int]:
@@ -118,7 +101,8 @@ class Node:
         self.redis_sessions = Sessions(options.redis_serial)
         self.unread: set[Unread] = set()
         """Connections of clients that do not read as fast as they are answered."""
-        self.clients_max = _clients_max()
+        self.unfinished = Unfinished(self.client_refused)
+        self.clients_max = clients_max()
         self.key_bytes_max = config.limits.key_bytes_max
         self.value_bytes_max = config.limits.value_bytes_max
         self.peer_connections: set[PeerConnection] = set()

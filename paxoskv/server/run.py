@@ -15,6 +15,7 @@ from paxoskv.core.engine import Engine
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.net import loops
 from paxoskv.net.collector import Collector, give_back_memory
+from paxoskv.server import resources
 from paxoskv.server.clients import ClientPort
 from paxoskv.server.config import ClusterConfig, Options, override
 from paxoskv.server.logs import NodeLog
@@ -40,6 +41,7 @@ async def serve(config: ClusterConfig, number: int, options: Options) -> int:
     """Run one node until SIGTERM or SIGINT; answers the exit code. Raises ConfigurationError and StorageError."""
     # First of all: a node may be stopped while it starts, too.
     stop = _Stop(options.stop_with_stdin)
+    resources.check_threads()
     log = NodeLog(number, options.log_level)
     try:
         return await _serve_with(log, config, number, options, stop)
@@ -139,6 +141,7 @@ async def _serve_from(
     node.start()
     node.spawn(_collect_garbage(Collector(engine.status()["cached_bytes"]), engine))
     node.spawn(_give_back_memory())
+    _warn_of_little_memory(log, options.cache_bytes)
     if reason := loops.why_slower():
         log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
     log.info(
@@ -158,6 +161,17 @@ async def _serve_from(
     servers[1].close()
     await node.stop()
     return left
+
+
+def _warn_of_little_memory(log: NodeLog, cache_bytes: int) -> None:
+    limit, needed = resources.memory_limit(), resources.memory_needed(cache_bytes)
+    if limit is not None and limit < needed:
+        log.warning(
+            "too little memory",
+            limit_mib=limit >> 20,
+            needed_mib=needed >> 20,
+            effect="the kernel kills this node when its cache is full; give a smaller --cache-bytes, or more memory",
+        )
 
 
 class _Stop:

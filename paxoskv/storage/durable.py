@@ -154,6 +154,9 @@ class DirectFile:
         _NUMBER.pack_into(self._rings, self._head_at, self._written & 0xFFFFFFFF)
         if result == self._size:
             self._end(None)
+        elif result == -errno.ECANCELED:
+            reason = "the kernel could start no thread for it; the disk is well, the limit on tasks is too low"
+            self._end(OSError(errno.ECANCELED, reason, str(self._path)))
         elif result < 0:
             self._end(self._error(-result))
         else:

@@ -16,6 +16,7 @@ from paxoskv.core import errors
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, Item, ScanOperation
+from paxoskv.net.unfinished import Unfinished
 from paxoskv.net.unread import Unread
 from paxoskv.redis import connection as connections
 from paxoskv.redis.commands import keyspace
@@ -39,6 +40,7 @@ class Host:
 
     def __init__(self) -> None:
         self.unread: set[Unread] = set()
+        self.unfinished = Unfinished(lambda reason: None)
         self.values: dict[bytes, tuple[bytes | None, int, int]] = {}
         self.held: list[Operation] = []
         self.held_keys: set[bytes] = set()
@@ -163,6 +165,48 @@ async def door() -> AsyncIterator[Door]:
 
 def test_addresses_are_written_as_redis_writes_them() -> None:
     assert [_address(name) for name in (("127.0.0.1", 7), ("::1", 7, 0, 0))] == ["127.0.0.1:7", "[::1]:7"]
+
+
+SET_BEGUN = b"*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$450000\r\n"
+
+
+async def test_of_unfinished_commands_that_take_too_much_the_stalest_is_given_up(door: Door) -> None:
+    """Eighteen connections that never finished an MSET took a gigabyte. What is left of a value is no command."""
+    unfinished = door.host.unfinished = Unfinished(lambda reason: None, 1024 * 1024)
+    door.host.held_keys.add(b"k")
+    (slow_reader, slow), (stale_reader, stale), (last_reader, last) = [await door.connect() for _ in range(3)]
+    for writer, data, total in [
+        (slow, SET_BEGUN + bytes(300_000), 300_000),
+        (stale, b"INCR k\r\n" + SET_BEGUN + bytes(400_000), 700_000),
+        (slow, bytes(50_000), 750_000),
+    ]:
+        writer.write(data)
+        await eventually(lambda total=total: unfinished.bytes > total)
+    last.write(SET_BEGUN + bytes(400_000))
+    await eventually(lambda: bool(door.connections[1]._refusal))
+    stale.write(b"\r\nSET within value\r\n")
+    slow.write(bytes(100_000) + b"\r\n")
+    assert await slow_reader.readline() == b"+OK\r\n"
+    last.write(bytes(50_000) + b"\r\n")
+    assert await last_reader.readline() == b"+OK\r\n"
+    door.host.release()
+    assert (await stale_reader.read()).startswith(b":1\r\n-TRYAGAIN requests that have not all arrived take over 1 MiB")
+    assert door.host.values.keys() == {b"k", b"v"}
+    assert unfinished.bytes == 0
+
+
+@pytest.mark.parametrize("end", [b"", b"?\r\n"], ids=["closed", "a protocol error"])
+async def test_an_unfinished_command_counts_with_its_elements_and_not_past_its_end(door: Door, end: bytes) -> None:
+    """One alone may take more than all are allowed."""
+    unfinished = door.host.unfinished = Unfinished(lambda reason: None, 1024 * 1024)
+    _, writer = await door.connect()
+    writer.write(b"*50000\r\n$3\r\nDEL\r\n" + b"$2\r\nab\r\n" * 40_000)
+    await eventually(lambda: unfinished.bytes > 2_000_000)
+    if end:
+        writer.write(end)
+    else:
+        writer.close()
+    await eventually(lambda: unfinished.bytes == 0)
 
 
 async def solo(door: Door, command: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

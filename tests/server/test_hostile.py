@@ -11,6 +11,7 @@ from harness.processes import running_cluster
 
 import paxoskv
 from paxoskv.core import errors, operations
+from paxoskv.net import unfinished
 from paxoskv.server.launcher import LocalCluster
 from paxoskv.wire import client, framing, peer
 
@@ -84,6 +85,22 @@ async def test_a_cursor_that_no_node_has_given_is_refused_and_goes_to_no_peer(cl
         kind, *rest = framing.unpack(await reader.readexactly(length))
     writer.close()
     assert b"begin the scan again" in rest[2]
+
+
+async def test_frames_that_are_never_finished_take_only_so_much_of_a_node(cluster: LocalCluster) -> None:
+    address = cluster.config.node(1).client
+    size = cluster.config.limits.frame_bytes_max
+    connections = []
+    for _ in range(unfinished.BYTES_MAX // size + 2):
+        reader, writer = await asyncio.open_connection(address.host, address.port)
+        connections.append((reader, writer))
+        writer.write(_frame(bytes(size))[:-1])
+        await writer.drain()
+    assert b"requests that have not all arrived take over 256 MiB" in await connections[0][0].read()
+    async with paxoskv.connect(str(address), timeout=60) as kv:
+        await kv.put("large", bytes(1024 * 1024))
+    for _, writer in connections:
+        writer.close()
 
 
 async def test_who_does_not_say_that_it_is_a_peer_holds_no_connection_for_ever(cluster: LocalCluster) -> None:
