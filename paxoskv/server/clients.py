@@ -186,6 +186,7 @@ class ClientConnection(asyncio.Protocol):
             self._is_counted = self._node.unfinished.holds(self._goodbye, len(self._frames))
         elif self._is_counted:
             self._drop_unfinished()
+        self._node.has_read()
 
     # Ours.
 
@@ -273,7 +274,7 @@ class ClientConnection(asyncio.Protocol):
                 self.answer(identifier, errors.ShuttingDown.status, b"the node is stopping; use another one", 0)
         elif accepted:
             self._in_flight += len(accepted)
-            node.submit(accepted)
+            node.take(accepted)
             self._throttle()
         if self._answers:
             self.flush()

@@ -2,7 +2,8 @@
 
 One turn, one batch. Whatever arrived in one round of the event loop (operations, peers' messages, finished commits)
 is handled together and leaves as at most one frame for each peer and client. There are no timers to fill a batch:
-while a commit is on its way the next one grows by itself.
+while a commit is on its way the next one grows by itself. A node with next to nothing to do does not wait for the
+round's end.
 """
 
 import asyncio
@@ -10,6 +11,7 @@ import contextlib
 import random
 import time
 from collections.abc import Sequence
+from itertools import islice
 from typing import Any, Final
 
 import msgpack
@@ -153,6 +155,10 @@ class Node:
         self._joining = storage.membership.joining
         self.writes_to = 0
         """The node that takes writes with the least detour, 0 when that is any, or not known."""
+        self._unanswered = 0
+        """Operations and scans that the engine has."""
+        self._peers_needed = len(config.nodes) // 2
+        """For a majority with this node."""
         self._turns = 0
         self._turn_operations = 0
         self._drained = asyncio.Event()
@@ -235,11 +241,22 @@ class Node:
         if not self._scheduled:
             self._schedule()
 
+    def take(self, operations: Sequence[Operation]) -> None:
+        """One client's frame, as for `submit`; `has_read` is to follow."""
+        self._operations.extend(operations)
+
     def receive(self, sender: int, messages: list[Any]) -> None:
-        """One peer's frame."""
+        """One peer's frame; `has_read` is to follow."""
         self._messages.append((sender, messages))
-        if not self._scheduled:
-            self._schedule()
+
+    def has_read(self) -> None:
+        """A connection has handed over all frames of one read, and may be answered before this returns."""
+        if not self._scheduled and (self._messages or self._operations):
+            # Under load that is at most a turn for each peer and two for all clients, in a round of the loop.
+            if self._unanswered <= 1:
+                self._turn()
+            else:
+                self._schedule()
 
     def _on_committed(self, sequence: int) -> None:
         if self._stopped:
@@ -291,9 +308,11 @@ class Node:
             if operations:
                 self._turns += 1
                 self._turn_operations += len(operations)
+                self._unanswered += len(operations)
                 engine.submit(operations, now)
         if self._scans:
             scans, self._scans = self._scans, []
+            self._unanswered += len(scans)
             for scan in scans:
                 engine.scan(scan, now)
         if self._tick_due:
@@ -304,12 +323,17 @@ class Node:
     def _carry_out(self) -> None:
         effects = self._engine.take_effects()
         # Proposals do not depend on the own disk; they race it. What does depend on it, the engine holds back.
-        for target, messages in effects.sends.items():
-            self.links[target].send(messages)
+        sends = iter(effects.sends.items())
         if effects.journal:
+            # A majority of disks begins as soon as can be: each send may cost this process its core for a while.
+            for target, messages in islice(sends, self._peers_needed):
+                self.links[target].send(messages)
             row = framing.encode([self.codec.encode(message) for message in effects.journal])
             self._storage.append(effects.sequence, row)
+        for target, messages in sends:
+            self.links[target].send(messages)
         if effects.answers:
+            self._unanswered -= len(effects.answers)
             waiting: list[ClientConnection | RedisConnection] = []
             for operation, result in effects.answers:
                 # A connection of either kind, or what takes a scan's page in the place of one and has nothing to flush.

@@ -389,6 +389,7 @@ class PeerConnection(asyncio.Protocol):
                 self._receive(body)
         except ProtocolError as error:
             self._goodbye(str(error))
+        self._node.has_read()
 
     def _hear(self) -> None:
         """A part of a frame has come. When that takes long, it is all that shows that the peer is there."""

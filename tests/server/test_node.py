@@ -85,9 +85,24 @@ async def test_a_node_that_did_not_run_does_not_blame_its_disk(node: Node, monke
     assert said == [HANGS], "it does hang"
 
 
+async def test_a_node_with_nothing_to_do_turns_at_once_and_a_busy_one_at_the_end_of_the_round(node: Node) -> None:
+    connection = ClientConnection(node)
+
+    def read(key: bytes) -> None:
+        node.take([operations.Operation(operations.GET, key, None, None, node.now() + 60, (connection, 1))])
+        node.has_read()
+
+    for number in range(10):
+        read(b"%d" % number)
+    assert node.status()["batches"] == {"turns": 2, "operations_per_turn": 1.0}
+    await turns()
+    assert node.status()["batches"]["turns"] == 3
+
+
 async def test_a_commit_counts_that_ends_before_the_node_is_started(node: Node) -> None:
     """The client port is open while the name of the peer port is looked up. A write of that time was never answered."""
     node.receive(2, [a_write(1)])
+    node.has_read()
     while not node._storage.boundary():  # noqa: ASYNC110
         await asyncio.sleep(0.001)
     await turns()
@@ -101,6 +116,7 @@ async def test_the_journal_is_kept_where_a_checkpoint_does_not_save_all_of_it(
 ) -> None:
     monkeypatch.setattr(PaxosEngine, "may_trim", may_trim)
     node.receive(2, [a_write(1)])
+    node.has_read()
     while not node._committed:  # noqa: ASYNC110
         await asyncio.sleep(0.001)
     await node._checkpoint()
@@ -114,10 +130,12 @@ async def test_what_a_peer_says_while_the_node_stops_is_not_heard(node: Node) ->
     asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context["exception"]))
     node.start()
     node.receive(2, [a_write(1)])
+    node.has_read()
     await turns()
     assert storage.boundary() or storage.changing_s, "it is journaled"
     await node.stop()
     node.receive(2, [a_write(2)])
+    node.has_read()
     await storage.close()
     await turns()
     assert not raised
@@ -641,6 +659,7 @@ async def test_keys_that_are_wanted_while_storage_reads_are_asked_for_together(
     for keys in ([b"a", b"b"], [b"c"], [b"d"]):
         node._engine._load(keys)
         node.receive(2, [])
+        node.has_read()
         await turns()
     assert asked == [[b"a", b"b"]]
     answers.put_nowait(1)
