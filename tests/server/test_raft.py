@@ -245,10 +245,12 @@ async def test_a_follower_that_was_away_for_longer_than_the_log_catches_up_while
             writing = asyncio.create_task(write())
 
             async def caught_up() -> bool:
-                ours, theirs = (await kv.status())[0], await raft_of(cluster, away)
-                follower = ours["raft"]["followers"][str(away)]
-                near = bool(theirs) and theirs["raft"]["applied_index"] + 100 > ours["raft"]["commit_index"]
-                return near and follower["state"] == "replicate"
+                # A machine that pauses has leaders change, and only who has caught up becomes one.
+                leads = await leader_of(cluster)
+                ours, theirs = await raft_of(cluster, leads), await raft_of(cluster, away)
+                if not (ours and theirs and theirs["raft"]["applied_index"] + 100 > ours["raft"]["commit_index"]):
+                    return False
+                return leads == away or ours["raft"]["followers"].get(str(away), {}).get("state") == "replicate"
 
             await until(caught_up)
             stopping = True
