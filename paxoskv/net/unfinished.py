@@ -6,10 +6,10 @@ from typing import Final
 BYTES_MAX: Final = 256 * 1024 * 1024
 """As much as the values of operations in flight, which is what these would become."""
 SMALL_BYTES: Final = 16 * 1024
-"""Up to so much is not counted: a pipeline is cut somewhere, and nothing is gained by ending its connection."""
+"""Up to so much is not counted: a pipeline is cut somewhere, and nothing is gained by refusing it."""
 
-GiveUp = Callable[[str], None]
-"""Forgets what has come of a connection's request, and ends it with this reason."""
+GiveUp = Callable[[], None]
+"""Forgets what has come of a connection's request, and sees to it that the client hears of it."""
 
 
 class Unfinished:
@@ -22,6 +22,10 @@ class Unfinished:
     def __init__(self, tell: Callable[[str], None], bytes_max: int = BYTES_MAX) -> None:
         """`tell` hears the reason whenever somebody is given up."""
         self.bytes = 0
+        self.reason = (
+            f"requests that have not all arrived take over {bytes_max >> 20} MiB of this node, and this one had stood "
+            "still for the longest; send fewer large ones at once"
+        )
         self._tell = tell
         self._bytes_max = bytes_max
         self._sizes: dict[GiveUp, int] = {}
@@ -39,11 +43,7 @@ class Unfinished:
         while self.bytes > self._bytes_max and self._sizes:
             stalest = next(iter(self._sizes))
             self.bytes -= self._sizes.pop(stalest)
-            reason = (
-                f"requests that have not all arrived take over {self._bytes_max >> 20} MiB of this node, and this "
-                "one had stood still for the longest; send fewer large ones at once"
-            )
-            self._tell(reason)
-            stalest(reason)
+            self._tell(self.reason)
+            stalest()
         self._sizes[give_up] = size
         return True

@@ -24,7 +24,7 @@ from paxoskv.redis.commands.table import Call, Command, One, Plan, Refusal, fail
 from paxoskv.redis.commands.transactions import HEARD, NOT_CARRIED_OUT, abort
 from paxoskv.redis.host import Host
 from paxoskv.redis.order import EXCLUSIVE, OPERATION_S_MAX, UNDER_WAY, Order
-from paxoskv.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
+from paxoskv.redis.parser import COMMAND_BYTES_MAX, DISCARDED, Parser, RespError
 from paxoskv.redis.run import NOT_YET, Run
 from paxoskv.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session, Sessions
 
@@ -126,7 +126,7 @@ class RedisConnection(asyncio.Protocol):
         self._sessions.line.backlogged.discard(self)
         self._sessions.early_bytes -= len(self._early)
         self._early.clear()
-        self._drop_unfinished()
+        self._host.unfinished.holds(self._parser.discard, 0)
         if self._session is not None:
             self._sessions.remove(self._session)
             self._session.pending = int  # It knows this connection, as does the next.
@@ -256,27 +256,13 @@ class RedisConnection(asyncio.Protocol):
             self._commands.extend(self._parser.feed(data))
         except RespError as error:
             self._commands.extend(error.commands)
-            self._refuse(f"ERR {error}")
+            self._commands.append([])
+            self._refusal = f"ERR {error}"
         kept_bytes = self._parser.kept_bytes()
         if kept_bytes > SMALL_BYTES or self._is_counted:
-            self._is_counted = self._host.unfinished.holds(self._give_up, kept_bytes)
+            self._is_counted = self._host.unfinished.holds(self._parser.discard, kept_bytes)
         if self._parser.has_more:
             self._resume_soon()
-
-    def _refuse(self, refusal: str) -> None:
-        """Answer what came before, then this, and close. Nothing is parsed any more, since a command waits."""
-        self._commands.append([])
-        self._refusal = refusal
-        self._drop_unfinished()
-
-    def _drop_unfinished(self) -> None:
-        self._parser = Parser(COMMAND_BYTES_MAX)
-        if self._is_counted:
-            self._is_counted = self._host.unfinished.holds(self._give_up, 0)
-
-    def _give_up(self, reason: str) -> None:
-        self._refuse(f"TRYAGAIN {reason}")
-        self._proceed()
 
     def _resume_soon(self) -> None:
         if not self._resuming:
@@ -398,6 +384,8 @@ class RedisConnection(asyncio.Protocol):
             if not command:
                 self._ended = True
                 raise Refusal(self._refusal)
+            if command is DISCARDED:
+                raise Refusal(f"TRYAGAIN {self._host.unfinished.reason}")
             found = find(command)
             if session.in_transaction and found.name not in HEARD:
                 raise Refusal(NOT_CARRIED_OUT)

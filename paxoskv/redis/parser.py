@@ -29,6 +29,8 @@ _PLAIN_BYTES_MAX: Final = 16 * 1024
 _RUN_BYTES_MAX: Final = 64 * 1024
 # What the interpreter needs for an element, besides its bytes.
 _ELEMENT_BYTES: Final = 48
+DISCARDED: Final = [b""]
+"""This very list stands for a command of which nothing was kept."""
 
 
 class RespError(Exception):
@@ -64,14 +66,29 @@ class Parser:
         self._parts_bytes = 0
         self._missing = 0
         """How many bytes more are needed at least before it is worth while to look again."""
+        self._discards = False
+        self._skipped = 0
+        """Bytes that are still to come of an element of the command that is discarded."""
         self._cut = False
         """The header of an array has not all arrived."""
         self.has_more = False
         """Of a command of very many elements some were taken; `feed` goes on, with b"" too."""
 
     def kept_bytes(self) -> int:
-        """The memory that it takes for what has come, and is no whole command yet."""
-        return self._command_bytes + _ELEMENT_BYTES * len(self._command) + len(self._rest) + self._parts_bytes
+        """The memory that it takes for an array of which a part has come."""
+        if not self._left:
+            return 0
+        objects = len(self._command) + len(self._parts)
+        return self._command_bytes + len(self._rest) + self._parts_bytes + _ELEMENT_BYTES * objects
+
+    def discard(self) -> None:
+        """Keep nothing of that array. When the rest of it has come, `feed` gives DISCARDED in its place."""
+        assert self._left
+        self._discards = True
+        self._command, self._command_bytes = [], 0
+        if self._missing:
+            self._skipped, self._missing = self._missing, 0
+            self._rest, self._parts, self._parts_bytes = b"", [], 0
 
     def plain(self, data: bytes) -> tuple[bytes, bytes | None] | None:
         """Key and value, if `feed` would make one `GET key` or `SET key value` of these bytes and keep nothing.
@@ -125,6 +142,12 @@ class Parser:
                 return commands
             is_quick = False
         self.has_more = False
+        if self._skipped:
+            if self._skipped > len(data):
+                self._skipped -= len(data)
+                return []
+            # An empty element is counted in its place.
+            data, self._skipped = b"$0\r\n\r\n" + data[self._skipped :], 0
         if self._missing > len(data):
             self._parts.append(data)
             self._parts_bytes += len(data)
@@ -157,13 +180,15 @@ class Parser:
                 if self._left or self._cut:
                     break
                 if self._command:
-                    commands.append(self._command)
-                    self._command, self._command_bytes = [], 0
+                    commands.append(DISCARDED if self._discards else self._command)
+                    self._command, self._command_bytes, self._discards = [], 0, False
         except RespError as error:
-            self._rest = b""
+            self._rest, self._command, self._left, self.has_more = b"", [], 0, False
             error.commands = commands
             raise
         self._rest = data[at:]
+        if self._discards:
+            self.discard()
         return commands
 
     def _array(self, data: bytes, at: int) -> int:

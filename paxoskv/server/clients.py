@@ -183,7 +183,7 @@ class ClientConnection(asyncio.Protocol):
             self._quiet_looks = 0
             if self._look_timer is None:
                 self._look_later()
-            self._is_counted = self._node.unfinished.holds(self._goodbye, len(self._frames))
+            self._is_counted = self._node.unfinished.holds(self._give_up, len(self._frames))
         elif self._is_counted:
             self._drop_unfinished()
         self._node.has_read()
@@ -192,7 +192,10 @@ class ClientConnection(asyncio.Protocol):
 
     def _drop_unfinished(self) -> None:
         self._frames.clear()
-        self._is_counted = self._node.unfinished.holds(self._goodbye, 0)
+        self._is_counted = self._node.unfinished.holds(self._give_up, 0)
+
+    def _give_up(self) -> None:
+        self._goodbye(self._node.unfinished.reason)
 
     def _look_later(self) -> None:
         self._look_timer = asyncio.get_running_loop().call_later(TRUNCATED_LOOK_S, self._look)

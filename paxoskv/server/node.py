@@ -251,12 +251,16 @@ class Node:
 
     def has_read(self) -> None:
         """A connection has handed over all frames of one read, and may be answered before this returns."""
-        if not self._scheduled and (self._messages or self._operations):
-            # Under load that is at most a turn for each peer and two for all clients, in a round of the loop.
-            if self._unanswered <= 1:
-                self._turn()
-            else:
-                self._schedule()
+        if self._scheduled or not (self._messages or self._operations):
+            return
+        if self._unanswered > 1:
+            self._schedule()
+            return
+        # Under load that is at most a turn for each peer and two for all clients, in a round of the loop.
+        try:
+            self._turn()
+        except OSError as error:  # The transport would take it for its own, and say nothing.
+            self._loop.call_exception_handler({"message": TASK_FAILED, "exception": error})
 
     def _on_committed(self, sequence: int) -> None:
         if self._stopped:

@@ -2,7 +2,7 @@
 
 import contextlib
 import resource
-import threading
+from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -32,27 +32,18 @@ def clients_max() -> int:
     return wanted - _OWN_FILES
 
 
-def check_threads() -> None:
-    """Raises ConfigurationError unless there can be enough of them.
+def check_threads(root: Path = Path("/")) -> None:
+    """Raises ConfigurationError where a control group allows too few: libuv would abort, and say nothing.
 
-    By trying, since many limits have a say. Without, libuv aborts and says nothing, and an io_uring fails a write.
+    Not by trying, since each thread leaves 64 MiB of address space behind.
     """
-    enough = threading.Event()
-    started: list[threading.Thread] = []
-    try:
-        for _ in range(_THREADS):
-            thread = threading.Thread(target=enough.wait)
-            thread.start()
-            started.append(thread)
-    except RuntimeError:
-        raise ConfigurationError(
-            f"this process can start {len(started)} threads, and a node wants {_THREADS}; raise the limit (ulimit -u "
-            "or -v, TasksMax of its service, --pids-limit of its container)"
-        ) from None
-    finally:
-        enough.set()
-        for thread in started:
-            thread.join()
+    for group in _control_groups(root, "pids"):
+        limit, used = _number(group / "pids.max"), _number(group / "pids.current")
+        if limit is not None and used is not None and limit - used < _THREADS:
+            raise ConfigurationError(
+                f"this process can start {max(limit - used, 0)} threads, and a node wants {_THREADS}; raise the limit "
+                "(TasksMax of its service, --pids-limit of its container)"
+            )
 
 
 def memory_needed(cache_bytes: int) -> int:
@@ -62,22 +53,24 @@ def memory_needed(cache_bytes: int) -> int:
 
 def memory_limit(root: Path = Path("/")) -> int | None:
     """The lowest limit in bytes of this process's control group and those around it, if one can be seen."""
-    limits = []
+    names = ("memory.max", "memory.limit_in_bytes")
+    limits = [_number(group / name) for group in _control_groups(root, "memory") for name in names]
+    return min([limit for limit in limits if limit is not None], default=None)
+
+
+def _control_groups(root: Path, controller: str) -> Iterator[Path]:
+    """Where this process's and those around it may be, of both versions."""
+    with contextlib.suppress(OSError):
+        for line in (root / "proc/self/cgroup").read_text(errors="replace").splitlines():
+            controllers, _, group = line.partition(":")[2].partition(":")
+            if not controllers or controller in controllers.split(","):
+                # A container may be told its whole path, and see only the end of it, as the top.
+                path = PurePosixPath(group.lstrip("/"))
+                yield from [root / "sys/fs/cgroup" / controllers / folder for folder in (path, *path.parents)]
+
+
+def _number(path: Path) -> int | None:
     try:
-        lines = (root / "proc/self/cgroup").read_text(errors="replace").splitlines()
-    except OSError:
+        return int(path.read_text())
+    except (OSError, ValueError):  # Or "max".
         return None
-    for line in lines:
-        controllers, _, group = line.partition(":")[2].partition(":")
-        if not controllers:
-            mount, name = root / "sys/fs/cgroup", "memory.max"
-        elif "memory" in controllers.split(","):
-            mount, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
-        else:
-            continue
-        # A container may be told its whole path, and see only the end of it, as the top.
-        path = PurePosixPath(group.lstrip("/"))
-        for folder in (path, *path.parents):
-            with contextlib.suppress(OSError, ValueError):  # "max" is none.
-                limits.append(int((mount / folder / name).read_text()))
-    return min(limits, default=None)

@@ -183,14 +183,14 @@ async def test_of_unfinished_commands_that_take_too_much_the_stalest_is_given_up
         writer.write(data)
         await eventually(lambda total=total: unfinished.bytes > total)
     last.write(SET_BEGUN + bytes(400_000))
-    await eventually(lambda: bool(door.connections[1]._refusal))
-    stale.write(b"\r\nSET within value\r\n")
+    await eventually(lambda: door.connections[1]._parser._discards)
+    stale.write(b"\r\nSET within value\r\n".ljust(50_000) + b"\r\nINCR k\r\nQUIT\r\n")
     slow.write(bytes(100_000) + b"\r\n")
     assert await slow_reader.readline() == b"+OK\r\n"
     last.write(bytes(50_000) + b"\r\n")
     assert await last_reader.readline() == b"+OK\r\n"
     door.host.release()
-    assert (await stale_reader.read()).startswith(b":1\r\n-TRYAGAIN requests that have not all arrived take over 1 MiB")
+    assert await stale_reader.read() == f":1\r\n-TRYAGAIN {unfinished.reason}\r\n:2\r\n+OK\r\n".encode()
     assert door.host.values.keys() == {b"k", b"v"}
     assert unfinished.bytes == 0
 

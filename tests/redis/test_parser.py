@@ -1,12 +1,14 @@
 """Bytes to commands, however they arrive."""
 
+import itertools
+import sys
 from itertools import pairwise
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from paxoskv.redis.parser import Parser, RespError
+from paxoskv.redis.parser import DISCARDED, Parser, RespError
 
 COMMANDS = st.lists(st.lists(st.binary(max_size=1100), min_size=1, max_size=70), min_size=1, max_size=4)
 
@@ -175,3 +177,37 @@ def test_the_quick_way_and_the_close_look_agree_wherever_bytes_are_cut(parts: li
     whole = outcome(Parser(1024), [data])
     assert outcome(Parser(1023), [data]) == whole
     assert outcome(Parser(1024), pieces) == whole
+
+
+@given(
+    st.lists(st.lists(st.binary(max_size=30) | st.just(b"\r\nPING\r\n"), min_size=1, max_size=5), max_size=6),
+    st.lists(st.tuples(st.integers(1, 25), st.booleans()), min_size=1),
+)
+def test_a_command_that_is_discarded_has_its_place_and_the_others_are_as_ever(
+    commands: list[list[bytes]], steps: list[tuple[int, bool]]
+) -> None:
+    data = encoded(commands)
+    parser = Parser(1024 * 1024)
+    found: list[list[bytes]] = []
+    discarded = set()
+    for size, discards in itertools.cycle(steps):
+        if not data:
+            break
+        found += parser.feed(data[:size])
+        data = data[size:]
+        if discards and parser.kept_bytes():
+            parser.discard()
+            discarded.add(len(found))
+        if len(found) in discarded:
+            assert parser.kept_bytes() <= len(b"$30\r")
+    assert [None if command is DISCARDED else command for command in found] == [
+        None if index in discarded else command for index, command in enumerate(commands)
+    ]
+
+
+def test_what_trickles_in_counts_with_the_memory_that_it_takes() -> None:
+    parser = Parser(1024 * 1024)
+    parser.feed(b"*1\r\n$100000\r\n")
+    for _ in range(1000):
+        parser.feed(b"ab")
+    assert parser.kept_bytes() > 1000 * sys.getsizeof(b"ab")

@@ -89,7 +89,7 @@ async def test_a_node_with_nothing_to_do_turns_at_once_and_a_busy_one_at_the_end
     connection = ClientConnection(node)
 
     def read(key: bytes) -> None:
-        node.take([operations.Operation(operations.GET, key, None, None, node.now() + 60, (connection, 1))])
+        node.take([operations.Operation(operations.GET, key, None, None, node.now() + 1000, (connection, 1))])
         node.has_read()
 
     for number in range(10):
@@ -97,6 +97,11 @@ async def test_a_node_with_nothing_to_do_turns_at_once_and_a_busy_one_at_the_end
     assert node.status()["batches"] == {"turns": 2, "operations_per_turn": 1.0}
     await turns()
     assert node.status()["batches"]["turns"] == 3
+    node._clock_offset += 2000
+    node._on_timer()
+    await turns()
+    read(b"when all have ended")
+    assert node.status()["batches"]["turns"] == 4
 
 
 async def test_a_commit_counts_that_ends_before_the_node_is_started(node: Node) -> None:

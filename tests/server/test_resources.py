@@ -4,7 +4,16 @@ from pathlib import Path
 
 import pytest
 
-from paxoskv.server.resources import memory_limit
+from paxoskv.core.errors import ConfigurationError
+from paxoskv.server import resources, run
+from paxoskv.server.logs import NodeLog
+from paxoskv.server.resources import check_threads, memory_limit
+
+
+def lay_out(root: Path, groups: str, files: dict[str, str]) -> None:
+    for name, text in {"proc/self/cgroup": groups, **{f"sys/fs/cgroup/{n}": t for n, t in files.items()}}.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
 
 
 @pytest.mark.parametrize(
@@ -21,11 +30,31 @@ from paxoskv.server.resources import memory_limit
     ids=["a container", "none", "a slice's", "a service's", "version 1", "a container of version 1", "nonsense"],
 )
 def test_the_lowest_limit_counts(tmp_path: Path, groups: str, files: dict[str, str], expected: int | None) -> None:
-    for name, text in {"proc/self/cgroup": groups, **{f"sys/fs/cgroup/{n}": t for n, t in files.items()}}.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
+    lay_out(tmp_path, groups, files)
     assert memory_limit(tmp_path) == expected
 
 
 def test_a_system_without_control_groups_has_no_limit(tmp_path: Path) -> None:
     assert memory_limit(tmp_path) is None
+    check_threads(tmp_path)
+
+
+def test_a_node_without_threads_is_refused(tmp_path: Path) -> None:
+    """It ended with a traceback, or with SIGABRT and not a word, or blamed its disk."""
+    own = {"a/b/pids.max": "max\n", "a/b/pids.current": "1\n"}
+    lay_out(tmp_path, "0::/a/b", {**own, "a/pids.max": "100\n", "a/pids.current": "84\n"})
+    check_threads(tmp_path)
+    lay_out(tmp_path, "0::/a/b", {"a/pids.current": "91\n"})
+    with pytest.raises(ConfigurationError, match="can start 9 threads, and a node wants 16; raise the limit"):
+        check_threads(tmp_path)
+
+
+@pytest.mark.parametrize(("limit_mib", "warns"), [(256, True), (384, False)])
+def test_a_cache_that_does_not_fit_is_warned_of(
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], limit_mib: int, warns: bool
+) -> None:
+    monkeypatch.setattr(resources, "memory_limit", lambda: limit_mib << 20)
+    log = NodeLog(1, "info")
+    run._warn_of_little_memory(log, 256 << 20)
+    log.flush(60)
+    assert ('"too little memory" limit_mib=256 needed_mib=384' in capfd.readouterr().err) == warns
