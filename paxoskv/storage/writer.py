@@ -5,6 +5,7 @@ through a task, a coroutine and futures a commit took a third more of the proces
 """
 
 import asyncio
+import os
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -137,6 +138,9 @@ class Writer:
 
     def _gather(self) -> None:
         if self._rounds:
+            if self._rounds == GATHER_ROUNDS - 1:
+                # The turn has sent all by now. Peers on this core have nothing to add unless they get to run.
+                os.sched_yield()
             self._rounds -= 1
             self._loop.call_soon(self._gather)
         elif self._rows:
