@@ -46,6 +46,19 @@ def check_threads(root: Path = Path("/")) -> None:
             )
 
 
+@contextlib.contextmanager
+def threads_explained() -> Iterator[None]:
+    """Raises ConfigurationError in place of Python's error, where another limit keeps a thread from starting."""
+    try:
+        yield
+    except RuntimeError as error:
+        if str(error) != "can't start new thread":
+            raise
+        raise ConfigurationError(
+            f"this process can start no more threads, and a node wants {_THREADS}; raise the limit (ulimit -u or -v)"
+        ) from None
+
+
 def memory_needed(cache_bytes: int) -> int:
     """Bytes that a node comes to whose cache is full, if values are small."""
     return cache_bytes + cache_bytes // 8 + _OWN_BYTES

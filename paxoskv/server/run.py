@@ -42,11 +42,12 @@ async def serve(config: ClusterConfig, number: int, options: Options) -> int:
     # First of all: a node may be stopped while it starts, too.
     stop = _Stop(options.stop_with_stdin)
     resources.check_threads()
-    log = NodeLog(number, options.log_level)
-    try:
-        return await _serve_with(log, config, number, options, stop)
-    finally:
-        log.flush()
+    with resources.threads_explained():
+        log = NodeLog(number, options.log_level)
+        try:
+            return await _serve_with(log, config, number, options, stop)
+        finally:
+            log.flush()
 
 
 async def _serve_with(log: NodeLog, config: ClusterConfig, number: int, options: Options, stop: "_Stop") -> int:

@@ -398,6 +398,16 @@ def test_a_node_without_files_for_clients_is_refused(file: Path) -> None:
     assert "may have 100 files open, of which a node needs 128 for itself" in done.stderr
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="threads are made too large for Linux's limit on address space")
+def test_a_node_that_can_start_no_thread_does_not_call_that_a_defect(file: Path) -> None:
+    command = f"ulimit -s 4194304 -v 4194304 || exit 99; exec {shlex.join(PROGRAM)} serve --config {file} --node 1"
+    done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=60, check=False)
+    if done.returncode == 99:
+        pytest.skip("stacks may not be so large here")
+    assert done.returncode == 2
+    assert "can start no more threads, and a node wants 16; raise the limit" in done.stderr
+
+
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-"])
 def test_a_node_that_was_begun_without_a_standard_stream_ends_in_order(file: Path, base: int, closed: str) -> None:
     """libuv aborts when it is to close a descriptor below 3."""
