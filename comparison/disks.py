@@ -64,7 +64,8 @@ class Disks:
         self.thaw_all()
         for place in self.folders:
             with contextlib.suppress(Missing):
-                _run("umount", str(place))
+                # Lazily: the io_uring of a killed node outlives it, and has a file open.
+                _run("umount", "-l", str(place))
         self.folders = []
 
 

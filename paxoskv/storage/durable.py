@@ -34,6 +34,7 @@ _SETUP: Final = 425
 _ENTER: Final = 426
 _REGISTER: Final = 427
 _FILES: Final = ctypes.c_long(2)
+_NO_FILES: Final = ctypes.c_long(3)
 # One mapping for both rings, and IORING_OP_WRITE.
 _FEATURES: Final = 1 | 8
 _ENTRIES_AT: Final = 0x10000000
@@ -101,6 +102,8 @@ class DirectFile:
             # A killed process is gone before the disk has its last write. The ring is not, nor what it was told of.
             kept = ctypes.c_int(lock)
             self._call(ctypes.c_long(_REGISTER), ctypes.c_long(self._ring), _FILES, ctypes.byref(kept), one)
+            # Left to the ring, it would keep the disk from being unmounted for a while after an orderly end, too.
+            opened.callback(self._syscall, ctypes.c_long(_REGISTER), ctypes.c_long(self._ring), _NO_FILES, None, none)
             self._file = os.open(path, os.O_WRONLY | os.O_DIRECT | os.O_DSYNC | os.O_CLOEXEC)
             opened.callback(os.close, self._file)
             self._tail_at, array_at = words[11], words[16]

@@ -68,7 +68,8 @@ def small_disk(folder: Path) -> Iterator[Path]:
     try:
         yield folder
     finally:
-        subprocess.run(["umount", str(folder)], check=True)
+        # Lazily: the io_uring of a killed node outlives it, and has the folder's lock open.
+        subprocess.run(["umount", "-l", str(folder)], check=True)
 
 
 def move_data(cluster: LocalCluster, number: int, disk: Path) -> None:

@@ -4,6 +4,7 @@ write it, which differ in nothing but speed."""
 import asyncio
 import ctypes
 import errno
+import fcntl
 import gc
 import os
 import random
@@ -304,6 +305,16 @@ async def test_the_memory_of_a_write_that_nobody_waits_for_is_kept(tmp_path: Pat
     del file
     gc.collect()
     assert found() is not None
+
+
+async def test_nothing_is_held_once_the_file_is_closed(tmp_path: Path, way: type[Any]) -> None:
+    """The kernel takes its time over a closed ring. Till then `umount` would find the disk of a stopped node busy."""
+    path = tmp_path / "journal"
+    path.write_bytes(bytes(BLOCK_BYTES))
+    for _ in range(5):
+        with (tmp_path / "lock").open("wb") as held:
+            fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            durable.open_file(path, held.fileno(), Gate(), Heard().ends.put_nowait).close()
 
 
 async def test_where_there_is_no_direct_write_a_thread_does_it(

@@ -156,7 +156,7 @@ def hanging_disk(tmp_path: Path) -> Iterator[tuple[Path, Callable[[bool], None]]
         at.mkdir()
         run("mkfs.ext4", "-q", image)
         run("mount", "-o", "loop", image, at)
-        ends.callback(run, "umount", at)
+        ends.callback(run, "umount", "-l", at)  # lazily: the io_uring of a killed process outlives it
         return at
 
     with contextlib.ExitStack() as ends:
