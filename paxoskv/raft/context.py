@@ -9,6 +9,8 @@ from paxoskv.core.limits import Capacity
 from paxoskv.raft.messages import Message
 
 _PATIENCE_MAX: Final = 4
+# More than one, for the round trip; less than two, or the answers that come all at once behind a long message would do.
+_SILENT_QUESTIONS: Final = 1.6
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +25,9 @@ class Timing:
     """How long a read request waits for its answer before it goes again."""
     resend_large_s: float = 2.000
     """The same of a forwarded batch and a part of a snapshot, the first time (`Patience`)."""
+    question_s: float = 0.500
+    """How often small questions follow such a one while it is not answered; a quarter of `resend_large_s` at most.
+    Infinite: never, and it goes again whether or not it can have arrived."""
     disk_patience_s: float = 1.000
     """A leader whose own disk has taken nothing for so long hands over."""
     lag_s: float = 2.000
@@ -52,14 +57,20 @@ class Patience:
     """How long an answer is waited for until the question goes again: twice as long each time, until something comes.
 
     Connections lose nothing unless they break, or the other side takes nothing for long. So what is late is mostly
-    behind much else, on a slow link, and a copy of it makes everything later still.
+    behind much else, on a slow link, and a copy of it makes everything later still. Small questions that are asked
+    after it tell the two apart: the time counts only while those are answered.
     """
 
-    __slots__ = ("_at", "_least_s", "_seconds")
+    __slots__ = ("_answered_at", "_at", "_least_s", "_seconds", "_silence_s")
 
-    def __init__(self, seconds: float) -> None:
-        self._least_s = self._seconds = seconds
-        self._at = float("-inf")
+    def __init__(self, timing: Timing) -> None:
+        self._least_s = self._seconds = timing.resend_large_s
+        self._silence_s = _SILENT_QUESTIONS * timing.question_s
+        self._at = self._answered_at = float("-inf")
+
+    def answered(self, now: float) -> None:
+        """A small question was."""
+        self._answered_at = now
 
     def reward(self, now: float) -> None:
         """Something has come."""
@@ -68,6 +79,8 @@ class Patience:
 
     def ends(self, asked_at: float, now: float) -> bool:
         """Whether to ask again; then the next time is further away."""
+        if now > max(asked_at, self._at, self._answered_at) + self._silence_s:
+            self._at = now
         if now < max(asked_at, self._at) + self._seconds:
             return False
         self._seconds = min(2 * self._seconds, _PATIENCE_MAX * self._least_s)

@@ -369,6 +369,8 @@ class Leader:
         follower = self.followers[sender]
         follower.heard_at = self._context.now
         self._excused = False
+        if follower.sender is not None:
+            follower.sender.patience.answered(self._context.now)
         if follower.round < round_ <= self._round:
             follower.round = round_
             self._confirm()

@@ -73,7 +73,11 @@ class Origin:
         """Number of the first batch that the present leader was not sent."""
         self._rewound_to = 0
         """The last gap that the present leader has told of."""
-        self._patience = Patience(context.timing.resend_large_s)
+        self._patience = Patience(context.timing)
+        """Its small questions are requests for an index,"""
+        self._probes = False
+        """of which one is wanted now though nobody reads."""
+        self._requested_at = float("-inf")
         self._reads: list[Operation] = []
         # Not from 1 on in each incarnation: a leader may have an answer to the former one's on its way.
         self._request_number = incarnation << _REQUEST_BITS
@@ -115,7 +119,9 @@ class Origin:
     @property
     def is_idle(self) -> bool:
         """Nothing is wanted of the leader, nor of what it will commit but what it has been sent."""
-        return not (self._waiting or self._reads or self._requests or self._ready or self._next <= self._number)
+        return not (
+            self._waiting or self._reads or self._requests or self._ready or self._probes or self._next <= self._number
+        )
 
     # Mutations.
 
@@ -220,8 +226,9 @@ class Origin:
 
     def request(self, ask: Callable[[int], None]) -> None:
         """Have the leader asked for an index, under a number, for the reads that wait."""
-        if not self._reads or len(self._requests) >= REQUESTS_MAX:
+        if not (self._reads or self._probes) or len(self._requests) >= REQUESTS_MAX:
             return
+        self._probes, self._requested_at = False, self._context.now
         self._request_number += 1
         self._requests[self._request_number] = Request(self._reads, self._context.now)
         self._reads = []
@@ -229,8 +236,9 @@ class Origin:
 
     def on_read_index(self, number: int, index: int) -> None:
         """The leader's answer."""
+        self._patience.answered(self._context.now)
         request = self._requests.pop(number, None)
-        if request is None:
+        if request is None or not request.operations:
             return
         if index < 0:
             self._reads += request.operations
@@ -302,14 +310,13 @@ class Origin:
         """Look for what has waited too long."""
         now = self._context.now
         resend_s = self._context.timing.resend_s
-        if (
-            self._pending
-            and self._pending[0].batch.number < self._next
-            and self._patience.ends(self._pending[0].sent_at, now)
-        ):
-            self._rewound_to = 0
-            self._next = self._pending[0].batch.number
-            self.counters["resends"] += 1
+        self._probes = False
+        if self._pending and (first := self._pending[0]).batch.number < self._next:
+            if self._patience.ends(first.sent_at, now):
+                self._rewound_to = 0
+                self._next = first.batch.number
+                self.counters["resends"] += 1
+            self._probes = max(first.sent_at, self._requested_at) + self._context.timing.question_s <= now
         for number, request in list(self._requests.items()):
             if request.sent_at + resend_s <= now:
                 del self._requests[number]

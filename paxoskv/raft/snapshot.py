@@ -48,13 +48,14 @@ class Sender:
         self._number = 0
         self._unacknowledged: dict[int, Chunk | Install] = {}
         self._sent_at = 0.0
-        self._patience = Patience(context.timing.resend_large_s)
+        self.patience = Patience(context.timing)
+        """Its small questions are the heartbeats."""
         self._installing = False
 
     def pump(self, peer: int, may_scan: bool) -> Scan | None:
         """Send what the window allows. Answers what storage has to be asked, if it may; `scanned` brings the answer."""
         context = self._context
-        if self._unacknowledged and self._patience.ends(self._sent_at, context.now):
+        if self._unacknowledged and self.patience.ends(self._sent_at, context.now):
             self.resend(peer)
         while len(self._unacknowledged) < context.flow.window_chunks and not self._installing:
             chunk = self._next_chunk()
@@ -128,5 +129,5 @@ class Sender:
         message = self._unacknowledged.pop(number, None)
         if message is not None:
             self.progress_at = self._context.now
-            self._patience.reward(self.progress_at)
+            self.patience.reward(self.progress_at)
         return type(message) is Install

@@ -26,6 +26,7 @@ _TIMING: Final = Timing(
     election_s=ELECTION_S,
     resend_s=ELECTION_S,
     resend_large_s=ELECTION_S,
+    question_s=float("inf"),
     disk_patience_s=1e9,
     lag_s=float("inf"),
 )

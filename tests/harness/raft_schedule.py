@@ -54,7 +54,8 @@ class Schedule:
             "nodes": rng.choice((3, 3, 3, 3, 5, 1, 2)),
             "cache_bytes": rng.choice((1 << 28, 1 << 28, 900)),
             "log_bytes": rng.choice((1 << 25, 400, 0)),
-            "timing": Timing(),
+            # Without questions far more goes twice.
+            "timing": Timing() if seed % 2 else Timing(question_s=float("inf")),
         }
         self.cluster = Cluster(seed=seed, trace=trace, build=build, **{**drawn, **options})
         self.keys = [b"a", b"b", b"c", b"d", b"e"][: rng.choice((1, 1, 2, 5))]

@@ -27,7 +27,7 @@ SEEDS = {
     "entries applied again to newer records": 60,
     "the base is later than the records": 30,
     "a checkpoint forgets the entries after it": 10,
-    "parts of an old snapshot": 320,
+    "parts of an old snapshot": 350,
 }
 
 

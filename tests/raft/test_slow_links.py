@@ -1,10 +1,15 @@
 """What is on its way for long is not lost, and copies of it would fill the link."""
 
+from collections.abc import Callable
+from functools import partial
+
 from harness.raft import Cluster, Packet
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
+from paxoskv.raft.context import Flow
+from paxoskv.raft.engine import RaftEngine
 
 SIZE = 100_000
 
@@ -56,6 +61,54 @@ def test_nor_do_parts_of_a_snapshot() -> None:
             cluster.load(number)
         cluster.tick(0.05)
     assert len(set(parts)) < len(parts) <= 2 * len(set(parts))
+
+
+def through_a_slow_link(cluster: Cluster, source: int, target: int, is_done: Callable[[], bool]) -> int:
+    """Go on until it is done, while a value takes five seconds on that link, and all else waits behind it. Answers how
+    many values went through."""
+    values, busy_s = 0, 0.0
+    for _ in range(2000):
+        if is_done():
+            return values
+        busy_s += 0.05
+        for packet in cluster.of(source, target):
+            message = packet.message
+            count = len(message.keys) if type(message) is messages.Chunk else forwarded_bytes([packet]) // SIZE
+            if busy_s < 5 * count:
+                cluster.engine(target).hears(source, cluster.now)
+                cluster.turn(target)
+                break
+            values, busy_s = values + count, 0.0
+            cluster.deliver(packet)
+        for packet in list(cluster.packets):
+            if (packet.source, packet.target) != (source, target):
+                cluster.deliver(packet)
+        for number in cluster.up:
+            cluster.commit(number)
+            cluster.load(number)
+        cluster.tick(0.05)
+    raise AssertionError(f"not done after {values} values")
+
+
+def test_a_snapshot_goes_once_however_long_each_part_takes() -> None:
+    """Each part that arrived began the two seconds anew, and new parts waited behind ever more copies."""
+    cluster = Cluster(log_bytes=0, build=partial(RaftEngine, flow=Flow(chunk_bytes=SIZE)))
+    cluster.elect(1)
+    cluster.crash(3)
+    for number in range(6):
+        cluster.submit(1, put(number))
+        cluster.exchange(1, 2)
+    cluster.restart(3)
+    applied = cluster.engine(1).machine.applied
+    assert through_a_slow_link(cluster, 1, 3, lambda: cluster.engine(3).machine.applied >= applied) == 6
+
+
+def test_so_does_a_forwarded_batch() -> None:
+    cluster = Cluster()
+    cluster.elect(1)
+    cluster.submit(3, write := put(0))
+    assert through_a_slow_link(cluster, 3, 1, lambda: write.done) == 1
+    assert not forwarded_bytes(cluster.packets)
 
 
 def test_one_gap_sends_what_follows_it_again_once() -> None:
