@@ -97,10 +97,17 @@ class Context(EngineContext[Message]):
         self.peers = tuple(sorted(set(nodes) - {node}))
         self.timing = timing
         self.flow = flow
+        self.leader = 0
+        """As the election has it."""
         self.began_at = float("-inf")
         """When this process came to be."""
         self.resumed_at = float("-inf")
         """When this process last came to after a pause; what it did not hear before that proves nothing."""
+
+    @property
+    def is_alone(self) -> bool:
+        """Nor the leader, which is all that a follower needs."""
+        return super().is_alone and self.leader not in self.up
 
     def advance(self, now: float) -> None:
         """Set the time."""

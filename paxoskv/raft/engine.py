@@ -279,6 +279,7 @@ class RaftEngine:
             self.leader = None
             self._scanning = None
             self._counters["preemptions"] += 1
+        self.context.leader = election.leader
         self.follower.leader_changed()
         self.origin.leader_changed()
         if election.role == LEADER:

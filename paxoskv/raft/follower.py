@@ -240,7 +240,7 @@ class Follower:
         elif self._leader_committed > self._log.last_index and self._journal.hangs:
             # It is sent few entries beyond those that it acknowledges, so what it would answer comes to it no more.
             origin.refuse(HANGING)
-        elif self._leader_committed > self._machine.applied + context.capacity.lag or self._lag.is_late(context.now):
+        elif self._leader_committed > self._machine.applied + context.capacity.lag or self._lag.is_late:
             origin.refuse(HANGING if self._journal.hangs else BEHIND)
         else:
             origin.request(self._request_read)

@@ -17,22 +17,23 @@ class Lag:
         self._timed_since = _NEVER
         self._in_time_at = _NEVER
         """When one was last applied within `lag_s`."""
+        self.is_late = False
+        """One was seen to take longer since."""
 
     def observe(self, committed: int, applied: int, now: float) -> None:
         """How the leader's log and the own records stand."""
-        if applied >= self._timed:
-            if applied >= committed or not self.is_late(now):
-                self._in_time_at = now
-            self._timed, self._timed_since = committed, now
-
-    def is_late(self, now: float) -> bool:
-        """The index that is timed has taken too long."""
-        return now - self._timed_since > self._lag_s
+        is_overdue = now - self._timed_since > self._lag_s
+        if applied < self._timed:
+            self.is_late = self.is_late or is_overdue
+            return
+        if applied >= committed or not is_overdue:
+            self._in_time_at, self.is_late = now, False
+        self._timed, self._timed_since = committed, now
 
     def keeps_up(self, now: float) -> bool:
-        """The one before it has not. After a start, neither holds until one has been timed."""
+        """One was applied in time lately. After a start, neither this nor `is_late` holds until one has been timed."""
         return now - self._in_time_at <= self._lag_s
 
     def leader_changed(self) -> None:
         """The time without a leader is not held against the index that was timed."""
-        self._timed, self._timed_since = 0, _NEVER
+        self._timed, self._timed_since, self.is_late = 0, _NEVER, False

@@ -3,8 +3,10 @@
 import pytest
 from harness.raft import Cluster
 
+from paxoskv.core.context import ALONE
 from paxoskv.core.operations import APPEND, GET, OK, PUT, Operation
 from paxoskv.raft import messages
+from paxoskv.raft.lag import Lag
 from paxoskv.raft.origin import BEHIND, LEADERLESS
 
 
@@ -89,3 +91,35 @@ def test_who_cannot_reach_the_leader_that_the_others_follow_sends_its_clients_aw
     assert (cluster.leader(), cluster.result(early), cluster.result(late)) == (1, LEADERLESS, LEADERLESS)
     cluster.settle(0.2)
     assert cluster.run(3, Operation(PUT, b"k", b"v", deadline=1e9)).status == OK
+
+
+def test_who_is_late_stays_so_until_something_is_applied_in_time() -> None:
+    """With each index that it came to, clients were taken again, and refused when they had waited for two seconds."""
+    lag = Lag(2.0)
+    lag.observe(committed=10, applied=0, now=0.0)
+    lag.observe(committed=30, applied=5, now=4.0)
+    lag.observe(committed=50, applied=10, now=8.0)
+    assert lag.is_late
+    lag.observe(committed=60, applied=50, now=9.0)
+    assert not lag.is_late
+    assert lag.keeps_up(9.0)
+
+
+def test_a_pause_of_its_own_makes_nobody_late() -> None:
+    lag = Lag(2.0)
+    lag.observe(committed=10, applied=10, now=0.0)
+    lag.observe(committed=30, applied=10, now=4.0)
+    assert not lag.is_late
+
+
+def test_who_reaches_the_leader_needs_nobody_else() -> None:
+    """One of five that had lost three refused its clients as cut off, while it applied what all committed."""
+    cluster = Cluster(5)
+    cluster.elect(1)
+    for peer in (2, 3, 4):
+        cluster.engine(5).peer_lost(peer, cluster.now)
+    without_loads(cluster, 5.0)
+    assert cluster.run(5, Operation(PUT, b"k", b"v", deadline=1e9)).status == OK
+    cluster.engine(5).peer_lost(1, cluster.now)
+    cluster.submit(5, read := Operation(GET, b"k", deadline=1e9))
+    assert cluster.result(read) == ALONE
