@@ -15,6 +15,7 @@ from paxoskv.core import operations
 from paxoskv.core.operations import Argument, Operation
 from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
+from paxoskv.raft.origin import BEHIND
 
 STEPS_MAX = 2500
 _MIXED = (
@@ -279,11 +280,10 @@ class Schedule:
             assert event.ended is not None, f"{event.operation} was never answered"
         for key in self.keys:
             for number in cluster.nodes:
-                self.clock += 1
-                event = self._ask(number, Operation(operations.GET, key, deadline=cluster.now + 20))
-                cluster.settle(20.0, until=lambda event=event: cluster.result(event.operation) is not None)  # type: ignore[misc]
-                self.clock += 1
-                self._collect()
+                event = self._read(number, key)
+                if cluster.result(event.operation) == BEHIND:
+                    cluster.settle(5.0, until=self._is_converged)
+                    event = self._read(number, key)
                 assert event.outcome is not None, f"node {number} does not read: {cluster.result(event.operation)}"
         cluster.settle(5.0, until=self._is_converged)
         for key in self.keys:
@@ -291,6 +291,15 @@ class Schedule:
             if found is False:
                 raise Illegal(self._story(key))
             self.undecided += found is None
+
+    def _read(self, number: int, key: bytes) -> Event:
+        cluster = self.cluster
+        self.clock += 1
+        event = self._ask(number, Operation(operations.GET, key, deadline=cluster.now + 20))
+        cluster.settle(20.0, until=lambda: cluster.result(event.operation) is not None)
+        self.clock += 1
+        self._collect()
+        return event
 
     def _is_quiet(self) -> bool:
         cluster = self.cluster
