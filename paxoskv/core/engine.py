@@ -33,10 +33,17 @@ class Scan(NamedTuple):
     """The first HEAD_BYTES of each record are enough."""
 
 
+class Event(NamedTuple):
+    """Something rare that people want to find in the node's log."""
+
+    name: str
+    fields: dict[str, int]
+
+
 class Effects(Generic[MessageT]):
     """What the driver has to do after a turn. Lists, in order; empty ones mean nothing to do."""
 
-    __slots__ = ("answers", "journal", "loads", "scans", "sends", "sequence")
+    __slots__ = ("answers", "events", "journal", "loads", "scans", "sends", "sequence")
 
     def __init__(self) -> None:
         self.sequence = 0
@@ -50,6 +57,7 @@ class Effects(Generic[MessageT]):
         """Keys whose records are wanted from storage; `loaded` brings them."""
         self.scans: list[Scan] = []
         """Some records wanted from storage, whatever their keys; `scanned` brings them."""
+        self.events: tuple[Event, ...] = ()
 
 
 class Engine(Protocol[MessageT]):

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.core.context import EngineContext
+from paxoskv.core.engine import Event
 from paxoskv.core.limits import Capacity
 from paxoskv.raft.messages import Message
 
@@ -99,6 +100,8 @@ class Context(EngineContext[Message]):
         self.flow = flow
         self.leader = 0
         """As the election has it."""
+        self.events: tuple[Event, ...] = ()
+        """Of this turn."""
         self.began_at = float("-inf")
         """When this process came to be."""
         self.resumed_at = float("-inf")
@@ -108,6 +111,10 @@ class Context(EngineContext[Message]):
     def is_alone(self) -> bool:
         """Nor the leader, which is all that a follower needs."""
         return super().is_alone and self.leader not in self.up
+
+    def note(self, name: str, **fields: int) -> None:
+        """Have it logged."""
+        self.events += (Event(name, fields),)
 
     def advance(self, now: float) -> None:
         """Set the time."""

@@ -279,6 +279,10 @@ class RaftEngine:
             self.leader = None
             self._scanning = None
             self._counters["preemptions"] += 1
+        if election.leader:
+            self.context.note("leader found", leader=election.leader, term=election.term)
+        elif self.context.leader:
+            self.context.note("leader lost", leader=self.context.leader, term=election.term)
         self.context.leader = election.leader
         self.follower.leader_changed()
         self.origin.leader_changed()
@@ -628,6 +632,7 @@ class RaftEngine:
             self._note_mortal()
         self._effects = Effects()
         context.end_turn(effects)
+        effects.events, context.events = context.events, ()
         self.loads.end_turn(effects)
         self.journal.end_turn(self.election.take_state(self.journal.sequence), effects)
         if self.log.bytes > self._log_bytes * 5 // 4:

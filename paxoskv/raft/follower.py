@@ -174,6 +174,7 @@ class Follower:
             self.install(message.base)
             self._journal.install(message, self._log.last_index)
             self.counters["snapshots_taken"] += 1
+            self._context.note("snapshot taken", peer=sender, since=message.since, index=message.base.index)
             self._origin.skipped(machine.sessions)
         answer = Stored(message.term, message.snapshot, message.number)
         # What it answers may have come just before, and be on its way to the disk.

@@ -493,6 +493,7 @@ class Leader:
                 return None
             self._snapshots += 1
             self.counters["snapshots_sent"] += 1
+            self._context.note("snapshot begun", peer=peer, since=follower.applied, index=self._machine.applied)
             follower.catching_up = True
             follower.sender = Sender(self._context, self._machine, self.term, self._snapshots, follower.applied)
         chunks = follower.sender.chunks

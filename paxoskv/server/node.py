@@ -347,6 +347,8 @@ class Node:
                     waiting.append(connection)
             for connection in waiting:
                 connection.flush()
+        for event in effects.events:
+            self.log.info(event.name, **event.fields)
         if self._engine.writes_to != self.writes_to:
             self.writes_to = self._engine.writes_to
             for client in self.connections:
