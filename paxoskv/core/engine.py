@@ -74,6 +74,7 @@ class Engine(Protocol[MessageT]):
     - Every key in `effects.loads` is answered by `loaded` with the last record folded for that key (None:
       there is none), or never while the disk hangs.
     - Every one of `effects.scans` is answered by `scanned`, or never while the disk hangs.
+    - Before `incarnations_used` comes to n, its disk says that the n incarnations after this one are never begun (B13).
     - `now` never decreases; its zero is arbitrary.
     - It says what its wall clock shows at the beginning of each turn. That clock may be wrong, and jump either way:
       values expire too early or too late then, and nothing else goes wrong.
@@ -155,6 +156,10 @@ class Engine(Protocol[MessageT]):
 
     def command(self, name: str, argument: Any, now: float) -> str:
         """An operator's wish that only this engine knows; answers why it is not granted, or nothing."""
+
+    @property
+    def incarnations_used(self) -> float:
+        """How many incarnations' numbers its operations have taken. From 1 on they are those of later ones."""
 
     @property
     def writes_to(self) -> int:

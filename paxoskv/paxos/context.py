@@ -12,6 +12,9 @@ from paxoskv.paxos.messages import Message, Reads
 _NEVER: Final = float("-inf")
 # The driver comes by at least every tick while anything is in flight.
 _PAUSE_S: Final = 0.1
+NUMBERS: Final = 2**40
+"""Of operations, for each of 2^24 incarnations, so that those of one node never repeat (B13): four months' at 100,000 a
+second."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,8 +109,7 @@ class Context(EngineContext[Message]):
         self._majority_at = _NEVER
         """When a majority came within reach again."""
         self._batch_number = 0
-        # 24 bits of incarnation above 40 bits of counting, so that numbers of one node never repeat (B13).
-        self._operation_number = incarnation << 40
+        self._operation_number = self._number_before = incarnation * NUMBERS
 
     def advance(self, now: float) -> None:
         """Set the time. A step that large means that this process did not run, so what it waited for proves nothing."""
@@ -134,6 +136,11 @@ class Context(EngineContext[Message]):
         """A number for an operation that is about to be exposed. Increases, over incarnations too."""
         self._operation_number += 1
         return self._operation_number
+
+    @property
+    def incarnations_used(self) -> float:
+        """See `core.engine.Engine`."""
+        return (self._operation_number - self._number_before) / NUMBERS
 
     def is_silent(self, peer: int, is_patient: bool) -> bool:
         """The peer cannot be reached, or does not answer what takes no disk.

@@ -607,6 +607,10 @@ class PaxosEngine:
         return True
 
     @property
+    def incarnations_used(self) -> float:
+        return self.context.incarnations_used
+
+    @property
     def writes_to(self) -> int:
         return 0
 

@@ -576,6 +576,10 @@ class RaftEngine:
         return self._retiring and (self.leader is None or not self.leader.target)
 
     @property
+    def incarnations_used(self) -> float:
+        return 0.0  # A batch has its incarnation beside its number.
+
+    @property
     def writes_to(self) -> int:
         return self.election.leader
 

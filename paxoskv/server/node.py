@@ -18,7 +18,7 @@ import msgpack
 
 from paxoskv.core.build import COMPILED
 from paxoskv.core.engine import Engine, Scan
-from paxoskv.core.errors import ProtocolError
+from paxoskv.core.errors import ProtocolError, StorageError
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import ScanOperation
@@ -50,6 +50,9 @@ _SLICE: Final = (128, SLICE_BYTES)
 _SLICE_BEHIND: Final = (1024, 16 * 1024 * 1024)
 _HOUSEKEEPING_S: Final = 0.5
 _DISK_PATIENCE_S: Final = 1.0
+# Of an incarnation's numbers: when the next one's are reserved, and by when that has to be done.
+_NUMBERS_SHARE: Final = 0.5
+_NUMBERS_SHARE_MAX: Final = 0.9
 _REPLAY_ROWS: Final = 64
 _CLIENT_REFUSED_S: Final = 10.0
 _CLOCK_JUMP_S_MAX: Final = 3600.0
@@ -152,6 +155,8 @@ class Node:
         self._loading = False
         self._listing = False
         self._checkpointing = False
+        self._reserved = self._reserving = 0
+        """How many later incarnations' numbers this one may take, and will once the disk knows."""
         self._joining = storage.membership.joining
         self.writes_to = 0
         """The node that takes writes with the least detour, 0 when that is any, or not known."""
@@ -470,9 +475,24 @@ class Node:
             for link in self.links.values():
                 link.look()
             self._make_room()
+            self._look_at_numbers()
             self._clocks.look(self.wall_ms(), time.monotonic())
             if self._joining and not self._scheduled:
                 self._schedule()  # It may wait for nothing but time.
+
+    def _look_at_numbers(self) -> None:
+        """Have the next incarnation's reserved a month or more before they are needed."""
+        used = self._engine.incarnations_used
+        if used > self._reserved + _NUMBERS_SHARE_MAX:
+            path = self.config.node(self.id).data
+            raise StorageError(f"{path} has taken no write for weeks, and operations run out of numbers; mend the disk")
+        if used > self._reserving + _NUMBERS_SHARE:
+            self._reserving += 1
+            self.spawn(self._reserve(self._reserving))
+
+    async def _reserve(self, count: int) -> None:
+        await self._storage.reserve(self.incarnation + count)
+        self._reserved = count
 
     def _make_room(self) -> None:
         """Take it from clients that do not read, where others lack it."""

@@ -42,7 +42,7 @@ class Storage(Protocol):
     uuid: str
     """Drawn when the file was created; tells a disk from its successor under the same node id."""
     incarnation: int
-    """Durably one more at every open, 1 at the first."""
+    """Durably one more at every open than the last that was begun or `reserve`d, 1 at the first."""
     on_committed: Callable[[int], None]
     """Called after each commit with the highest sequence that is on disk, ascending. Nobody listens at first."""
     on_failed: Callable[[BaseException], None]
@@ -121,6 +121,9 @@ class Storage(Protocol):
 
     async def trim(self, boundary: int) -> None:
         """Forget the journal up to `boundary`, a former result of `boundary()`, in slices between group commits."""
+
+    async def reserve(self, incarnation: int) -> None:
+        """Durably have every later open come to an incarnation beyond that one, which is beyond all so far."""
 
     async def remember_peer(self, node: int, uuid: str) -> None:
         """Durably note whose storage was first seen under a node id."""

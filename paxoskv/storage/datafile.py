@@ -7,9 +7,9 @@ there was nothing a new one is made, and it appears complete or not at all.
 Every row has a checksum (`checksum`). Those of `meta` are looked at in each start, those of records when they are read;
 in a file that is not too large they are all read at the start, too.
 
-`meta` says how far the node has come in its life: `incarnation` is the last that began, `closed` the last that was
-closed. Both are in the data file itself before anything else is done. While they differ there has to be a WAL, which
-holds what was committed last (`walfile`).
+`meta` says how far the node has come in its life: `incarnation` is the last that began or was reserved, `closed`
+the last that was closed. Both are in the data file itself before anything else is done. While they differ there has to
+be a WAL, which holds what was committed last (`walfile`).
 """
 
 import contextlib

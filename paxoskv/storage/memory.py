@@ -196,6 +196,9 @@ class MemoryStorage:
         del disk.journal[:count]
         disk.trimmed += count
 
+    async def reserve(self, incarnation: int) -> None:
+        (await self._writable()).incarnation = incarnation
+
     async def remember_peer(self, node: int, uuid: str) -> None:
         disk = await self._writable()
         disk.peers[node] = uuid

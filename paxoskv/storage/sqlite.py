@@ -538,6 +538,12 @@ class SqliteStorage:
         # Perhaps they waited for room.
         self.writer.try_now()
 
+    async def reserve(self, incarnation: int) -> None:
+        async def step() -> None:
+            await self.changes.change(*datafile.facts({"incarnation": incarnation}), pages=1)
+
+        await self._in_turn(step)
+
     async def remember_peer(self, node: int, uuid: str) -> None:
         async def step() -> None:
             await self.changes.change(*datafile.facts({f"peer/{node}": uuid}), pages=1)

@@ -14,9 +14,11 @@ import pytest
 
 from paxoskv.core import operations
 from paxoskv.core.address import Address
+from paxoskv.core.errors import StorageError
 from paxoskv.core.results import Result
 from paxoskv.net.unread import Unread, make_room
 from paxoskv.paxos import ballot, register
+from paxoskv.paxos.context import NUMBERS
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Fetched, Proposals, Registers
 from paxoskv.server import clients, config, peers, run
@@ -83,6 +85,37 @@ async def test_a_node_that_did_not_run_does_not_blame_its_disk(node: Node, monke
     while not said:  # noqa: ASYNC110
         await asyncio.sleep(0.001)
     assert said == [HANGS], "it does hang"
+
+
+@pytest.mark.interpreted
+async def test_after_months_of_writes_the_next_start_has_higher_numbers_still(
+    node: Node, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    """They had run into the next incarnation's, whose writes were taken for applied: acknowledged, and lost (B13)."""
+    monkeypatch.setattr(node_module, "_HOUSEKEEPING_S", 0.001)
+    engine = node._engine
+    assert isinstance(engine, PaxosEngine)
+    node.spawn(node._housekeeping())
+    for count, share in enumerate((0.6, 1.0), 1):
+        engine.context._operation_number += int(share * NUMBERS)
+        async with asyncio.timeout(60):
+            while node._reserved < count:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+    await node.stop()
+    await node._storage.close()
+    storage = await SqliteStorage.open(tmp_path / "node-1", Identity("c", 1, "paxos", (1, 2, 3)))
+    await storage.close()
+    successor = MODES["paxos"].build(node.config, 1, node.options, storage)
+    assert isinstance(successor, PaxosEngine)
+    assert successor.context.next_operation() > engine.context.next_operation()
+
+
+async def test_a_node_whose_disk_reserves_no_numbers_ends_before_it_has_none(node: Node) -> None:
+    engine = node._engine
+    assert isinstance(engine, PaxosEngine)
+    engine.context._operation_number += int(0.95 * NUMBERS)
+    with pytest.raises(StorageError, match="operations run out of numbers"):
+        node._look_at_numbers()
 
 
 async def test_a_node_with_nothing_to_do_turns_at_once_and_a_busy_one_at_the_end_of_the_round(node: Node) -> None:

@@ -36,6 +36,15 @@ async def test_the_incarnation_survives_a_crash_right_after_open(kit: Any) -> No
     assert (await kit.open()).incarnation == 2
 
 
+@pytest.mark.parametrize("crashes", [False, True])
+async def test_an_incarnation_that_is_reserved_is_never_begun(kit: Any, crashes: bool) -> None:
+    storage = await kit.open()
+    await storage.reserve(2)
+    assert storage.incarnation == 1
+    await (kit.crash(storage) if crashes else storage.close())
+    assert (await kit.open()).incarnation == 3
+
+
 async def test_the_uuid_stays_with_the_disk_and_tells_it_from_another(kit: Any) -> None:
     storage = await kit.open()
     other = await kit.open_another()
