@@ -107,7 +107,9 @@ class PaxosEngine:
         self.forgetting = Forgetting(self.context, self.acceptor, self._forget, self._renew)
         self.joining = Joining(self.context, self.acceptor, self.pages, self._load, self._journal)
         self.reclaiming = (
-            Reclaiming(self.context, self.acceptor, self.pages, self.forgetting, self._expire, sweep_pace)
+            Reclaiming(
+                self.context, self.acceptor, self.pages, self.forgetting, self._expire, self._take_promised, sweep_pace
+            )
             if sweeps
             else None
         )
@@ -230,10 +232,22 @@ class PaxosEngine:
         `above` the ballot that one has named: the others may choose a lower one before it can refuse that, too.
         """
         record = self.records.resident.get(key)
+        if record is not None and record.accepted == version:
+            self._take(key, above)
+
+    def _take_promised(self, key: bytes) -> None:
+        # Without the own vote the promise would stay as it is, and be found again and again.
+        if not self.muted:
+            self._take(key)
+
+    def _take(self, key: bytes, above: int = 0) -> None:
+        """Propose what a key is at a new ballot, in the background, unless something is under way on it."""
+        record = self.records.resident.get(key)
         # A chain that began before the record was read has not made it busy.
-        if record is None or record.accepted != version or record.busy or key in self.proposer.chains:
+        if (record is not None and record.busy) or key in self.proposer.chains:
             return
-        record.held = False  # Another step of this ballot would be refused as well.
+        if record is not None:
+            record.held = False  # Another step of this ballot would be refused as well.
         self.context.begin_inner()
         self.context.background += 1
         self.proposer.open(key, record).round_seen = ballots.round_of(above)

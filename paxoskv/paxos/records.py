@@ -97,6 +97,11 @@ def head(blob: bytes) -> tuple[int, bytes]:
     return int.from_bytes(blob[8:16], "big"), blob[_BLOB_HEAD.size : HEAD_BYTES]
 
 
+def promise(blob: bytes) -> int:
+    """What is promised, of the same."""
+    return int.from_bytes(blob[:8], "big")
+
+
 def parse(key: bytes, blob: bytes) -> tuple[int, int, bytes]:
     """What is promised and accepted, and the register, of a record as storage keeps it. Raises ValueError when the
     bytes are none."""

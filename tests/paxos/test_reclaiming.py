@@ -144,6 +144,24 @@ def test_tombstones_wait_for_a_node_that_is_down() -> None:
     assert counted(cluster, "forgotten_tombstones") == [100] * 3
 
 
+@pytest.mark.parametrize("promisers", [(1, 2, 3), (1,), (2, 3), (3,)])
+@pytest.mark.parametrize("cache_bytes", [1 << 28, 2000])
+def test_a_promise_that_came_to_nothing_goes_too(promisers: tuple[int, ...], cache_bytes: int) -> None:
+    """Each write of a new key that ended between its two rounds left a record for ever."""
+    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1), cache_bytes=cache_bytes)
+    promise = Record(b"")
+    promise.promised = ballots.make_ballot(1, 1)
+    for number in promisers:
+        cluster.crash(number)
+        cluster.nodes[number].disk.fold([(b"%05d" % key, promise.to_blob()) for key in range(30)])
+        cluster.restart(number)
+    for _ in range(8):
+        cluster.settle(30)
+        for number in cluster.up:
+            cluster.checkpoint(number)
+    assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
+
+
 def test_forgotten_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("core.cache", "paxos.engine"):
         monkeypatch.setattr(f"paxoskv.{module}.BLANK_MAX", 10)
