@@ -175,7 +175,7 @@ def serve(
         signal.signal(number, _leave)
     check_asserts()
     # It takes a while to load.
-    from paxoskv.server import run
+    from paxoskv.server import resources, run
 
     given = {
         "data": data,
@@ -197,7 +197,9 @@ def serve(
         trace_bytes,
         redis_serial,
     )
-    code = loops.run(lambda: run.serve(config.load(config_path), node, options))
+    # Around the loop, which starts another thread when it is closed.
+    with resources.threads_explained():
+        code = loops.run(lambda: run.serve(config.load(config_path), node, options))
     raise SystemExit(code)
 
 

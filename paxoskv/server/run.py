@@ -42,12 +42,11 @@ async def serve(config: ClusterConfig, number: int, options: Options) -> int:
     # First of all: a node may be stopped while it starts, too.
     stop = _Stop(options.stop_with_stdin)
     resources.check_threads()
-    with resources.threads_explained():
-        log = NodeLog(number, options.log_level)
-        try:
-            return await _serve_with(log, config, number, options, stop)
-        finally:
-            log.flush()
+    log = NodeLog(number, options.log_level)
+    try:
+        return await _serve_with(log, config, number, options, stop)
+    finally:
+        log.flush()
 
 
 async def _serve_with(log: NodeLog, config: ClusterConfig, number: int, options: Options, stop: "_Stop") -> int:

@@ -399,8 +399,10 @@ def test_a_node_without_files_for_clients_is_refused(file: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="threads are made too large for Linux's limit on address space")
-def test_a_node_that_can_start_no_thread_does_not_call_that_a_defect(file: Path) -> None:
-    command = f"ulimit -s 4194304 -v 4194304 || exit 99; exec {shlex.join(PROGRAM)} serve --config {file} --node 1"
+@pytest.mark.parametrize("threads", [0, 1, 2])
+def test_a_node_that_can_start_too_few_threads_does_not_call_that_a_defect(file: Path, threads: int) -> None:
+    limits = f"ulimit -s {4 << 20} -v {(threads + 1) * 4 << 20}"
+    command = f"{limits} || exit 99; exec {shlex.join(PROGRAM)} serve --config {file} --node 1"
     done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=60, check=False)
     if done.returncode == 99:
         pytest.skip("stacks may not be so large here")
