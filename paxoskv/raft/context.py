@@ -10,8 +10,6 @@ from paxoskv.core.limits import Capacity
 from paxoskv.raft.messages import Message
 
 _PATIENCE_MAX: Final = 4
-# More than one, for the round trip; less than two, or the answers that come all at once behind a long message would do.
-_SILENT_QUESTIONS: Final = 1.6
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,9 +24,8 @@ class Timing:
     """How long a read request waits for its answer before it goes again."""
     resend_large_s: float = 2.000
     """The same of a forwarded batch and a part of a snapshot, the first time (`Patience`)."""
-    question_s: float = 0.500
-    """How often small questions follow such a one while it is not answered; a quarter of `resend_large_s` at most.
-    Infinite: never, and it goes again whether or not it can have arrived."""
+    transit_s_max: float = 120.0
+    """Before that, so long such a one is taken to be on its way, unless something that followed it is answered."""
     disk_patience_s: float = 1.000
     """A leader whose own disk has taken nothing for so long hands over."""
     lag_s: float = 2.000
@@ -58,20 +55,14 @@ class Patience:
     """How long an answer is waited for until the question goes again: twice as long each time, until something comes.
 
     Connections lose nothing unless they break, or the other side takes nothing for long. So what is late is mostly
-    behind much else, on a slow link, and a copy of it makes everything later still. Small questions that are asked
-    after it tell the two apart: the time counts only while those are answered.
+    behind much else, on a slow link, and a copy of it makes everything later still.
     """
 
-    __slots__ = ("_answered_at", "_at", "_least_s", "_seconds", "_silence_s")
+    __slots__ = ("_at", "_least_s", "_seconds")
 
-    def __init__(self, timing: Timing) -> None:
-        self._least_s = self._seconds = timing.resend_large_s
-        self._silence_s = _SILENT_QUESTIONS * timing.question_s
-        self._at = self._answered_at = float("-inf")
-
-    def answered(self, now: float) -> None:
-        """A small question was."""
-        self._answered_at = now
+    def __init__(self, seconds: float) -> None:
+        self._least_s = self._seconds = seconds
+        self._at = float("-inf")
 
     def reward(self, now: float) -> None:
         """Something has come."""
@@ -80,12 +71,31 @@ class Patience:
 
     def ends(self, asked_at: float, now: float) -> bool:
         """Whether to ask again; then the next time is further away."""
-        if now > max(asked_at, self._at, self._answered_at) + self._silence_s:
-            self._at = now
         if now < max(asked_at, self._at) + self._seconds:
             return False
         self._seconds = min(2 * self._seconds, _PATIENCE_MAX * self._least_s)
         return True
+
+
+class Transit:
+    """Until when a large message can be on its way. Links keep the order, so a small question that follows it tells."""
+
+    __slots__ = ("ends_at", "question", "sent_at")
+
+    def __init__(self, now: float, question: int, timing: Timing) -> None:
+        self.sent_at = now
+        self.question = question
+        """The number of the last one that went before it."""
+        self.ends_at = now + timing.transit_s_max
+
+    def answered(self, question: int, now: float) -> None:
+        """The question of that number is."""
+        if question > self.question and now < self.ends_at:
+            self.ends_at = now
+
+    def is_in_doubt(self, now: float, timing: Timing) -> bool:
+        """It is time to ask."""
+        return self.sent_at + timing.resend_s <= now < self.ends_at
 
 
 class Context(EngineContext[Message]):

@@ -282,7 +282,7 @@ class RaftEngine:
         if election.leader:
             self.context.note("leader found", leader=election.leader, term=election.term)
         elif self.context.leader:
-            self.context.note("leader lost", leader=self.context.leader, term=election.term)
+            self.context.note("leader lost", leader=self.context.leader)
         self.context.leader = election.leader
         self.follower.leader_changed()
         self.origin.leader_changed()

@@ -369,8 +369,8 @@ class Leader:
         follower = self.followers[sender]
         follower.heard_at = self._context.now
         self._excused = False
-        if follower.sender is not None:
-            follower.sender.patience.answered(self._context.now)
+        if follower.sender is not None and follower.sender.transit is not None:
+            follower.sender.transit.answered(round_, self._context.now)
         if follower.round < round_ <= self._round:
             follower.round = round_
             self._confirm()
@@ -387,7 +387,7 @@ class Leader:
         follower.take_back((follower.match or self._log.last_index) + 1)
         self._send_empty(peer, follower)
         if follower.sender is not None:
-            follower.sender.resend(peer)
+            follower.sender.resend(peer, self._round)
 
     def commit(self) -> bool:
         """Advance the commit index; whether it did."""
@@ -497,9 +497,15 @@ class Leader:
             follower.catching_up = True
             follower.sender = Sender(self._context, self._machine, self.term, self._snapshots, follower.applied)
         chunks = follower.sender.chunks
-        scan = follower.sender.pump(peer, may_scan)
+        scan = follower.sender.pump(peer, may_scan, self._round)
         self.counters["chunks_sent"] += follower.sender.chunks - chunks
         return None if scan is None else (follower.sender, scan)
+
+    def _doubts_a_part(self) -> bool:
+        """One is not acknowledged, and no read round has followed it, whose answer would say that it is through."""
+        now, timing = self._context.now, self._context.timing
+        transits = [follower.sender.transit for follower in self.followers.values() if follower.sender is not None]
+        return any([each.question == self._round and each.is_in_doubt(now, timing) for each in transits if each])
 
     def _is_heard(self, peer: int) -> bool:
         """One that is gone, or says nothing, keeps no snapshot from the others, and nothing in memory."""
@@ -570,7 +576,7 @@ class Leader:
         if self.target and self._transfer_since + timing.election_s <= now:
             self.followers[self.target].declined += 1
             self.target = 0
-        if self._lease_reads and not self._rounds:
+        if not self._rounds and (self._lease_reads or self._doubts_a_part()):
             self._begin_round()
         for peer, follower in self.followers.items():
             if peer in context.up and follower.sent_at + timing.heartbeat_s <= now:

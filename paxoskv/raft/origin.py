@@ -17,7 +17,7 @@ from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation, value_bytes
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.raft.context import Context, Patience
+from paxoskv.raft.context import Context, Patience, Transit
 from paxoskv.raft.entry import Batch
 from paxoskv.raft.machine import PASSED, Session, StateMachine
 from paxoskv.raft.messages import Forward
@@ -35,12 +35,13 @@ _FORWARD_BYTES_MAX: Final = 512 * 1024
 class Pending:
     """A batch that is not known to be applied, and who waits for it."""
 
-    __slots__ = ("batch", "operations", "sent_at")
+    __slots__ = ("batch", "operations", "transit")
 
     def __init__(self, batch: Batch, operations_: list[Operation]) -> None:
         self.batch = batch
         self.operations = operations_
-        self.sent_at = 0.0
+        self.transit: Transit | None = None
+        """Once it was sent. Its questions are requests for an index."""
 
 
 class Request:
@@ -73,11 +74,9 @@ class Origin:
         """Number of the first batch that the present leader was not sent."""
         self._rewound_to = 0
         """The last gap that the present leader has told of."""
-        self._patience = Patience(context.timing)
-        """Its small questions are requests for an index,"""
+        self._patience = Patience(context.timing.resend_large_s)
         self._probes = False
-        """of which one is wanted now though nobody reads."""
-        self._requested_at = float("-inf")
+        """A request for an index is wanted though nobody reads: to learn whether a batch is through."""
         self._reads: list[Operation] = []
         # Not from 1 on in each incarnation: a leader may have an answer to the former one's on its way.
         self._request_number = incarnation << _REQUEST_BITS
@@ -132,8 +131,9 @@ class Origin:
         if self._next > self._number:
             return []
         found = [pending for pending in self._pending if pending.batch.number >= self._next]
+        transit = Transit(self._context.now, self._request_number, self._context.timing)
         for pending in found:
-            pending.sent_at = self._context.now
+            pending.transit = transit
         self._next = self._number + 1
         return [pending.batch for pending in found]
 
@@ -228,7 +228,7 @@ class Origin:
         """Have the leader asked for an index, under a number, for the reads that wait."""
         if not (self._reads or self._probes) or len(self._requests) >= REQUESTS_MAX:
             return
-        self._probes, self._requested_at = False, self._context.now
+        self._probes = False
         self._request_number += 1
         self._requests[self._request_number] = Request(self._reads, self._context.now)
         self._reads = []
@@ -236,7 +236,8 @@ class Origin:
 
     def on_read_index(self, number: int, index: int) -> None:
         """The leader's answer."""
-        self._patience.answered(self._context.now)
+        if self._pending and (transit := self._pending[0].transit) is not None:
+            transit.answered(number, self._context.now)
         request = self._requests.pop(number, None)
         if request is None or not request.operations:
             return
@@ -310,17 +311,17 @@ class Origin:
         """Look for what has waited too long."""
         now = self._context.now
         resend_s = self._context.timing.resend_s
-        self._probes = False
-        if self._pending and (first := self._pending[0]).batch.number < self._next:
-            if self._patience.ends(first.sent_at, now):
-                self._rewound_to = 0
-                self._next = first.batch.number
-                self.counters["resends"] += 1
-            self._probes = max(first.sent_at, self._requested_at) + self._context.timing.question_s <= now
         for number, request in list(self._requests.items()):
             if request.sent_at + resend_s <= now:
                 del self._requests[number]
                 self._reads += request.operations
+        self._probes = False
+        if self._pending and (first := self._pending[0]).batch.number < self._next and first.transit is not None:
+            if self._patience.ends(first.transit.ends_at, now):
+                self._rewound_to = 0
+                self._next = first.batch.number
+                self.counters["resends"] += 1
+            self._probes = not self._requests and first.transit.is_in_doubt(now, self._context.timing)
         if self.earliest <= now:
             self._expire()
 

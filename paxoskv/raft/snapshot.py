@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from paxoskv.core.engine import Scan
 from paxoskv.core.scan import after
-from paxoskv.raft.context import Context, Patience
+from paxoskv.raft.context import Context, Patience, Transit
 from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.messages import Chunk, Install
@@ -47,21 +47,22 @@ class Sender:
         self._found: deque[tuple[bytes, bytes]] = deque()
         self._number = 0
         self._unacknowledged: dict[int, Chunk | Install] = {}
-        self._sent_at = 0.0
-        self.patience = Patience(context.timing)
-        """Its small questions are the heartbeats."""
+        self.transit: Transit | None = None
+        """Of the last part that went, until all are acknowledged. Its questions are the leader's read rounds."""
+        self._patience = Patience(context.timing.resend_large_s)
         self._installing = False
 
-    def pump(self, peer: int, may_scan: bool) -> Scan | None:
-        """Send what the window allows. Answers what storage has to be asked, if it may; `scanned` brings the answer."""
+    def pump(self, peer: int, may_scan: bool, round_: int) -> Scan | None:
+        """Send what the window allows, after that read round. Answers what storage has to be asked, if it may;
+        `scanned` brings the answer."""
         context = self._context
-        if self._unacknowledged and self.patience.ends(self._sent_at, context.now):
-            self.resend(peer)
+        if self.transit is not None and self._patience.ends(self.transit.ends_at, context.now):
+            self.resend(peer, round_)
         while len(self._unacknowledged) < context.flow.window_chunks and not self._installing:
             chunk = self._next_chunk()
             if chunk is not None:
                 self.chunks += 1
-                self._send(peer, chunk)
+                self._send(peer, chunk, round_)
             elif self._after is not None:
                 if self.scanning or not may_scan:
                     return None
@@ -72,19 +73,18 @@ class Sender:
             else:
                 self._installing = True
                 self._number += 1
-                self._send(peer, Install(self._term, self.snapshot, self._number, self.since, self.base))
+                self._send(peer, Install(self._term, self.snapshot, self._number, self.since, self.base), round_)
         return None
 
-    def _send(self, peer: int, message: Chunk | Install) -> None:
+    def _send(self, peer: int, message: Chunk | Install, round_: int) -> None:
         self._unacknowledged[message.number] = message
-        self._sent_at = self._context.now
+        self.transit = Transit(self._context.now, round_, self._context.timing)
         self._context.send(peer, message)
 
-    def resend(self, peer: int) -> None:
+    def resend(self, peer: int, round_: int) -> None:
         """Send again what was not acknowledged."""
-        self._sent_at = self._context.now
         for message in self._unacknowledged.values():
-            self._context.send(peer, message)
+            self._send(peer, message, round_)
 
     def _next_chunk(self) -> Chunk | None:
         keys: list[bytes] = []
@@ -129,5 +129,7 @@ class Sender:
         message = self._unacknowledged.pop(number, None)
         if message is not None:
             self.progress_at = self._context.now
-            self.patience.reward(self.progress_at)
+            self._patience.reward(self.progress_at)
+        if not self._unacknowledged:
+            self.transit = None
         return type(message) is Install

@@ -50,7 +50,7 @@ def _build(
             election_s=configuration.election_s,
             resend_s=default.resend_s * scale,
             resend_large_s=default.resend_large_s * scale,
-            question_s=default.question_s * scale,
+            transit_s_max=default.transit_s_max * scale,
             disk_patience_s=default.disk_patience_s * scale,
             lag_s=default.lag_s * scale,
             # As soon as that, so that a universe sees tombstones go.

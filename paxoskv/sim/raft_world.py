@@ -26,7 +26,7 @@ _TIMING: Final = Timing(
     election_s=ELECTION_S,
     resend_s=ELECTION_S,
     resend_large_s=ELECTION_S,
-    question_s=float("inf"),
+    transit_s_max=0.0,
     disk_patience_s=1e9,
     lag_s=float("inf"),
 )

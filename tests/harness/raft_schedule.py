@@ -56,7 +56,7 @@ class Schedule:
             "cache_bytes": rng.choice((1 << 28, 1 << 28, 900)),
             "log_bytes": rng.choice((1 << 25, 400, 0)),
             # Without questions far more goes twice.
-            "timing": Timing() if seed % 2 else Timing(question_s=float("inf")),
+            "timing": Timing() if seed % 2 else Timing(transit_s_max=0.0),
         }
         self.cluster = Cluster(seed=seed, trace=trace, build=build, **{**drawn, **options})
         self.keys = [b"a", b"b", b"c", b"d", b"e"][: rng.choice((1, 1, 2, 5))]

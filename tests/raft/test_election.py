@@ -241,3 +241,13 @@ def test_what_cannot_be_handed_over_is_said() -> None:
     assert cluster.engine(1).command("raft-transfer", 1, now) == "", "it does already"
     cluster.crash(3)
     assert "cannot be reached" in cluster.engine(1).command("raft-transfer", 3, cluster.now)
+
+
+def test_a_leader_that_is_lost_is_logged_once() -> None:
+    cluster = Cluster()
+    cluster.elect(1)
+    engine = cluster.engine(2)
+    engine.peer_lost(1, cluster.now)
+    assert engine.take_effects().events == (("leader lost", {"leader": 1}),)
+    engine.tick(cluster.now + 0.15)
+    assert not engine.take_effects().events

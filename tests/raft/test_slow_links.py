@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 
+import pytest
 from harness.raft import Cluster, Packet
 
 from paxoskv.core import operations
@@ -109,6 +110,52 @@ def test_so_does_a_forwarded_batch() -> None:
     cluster.submit(3, write := put(0))
     assert through_a_slow_link(cluster, 3, 1, lambda: write.done) == 1
     assert not forwarded_bytes(cluster.packets)
+
+
+@pytest.mark.parametrize("burst_steps", [1, 30])
+@pytest.mark.parametrize("kind", [messages.Forward, messages.Chunk])
+def test_what_is_lost_goes_again_though_answers_come_in_bursts(kind: type, burst_steps: int) -> None:
+    cluster = Cluster(log_bytes=0)
+    cluster.elect(1)
+    if kind is messages.Chunk:
+        cluster.crash(3)
+        cluster.submit(1, put(0))
+        cluster.exchange(1, 2)
+        cluster.restart(3)
+    else:
+        cluster.submit(3, put(0))
+    copies = 0
+    for step in range(160):
+        for packet in list(cluster.packets):
+            is_answer = type(packet.message) in (messages.ReadIndex, messages.Rejected)
+            if type(packet.message) is kind:
+                copies += 1
+                cluster.packets.remove(packet)
+            elif not is_answer or step % burst_steps == 0:
+                cluster.deliver(packet)
+        for number in cluster.up:
+            cluster.commit(number)
+            cluster.load(number)
+        cluster.tick(0.05)
+    assert copies >= 2
+
+
+def test_an_answer_to_what_was_asked_before_a_batch_says_nothing_of_it() -> None:
+    """Everything takes three seconds from node 3 to the leader."""
+    cluster = Cluster()
+    cluster.elect(1)
+    writes = [put(number) for number in range(3)]
+    due: dict[Packet, float] = {}
+    for write in writes:
+        cluster.submit(3, write)
+        while not write.done:
+            for packet in list(cluster.packets):
+                if packet.source != 3 or due.setdefault(packet, cluster.now + 3) <= cluster.now:
+                    cluster.deliver(packet)
+            for number in cluster.up:
+                cluster.commit(number)
+            cluster.tick(0.05)
+    assert forwarded_bytes(list(due)) // SIZE == len(writes)
 
 
 def test_one_gap_sends_what_follows_it_again_once() -> None:

@@ -319,11 +319,11 @@ def test_a_record_that_leaves_memory_before_its_turn_comes_from_storage() -> Non
     sender = Sender(engine.context, engine.machine, engine.leader.term, 1, 0)
     key = b"%06d" % 2
     record = engine.records.resident.pop(key)
-    assert sender.pump(3, may_scan=True) is not None
+    assert sender.pump(3, may_scan=True, round_=0) is not None
     sender.scanned([(key, record.to_blob())], None)
     for number in list(sender._unacknowledged):
         sender.on_stored(number)
-    sender.pump(3, may_scan=True)
+    sender.pump(3, may_scan=True, round_=0)
     sent = [message for message in engine.context.sends[3] if isinstance(message, messages.Chunk)]
     assert [key in message.keys for message in sent].count(True) == 1
 

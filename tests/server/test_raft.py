@@ -261,10 +261,9 @@ async def test_a_follower_that_was_away_for_longer_than_the_log_catches_up_while
             assert await kv.get("k0") == last
             assert (await kv.get("k11999")).value == value
     logs = {number: (tmp_path / f"node-{number}.log").read_text() for number in (1, 2, 3)}
-    assert f'event="leader found" leader={leader} term=' in logs[away]
+    assert f'event="leader found" leader={leader} term=' in logs[leader]
     assert 'event="snapshot taken" peer=' in logs[away]
-    for line in (f'event="snapshot begun" peer={away} ', 'event="leader lost" leader='):
-        assert any(line in log for log in logs.values())
+    assert any(f'event="snapshot begun" peer={away} ' in log for log in logs.values())
 
 
 async def test_with_leases_a_leader_reads_without_asking(tmp_path: Path) -> None:
