@@ -49,6 +49,7 @@ from paxoskv.paxos.messages import (
     Versions,
 )
 from paxoskv.paxos.parking import Parking, changes_bytes
+from paxoskv.paxos.promises import Promises
 from paxoskv.paxos.proposer import Proposer
 from paxoskv.paxos.reader import Reader
 from paxoskv.paxos.reclaiming import Reclaiming
@@ -106,9 +107,10 @@ class PaxosEngine:
         self.scanner = Scanner(self.context, self.acceptor, self.pages, self._get)
         self.forgetting = Forgetting(self.context, self.acceptor, self._forget, self._renew)
         self.joining = Joining(self.context, self.acceptor, self.pages, self._load, self._journal)
+        self.unused_promises = Promises(self.context, self.records, self._load, self._take_promised, sweep_pace)
         self.reclaiming = (
             Reclaiming(
-                self.context, self.acceptor, self.pages, self.forgetting, self._expire, self._take_promised, sweep_pace
+                self.context, self.acceptor, self.pages, self.forgetting, self.unused_promises, self._expire, sweep_pace
             )
             if sweeps
             else None
@@ -203,6 +205,7 @@ class PaxosEngine:
             self.intake.loaded(self.records.admit(key, blob))
         self.reader.loaded()
         self.repair.loaded()
+        self.unused_promises.loaded(records)
         for waited in self.parking.loaded(records):
             if isinstance(waited.message, Reads):
                 versions = tuple([waited.versions[key] for key in waited.message.keys])
@@ -232,27 +235,20 @@ class PaxosEngine:
         `above` the ballot that one has named: the others may choose a lower one before it can refuse that, too.
         """
         record = self.records.resident.get(key)
-        if record is not None and record.accepted == version:
-            self._take(key, above)
-
-    def _take_promised(self, key: bytes) -> None:
-        # Without the own vote the promise would stay as it is, and be found again and again.
-        if not self.muted:
-            self._take(key)
-
-    def _take(self, key: bytes, above: int = 0) -> None:
-        """Propose what a key is at a new ballot, in the background, unless something is under way on it."""
-        record = self.records.resident.get(key)
         # A chain that began before the record was read has not made it busy.
-        if (record is not None and record.busy) or key in self.proposer.chains:
+        if record is None or record.accepted != version or record.busy or key in self.proposer.chains:
             return
-        if record is not None:
-            record.held = False  # Another step of this ballot would be refused as well.
+        record.held = False  # Another step of this ballot would be refused as well.
         self.context.begin_inner()
         self.context.background += 1
         self.proposer.open(key, record).round_seen = ballots.round_of(above)
         deadline = self.context.now + _RENEWAL_S_MAX
         self.proposer.submit(Operation(operations.GET, key, deadline=deadline, reply=Inner(self._renewed)), record)
+
+    def _take_promised(self, key: bytes) -> None:
+        # Without the own vote the promise would stay as it is, and be found again and again.
+        if not self.muted:
+            self._renew(key, 0)
 
     def _renewed(self, operation: Operation, result: Result) -> None:
         self.context.background -= 1

@@ -1,8 +1,8 @@
 """Which keys this node sees to when they expire or are deleted, and when; protocol.md sections 6 and 8.
 
 It learns of most from its own acceptor, as they are written, and of the rest from the sweep. `core.reaper` makes a
-tombstone of what has expired, `forgetting` nothing of a tombstone. A key that was promised and never proposed is taken,
-which makes a tombstone of it, too.
+tombstone of what has expired, `forgetting` nothing of a tombstone. `promises` makes a tombstone of a key that was
+promised and never proposed.
 """
 
 from collections.abc import Callable, Iterable
@@ -17,6 +17,7 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forgetting import Forgetting
+from paxoskv.paxos.promises import Promises
 from paxoskv.paxos.records import Record, head, promise
 from paxoskv.paxos.register import expiry, is_tombstone
 
@@ -30,7 +31,6 @@ _REST_S: Final = 5.0
 _AUTHOR_S: Final = 15.0
 _SLOT_S: Final = 0.1
 _TOMBSTONES_AT_ONCE: Final = 1024
-_PROMISES_AT_ONCE: Final = 128
 
 
 class Reclaiming:
@@ -42,12 +42,11 @@ class Reclaiming:
         acceptor: Acceptor,
         pages: LocalPages,
         forgetting: Forgetting,
+        promises: Promises,
         get: Callable[[Operation], None],
-        take: Callable[[bytes], None],
         pace: float,
     ) -> None:
-        """`get` takes a get of what has expired, `take` a key to be proposed as it is. All pauses are `pace` times as
-        long."""
+        """`get` takes a get of what has expired. All pauses are `pace` times as long."""
         self._context = context
         self._acceptor = acceptor
         self._resident = acceptor.records.resident
@@ -55,9 +54,7 @@ class Reclaiming:
         self._pace = pace
         self._reaper = Reaper(context, acceptor.records, self._expiry_of, get, pace)
         self._tombstones = Agenda(_SLOT_S * pace, context.capacity.agenda_bytes)
-        self._take = take
-        self._promises = Agenda(_SLOT_S * pace, context.capacity.agenda_bytes)
-        """Keys of which nothing is accepted here."""
+        self._promises = promises
         self._sweep = Sweep(pages, self.look, pace)
 
     def accepted(self, records: Iterable[Record]) -> None:
@@ -87,32 +84,13 @@ class Reclaiming:
             else:
                 continue
             if not version:
-                expired += self._found_promise(key, promised)
+                expired += self._promises.found(key, promised, self._sweep.counters["sweeps"])
             elif expires_at := expiry(register):
                 expiring = True
                 expired += self._sees_to(version, expires_at) and self._reaper.found(key, expires_at)
             elif is_tombstone(register) and key not in self._tombstones:
                 tombstones[key] = version
         return Findings(expired + self._offer(tombstones), expiring)
-
-    def _found_promise(self, key: bytes, ballot: int) -> bool:
-        """Look at it again when its write must have ended; sooner, where that was this node's. Whether it is news."""
-        context = self._context
-        if not ballot or key in self._promises or not self._reaches_all(key):
-            return False
-        rest_s = _REST_S if ballots.node_of(ballot) == context.node else _AUTHOR_S
-        self._promises.add(key, context.now + rest_s * self._pace)
-        return key in self._promises
-
-    def _reaches_all(self, key: bytes) -> bool:
-        """Else nothing could be forgotten."""
-        context = self._context
-        nodes = context.placement.replicas(key).nodes
-        return not context.joining and all([node == context.node or node in context.up for node in nodes])
-
-    @property
-    def _takes_promises(self) -> bool:
-        return self._context.background < _PROMISES_AT_ONCE
 
     def _expiry_of(self, key: bytes) -> int | None:
         record = self._resident.get(key)
@@ -158,18 +136,12 @@ class Reclaiming:
             # What has left memory, the sweep finds.
             records = [record for key in keys if (record := self._resident.get(key)) is not None]
             self._offer({record.key: record.accepted for record in records if is_tombstone(record.register)})
-        if self._takes_promises:
-            for key in self._promises.take(now, _PROMISES_AT_ONCE):
-                record = self._resident.get(key)
-                if (record is None or (record.promised and not record.accepted)) and self._reaches_all(key):
-                    self._take(key)
+        self._promises.tick()
         self._sweep.tick(now, self._acceptor.expiry_seen, self._reaper.is_behind or self._forgetting.is_behind)
 
     def deadline(self) -> float:
         """When the next tick is of use."""
-        soonest = min(self._reaper.deadline(), self._sweep.deadline())
-        if self._takes_promises:
-            soonest = min(soonest, self._promises.deadline())
+        soonest = min(self._reaper.deadline(), self._sweep.deadline(), self._promises.deadline())
         return soonest if self._forgetting.is_behind else min(soonest, self._tombstones.deadline())
 
     def status(self) -> dict[str, int]:

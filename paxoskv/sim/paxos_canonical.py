@@ -132,6 +132,7 @@ _IGNORED: Final = frozenset(
         "stored",
         "timing",
         "tombstones",
+        "unused_promises",
         "used",
         "writing",
     )

@@ -144,22 +144,47 @@ def test_tombstones_wait_for_a_node_that_is_down() -> None:
     assert counted(cluster, "forgotten_tombstones") == [100] * 3
 
 
-@pytest.mark.parametrize("promisers", [(1, 2, 3), (1,), (2, 3), (3,)])
-@pytest.mark.parametrize("cache_bytes", [1 << 28, 2000])
-def test_a_promise_that_came_to_nothing_goes_too(promisers: tuple[int, ...], cache_bytes: int) -> None:
-    """Each write of a new key that ended between its two rounds left a record for ever."""
+def with_promises(count: int, promisers: tuple[int, ...], cache_bytes: int = 1 << 28) -> Cluster:
+    """Some minutes after these nodes were started with so many records that hold nothing else."""
     cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1), cache_bytes=cache_bytes)
     promise = Record(b"")
     promise.promised = ballots.make_ballot(1, 1)
     for number in promisers:
         cluster.crash(number)
-        cluster.nodes[number].disk.fold([(b"%05d" % key, promise.to_blob()) for key in range(30)])
+        cluster.nodes[number].disk.fold([(b"%05d" % key, promise.to_blob()) for key in range(count)])
         cluster.restart(number)
-    for _ in range(8):
+    for _ in range(10):
         cluster.settle(30)
         for number in cluster.up:
             cluster.checkpoint(number)
+    return cluster
+
+
+@pytest.mark.parametrize("promisers", [(1, 2, 3), (1,), (2, 3), (3,)])
+@pytest.mark.parametrize("cache_bytes", [1 << 28, 2000])
+def test_a_promise_that_came_to_nothing_goes_too(promisers: tuple[int, ...], cache_bytes: int) -> None:
+    """Each write of a new key that ended between its two rounds left a record for ever."""
+    cluster = with_promises(100, promisers, cache_bytes)
     assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
+    assert counted(cluster, "forgotten_tombstones") == [100] * 3, "what is gone is not taken again"
+
+
+def test_a_key_that_was_written_since_its_promise_was_found_is_left_alone_though_it_has_left_memory() -> None:
+    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=0), cache_bytes=2000)
+    write(cluster, range(50))
+    cluster.checkpoint(1)
+    engine = cluster.engine(1)
+    cluster.turn(1)
+    key = next(key for key in cluster.nodes[1].disk.records if key and key not in engine.records.resident)
+    assert engine.unused_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+    before = counted(cluster, "proposed_steps")
+    cluster.settle(30)
+    assert counted(cluster, "proposed_steps") == before
+
+
+def test_a_few_promises_are_not_worth_a_floor() -> None:
+    """With it a store that never deletes would lose its first writes of one round trip, after one short outage."""
+    assert counted(with_promises(30, (1, 2, 3)), "proposed_steps") == [0] * 3
 
 
 def test_forgotten_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
