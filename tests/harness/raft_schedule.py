@@ -55,7 +55,7 @@ class Schedule:
             "nodes": rng.choice((3, 3, 3, 3, 5, 1, 2)),
             "cache_bytes": rng.choice((1 << 28, 1 << 28, 900)),
             "log_bytes": rng.choice((1 << 25, 400, 0)),
-            # Without questions far more goes twice.
+            # Where nothing counts as on its way, far more goes twice.
             "timing": Timing() if seed % 2 else Timing(transit_s_max=0.0),
         }
         self.cluster = Cluster(seed=seed, trace=trace, build=build, **{**drawn, **options})

@@ -26,6 +26,14 @@ def forwarded_bytes(packets: list[Packet]) -> int:
     )
 
 
+def write_without_node_3(cluster: Cluster, count: int) -> None:
+    cluster.crash(3)
+    for number in range(count):
+        cluster.submit(1, put(number))
+        cluster.exchange(1, 2)
+    cluster.restart(3)
+
+
 def test_what_a_follower_forwards_does_not_go_again_and_again() -> None:
     """Every half second all of it did, and soon the leader heard nothing but copies."""
     cluster = Cluster()
@@ -44,11 +52,7 @@ def test_what_a_follower_forwards_does_not_go_again_and_again() -> None:
 def test_nor_do_parts_of_a_snapshot() -> None:
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
-    cluster.crash(3)
-    for number in range(30):
-        cluster.submit(1, put(number))
-        cluster.exchange(1, 2)
-    cluster.restart(3)
+    write_without_node_3(cluster, 30)
     parts: list[int] = []
     for _ in range(60):
         for packet in list(cluster.packets):
@@ -95,11 +99,7 @@ def test_a_snapshot_goes_once_however_long_each_part_takes() -> None:
     """Each part that arrived began the two seconds anew, and new parts waited behind ever more copies."""
     cluster = Cluster(log_bytes=0, build=partial(RaftEngine, flow=Flow(chunk_bytes=SIZE)))
     cluster.elect(1)
-    cluster.crash(3)
-    for number in range(6):
-        cluster.submit(1, put(number))
-        cluster.exchange(1, 2)
-    cluster.restart(3)
+    write_without_node_3(cluster, 6)
     applied = cluster.engine(1).machine.applied
     assert through_a_slow_link(cluster, 1, 3, lambda: cluster.engine(3).machine.applied >= applied) == 6
 
@@ -118,10 +118,7 @@ def test_what_is_lost_goes_again_though_answers_come_in_bursts(kind: type, burst
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
     if kind is messages.Chunk:
-        cluster.crash(3)
-        cluster.submit(1, put(0))
-        cluster.exchange(1, 2)
-        cluster.restart(3)
+        write_without_node_3(cluster, 1)
     else:
         cluster.submit(3, put(0))
     copies = 0
