@@ -1,6 +1,6 @@
 """The Redis door under redis-benchmark: one node of three, all three at once, and a Redis of one node beside them.
 
-python -m bench.redis_door [--quick] [--mode paxos|raft] [--compiled] [--etcd] [--json out.json]
+python -m bench.redis_door [--quick] [--mode paxos|raft] [--compiled] [--own-keys] [--etcd] [--json out.json]
 
 Requests a second, and microseconds of CPU of all servers for one command, which a busy machine bends less. Redis
 answers a SET when it is on one disk (appendfsync always), a node of ours when it is on two of three. redis-benchmark
@@ -38,6 +38,8 @@ from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft, Leaderl
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 _READY_S_MAX: Final = 10.0
 _ATTEMPTS_MAX: Final = 5
+_KEYS: Final = 10_000
+_VALUE_BYTES: Final = 64
 _APPEND_ALWAYS: Final = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
 
 
@@ -48,6 +50,8 @@ class Target:
     name: str
     ports: Sequence[int]
     pids: Sequence[int]
+    own_keys: bool = False
+    """Each port gets a part of the keys. None changes hands: the most that a cheaper way to take keys could give."""
 
 
 @contextlib.contextmanager
@@ -67,11 +71,14 @@ def _running(system: System, folder: Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def _ours(system: Leaderless | Raft, name: str, folder: Path) -> Iterator[list[Target]]:
+def _ours(system: Leaderless | Raft, name: str, folder: Path, own_keys: bool) -> Iterator[list[Target]]:
     with _running(system, folder):
         ports = [int(address.rpartition(":")[2]) for address in system.endpoints(system.numbers()).split(",")]
         pids = [node.pid for node in system.nodes.values()]
-        yield [Target(f"{name}, one node of three", ports[:1], pids), Target(f"{name}, three at once", ports, pids)]
+        targets = [Target(f"{name}, one node of three", ports[:1], pids), Target(f"{name}, three at once", ports, pids)]
+        if own_keys:
+            targets.append(Target(f"{name}, three, keys of their own", ports, pids, own_keys))
+        yield targets
 
 
 @contextlib.contextmanager
@@ -143,7 +150,7 @@ def measure(target: Target, test: str, clients: int, pipeline: int, requests: in
     errors = _errors(target.ports)
     for _ in range(_ATTEMPTS_MAX):
         before = _cpu_s(target.pids)
-        rows, outputs = _attempt(target.ports, test, -(-clients // share), pipeline, requests // share)
+        rows, outputs = _attempt(target, test, -(-clients // share), pipeline, requests // share)
         cpu_s = _cpu_s(target.pids) - before
         if len(rows) == share:
             return {
@@ -159,25 +166,35 @@ def measure(target: Target, test: str, clients: int, pipeline: int, requests: in
     return {"errors": _errors(target.ports) - errors}
 
 
+def _commands(target: Target, index: int, test: str) -> list[str]:
+    """The last arguments of the redis-benchmark at the target's port of that index."""
+    if not target.own_keys:
+        return ["-t", test, "-r", str(_KEYS), "-d", str(_VALUE_BYTES)]
+    key = f"{index:03}:__rand_int__"  # As long as those of `-t`.
+    value = ["x" * _VALUE_BYTES] if test == "set" else []
+    return ["-r", str(_KEYS // len(target.ports)), test.upper(), key, *value]
+
+
 def _attempt(
-    ports: Sequence[int], test: str, clients: int, pipeline: int, requests: int
+    target: Target, test: str, clients: int, pipeline: int, requests: int
 ) -> tuple[list[list[str]], list[str]]:
     """The rows of the redis-benchmarks at all ports, fewer if one of them gave up, and all that they printed."""
     runs = [
         subprocess.Popen(
             [
-                *(_needed("redis-benchmark"), "-p", str(port), "-t", test, "-r", "10000", "-d", "64", "--csv"),
+                *(_needed("redis-benchmark"), "-p", str(port), "--csv"),
                 *("-c", str(clients), "-n", str(requests), "-P", str(pipeline)),
+                *_commands(target, index, test),
             ],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
         )
-        for port in ports
+        for index, port in enumerate(target.ports)
     ]
     outputs = [run.communicate()[0] for run in runs]
-    rows = [row for output in outputs for row in csv.reader(output.splitlines()) if row and row[0].lower() == test]
-    return rows, outputs
+    lines = [line for output in outputs for line in output.splitlines() if line.startswith(f'"{test.upper()}')]
+    return list(csv.reader(lines)), outputs
 
 
 def run(
@@ -239,16 +256,19 @@ def show(figures: Mapping[str, Mapping[str, Mapping[str, float]]]) -> None:
 @click.option("--clients", default=256, show_default=True, help="Connections, of all redis-benchmarks together.")
 @click.option("--rounds", default=3, show_default=True, help="How often everything is measured.")
 @click.option("--compiled", is_flag=True, help="Measure what `make compiled` builds, too.")
+@click.option("--own-keys", is_flag=True, help="Measure three nodes that each have a third of the keys, too.")
 @click.option("--etcd", is_flag=True, help="Measure etcd in turns, and say how many times as many.")
 @click.option("--json", "path", type=click.Path(path_type=Path), help="Write the figures to this file, too.")
-def main(quick: bool, mode: str, clients: int, rounds: int, compiled: bool, etcd: bool, path: Path | None) -> None:
+def main(
+    quick: bool, mode: str, clients: int, rounds: int, compiled: bool, own_keys: bool, etcd: bool, path: Path | None
+) -> None:
     requests, rounds = (3_000, 1) if quick else (100_000, rounds)
     with tempfile.TemporaryDirectory() as scratch, contextlib.ExitStack() as stack:
         folder = Path(scratch)
-        targets = stack.enter_context(_ours(Raft() if mode == "raft" else Leaderless(), "paxoskv", folder))
+        targets = stack.enter_context(_ours(Raft() if mode == "raft" else Leaderless(), "paxoskv", folder, own_keys))
         if compiled:
             system = CompiledRaft() if mode == "raft" else CompiledLeaderless()
-            targets += stack.enter_context(_ours(system, "compiled", folder))
+            targets += stack.enter_context(_ours(system, "compiled", folder, own_keys))
         targets.append(stack.enter_context(_real_redis(folder / "redis")))
         rival = stack.enter_context(_etcd(folder, clients)) if etcd else None
         figures: dict[str, Any] = run(targets, clients, requests, rounds, rival)

@@ -111,9 +111,14 @@ def test_the_profile_names_the_functions_of_the_engine() -> None:
 )
 def test_the_redis_door_is_measured_beside_a_real_redis(tmp_path: Path) -> None:
     path = tmp_path / "figures.json"
-    printed = run("bench.redis_door", "--quick", "--clients", "32", "--json", str(path))
+    printed = run("bench.redis_door", "--quick", "--clients", "32", "--own-keys", "--json", str(path))
     written = json.loads(path.read_text())
-    assert list(written) == ["paxoskv, one node of three", "paxoskv, three at once", "redis, one node, one disk"]
+    assert list(written) == [
+        "paxoskv, one node of three",
+        "paxoskv, three at once",
+        "paxoskv, three, keys of their own",
+        "redis, one node, one disk",
+    ]
     for row in written.values():
         assert list(row) == ["set -P 1", "get -P 1", "set -P 16", "get -P 16"]
         for figures in row.values():
