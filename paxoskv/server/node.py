@@ -50,6 +50,8 @@ _SLICE: Final = (128, SLICE_BYTES)
 _SLICE_BEHIND: Final = (1024, 16 * 1024 * 1024)
 _HOUSEKEEPING_S: Final = 0.5
 _DISK_PATIENCE_S: Final = 1.0
+# A second at least, as long as engines wait before they refuse.
+_CUT_OFF_LOOKS: Final = 3
 # Of an incarnation's numbers: when the next one's are reserved, and by when that has to be done.
 _NUMBERS_SHARE: Final = 0.5
 _NUMBERS_SHARE_MAX: Final = 0.9
@@ -164,6 +166,8 @@ class Node:
         """Operations and scans that the engine has."""
         self._peers_needed = len(config.nodes) // 2
         """For a majority with this node."""
+        self._cut_off_looks = 0
+        """How often in a row the housekeeping has found no majority."""
         self._turns = 0
         self._turn_operations = 0
         self._drained = asyncio.Event()
@@ -474,11 +478,25 @@ class Node:
             self._tell_all()
             for link in self.links.values():
                 link.look()
+            self._look_at_majority()
             self._make_room()
             self._look_at_numbers()
             self._clocks.look(self.wall_ms(), time.monotonic())
             if self._joining and not self._scheduled:
                 self._schedule()  # It may wait for nothing but time.
+
+    def _look_at_majority(self) -> None:
+        """Log what the loss of peers comes to. A follower needs none but its leader."""
+        leader = self.links.get(self.writes_to)
+        if self._is_cut_off and not (leader is not None and leader.up):
+            self._cut_off_looks += 1
+            if self._cut_off_looks == _CUT_OFF_LOOKS:
+                missing = listed([number for number, link in self.links.items() if not link.up])
+                self.log.error("no majority", missing=missing, effect="until enough are back, operations are refused")
+        else:
+            if self._cut_off_looks >= _CUT_OFF_LOOKS:
+                self.log.info("majority reached")
+            self._cut_off_looks = 0
 
     def _look_at_numbers(self) -> None:
         """Have the next incarnation's reserved a month or more before they are needed."""

@@ -1,6 +1,7 @@
 """Peers that say nothing, while their connections stand."""
 
 import signal
+import time
 from itertools import islice, repeat
 from pathlib import Path
 
@@ -16,6 +17,7 @@ import paxoskv.sync
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 def test_a_node_whose_peers_are_silent_says_so_and_refuses_until_it_hears_them(tmp_path: Path, mode: str) -> None:
     """It called them up, and had each call wait for its time-out, many of them to end in doubt."""
+    log = tmp_path / "node-1.log"
     with (
         running_cluster(tmp_path, mode=mode) as cluster,
         paxoskv.sync.connect(cluster.endpoints[0], timeout=60) as kv,
@@ -33,11 +35,19 @@ def test_a_node_whose_peers_are_silent_says_so_and_refuses_until_it_hears_them(t
             refusals = (text for text in map(refusal, repeat(door)) if "found no leader" not in text)
             assert any("cut off from the majority" in text for text in islice(refusals, 10))
             assert states() <= {"silent", "down"}
+            wait_for('event="no majority"', log)
         finally:
             for number in (2, 3):
                 cluster.signal(number, signal.SIGCONT)
         assert kv.incr("n").value == 1
-    assert (tmp_path / "node-1.log").read_text().count('event="peer silent"') >= 2
+        wait_for('event="majority reached"', log)
+    assert log.read_text().count('event="peer silent"') >= 2
+
+
+def wait_for(event: str, log: Path) -> None:
+    """Until it is the last word about the majority."""
+    while event not in "".join([line for line in log.read_text().splitlines() if "majority" in line][-1:]):
+        time.sleep(0.01)
 
 
 def refusal(door: redis.Redis) -> str:
