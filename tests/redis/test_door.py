@@ -75,6 +75,18 @@ def test_counters_of_info_begin_again_when_they_are_told_to(door: redis.Redis) -
     assert door.info("stats")["total_error_replies"] == 0
 
 
+@pytest.mark.parametrize(
+    ("name", "value", "hint"),
+    [("maxmemory-policy", "allkeys-lru", "always 'noeviction'"), ("proto-max-bulk-len", "1gb", "value_bytes_max in")],
+)
+def test_who_sets_a_parameter_is_told_where_that_can_be_done(
+    door: redis.Redis, name: str, value: str, hint: str
+) -> None:
+    """All were sent to cluster.toml, which has nearly none of them."""
+    with pytest.raises(redis.ResponseError, match=f"can't set immutable config; it is {hint}"):
+        door.config_set(name, value)
+
+
 def test_clients_are_listed_as_they_were_asked_for_and_not_without_end(door: redis.Redis) -> None:
     own, listed = door.client_id(), door.execute_command("CLIENT", "LIST", "ID", door.client_id(), 0, door.client_id())
     text = listed if isinstance(listed, bytes) else str(listed).encode()

@@ -208,7 +208,7 @@ def _parameters(session: Session) -> dict[str, str]:
     }
 
 
-container("config", "server", "2.0.0", "Parameters of the node, which are set in cluster.toml and by options.")
+container("config", "server", "2.0.0", "Parameters of the node, which cannot be changed while it runs.")
 _ADMIN: Final = "admin noscript loading stale"
 
 
@@ -237,6 +237,13 @@ def config_get(session: Session, arguments: Arguments) -> bytes:
 
 _MEMORY: Final = frozenset(("maxmemory", "proto-max-bulk-len"))
 _INTEGERS: Final = frozenset(("maxclients", "timeout"))
+_SET_BY: Final = {
+    "bind": "it is the node's client address in cluster.toml",
+    "maxclients": "it follows from the node's limit of open files",
+    "maxmemory": "nothing is evicted here; --cache-bytes of the node says how much stays in memory",
+    "port": "it is the node's client address in cluster.toml",
+    "proto-max-bulk-len": "it is value_bytes_max in cluster.toml",
+}
 _UNITS: Final = {"": 1, "b": 1, "k": 1000, "kb": 1 << 10, "m": 10**6, "mb": 1 << 20, "g": 10**9, "gb": 1 << 30}
 _AMOUNT: Final = re.compile(r"([0-9]{1,19})([kmg]?b?)")
 
@@ -270,7 +277,7 @@ def config_set(session: Session, arguments: Arguments) -> bytes:
         if not _is_same(name, value.decode("latin-1").lower(), parameters[name]):
             raise Refusal(
                 f"ERR CONFIG SET failed (possibly related to argument '{name}') - can't set immutable config; "
-                "it is set in cluster.toml, or by an option of the node"
+                + _SET_BY.get(name, f"it is always '{parameters[name]}' here")
             )
     return replies.OK
 
