@@ -35,13 +35,15 @@ _FORWARD_BYTES_MAX: Final = 512 * 1024
 class Pending:
     """A batch that is not known to be applied, and who waits for it."""
 
-    __slots__ = ("batch", "operations", "transit")
+    __slots__ = ("batch", "is_through", "operations", "transit")
 
     def __init__(self, batch: Batch, operations_: list[Operation]) -> None:
         self.batch = batch
         self.operations = operations_
         self.transit: Transit | None = None
         """Once it was sent. Its questions are requests for an index."""
+        self.is_through = False
+        """Then `transit` is that of this node's acknowledgement, which its commit may need: behind later batches."""
 
 
 class Request:
@@ -133,7 +135,7 @@ class Origin:
         found = [pending for pending in self._pending if pending.batch.number >= self._next]
         transit = Transit(self._context.now, self._request_number, self._context.timing)
         for pending in found:
-            pending.transit = transit
+            pending.transit, pending.is_through = transit, False
         self._next = self._number + 1
         return [pending.batch for pending in found]
 
@@ -236,8 +238,12 @@ class Origin:
 
     def on_read_index(self, number: int, index: int) -> None:
         """The leader's answer."""
-        if self._pending and (transit := self._pending[0].transit) is not None:
-            transit.answered(number, self._context.now)
+        now = self._context.now
+        for pending in self._pending:
+            if (transit := pending.transit) is not None:
+                transit.answered(number, now)
+                if transit.ends_at <= now and not pending.is_through:
+                    pending.transit, pending.is_through = Transit(now, self._request_number, self._context.timing), True
         request = self._requests.pop(number, None)
         if request is None or not request.operations:
             return

@@ -99,6 +99,7 @@ _IGNORED: Final = frozenset(
         "stored",
         "sweep",
         "transit",
+        "is_through",
         "truncations",
         "may_trim",
         "unapplied_bytes",

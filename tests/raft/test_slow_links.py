@@ -1,6 +1,6 @@
 """What is on its way for long is not lost, and copies of it would fill the link."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import pytest
@@ -9,7 +9,7 @@ from harness.raft import Cluster, Packet
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
-from paxoskv.raft.context import Flow
+from paxoskv.raft.context import Flow, Timing
 from paxoskv.raft.engine import RaftEngine
 
 SIZE = 100_000
@@ -68,13 +68,17 @@ def test_nor_do_parts_of_a_snapshot() -> None:
     assert len(set(parts)) < len(parts) <= 2 * len(set(parts))
 
 
-def through_a_slow_link(cluster: Cluster, source: int, target: int, is_done: Callable[[], bool]) -> int:
-    """Go on until it is done, while a value takes five seconds on that link, and all else waits behind it. Answers how
-    many values went through."""
+def through_a_slow_link(
+    cluster: Cluster, source: int, target: int, is_done: Callable[[], bool], writes: Sequence[Operation] = ()
+) -> int:
+    """Go on until it is done, while a value takes five seconds on that link, and all else waits behind it. The source
+    is given one of the `writes` each second. Answers how many values went through."""
     values, busy_s = 0, 0.0
-    for _ in range(2000):
+    for step in range(2000):
         if is_done():
             return values
+        if step % 20 == 0 and step // 20 < len(writes):
+            cluster.submit(source, writes[step // 20])
         busy_s += 0.05
         for packet in cluster.of(source, target):
             message = packet.message
@@ -110,6 +114,47 @@ def test_so_does_a_forwarded_batch() -> None:
     cluster.submit(3, write := put(0))
     assert through_a_slow_link(cluster, 3, 1, lambda: write.done) == 1
     assert not forwarded_bytes(cluster.packets)
+
+
+def test_and_one_whose_acknowledgement_waits_behind_later_ones() -> None:
+    """With node 2 down, the first batch was through and not committed. All went again."""
+    cluster = Cluster()
+    cluster.elect(1)
+    cluster.crash(2)
+    writes = [put(number) for number in range(6)]
+    assert through_a_slow_link(cluster, 3, 1, lambda: writes[-1].done, writes) == len(writes)
+    assert not forwarded_bytes(cluster.packets)
+
+
+def test_a_lost_batch_goes_again_though_new_ones_keep_following_it() -> None:
+    cluster = Cluster()
+    cluster.elect(1)
+    cluster.submit(3, first := put(0, 1))
+    for step in range(120):
+        if step % 10 == 0:
+            cluster.submit(3, put(step, 1))
+        if step < 40:
+            cluster.packets = [packet for packet in cluster.packets if type(packet.message) is not messages.Forward]
+        cluster.packets = [packet for packet in cluster.packets if type(packet.message) is not messages.Expected]
+        for packet in list(cluster.packets):
+            cluster.deliver(packet)
+        for number in cluster.up:
+            cluster.commit(number)
+        cluster.tick(0.05)
+    assert first.done
+
+
+def test_a_batch_goes_again_at_last_though_no_question_is_answered() -> None:
+    cluster = Cluster()
+    cluster.elect(1)
+    cluster.submit(3, put(0))
+    for _ in range(round((Timing().transit_s_max + 5) / 0.05)):
+        cluster.packets = [packet for packet in cluster.packets if type(packet.message) is not messages.ReadIndex]
+        for packet in list(cluster.packets):
+            if type(packet.message) is not messages.Forward:
+                cluster.deliver(packet)
+        cluster.tick(0.05)
+    assert forwarded_bytes(cluster.packets) // SIZE == 2
 
 
 @pytest.mark.parametrize("burst_steps", [1, 30])
