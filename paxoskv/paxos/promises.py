@@ -44,9 +44,11 @@ class Promises:
         self._sweep = 0
         self._found = 0
         """In that sweep."""
+        self._are_many = False
+        """Some sweep has found enough to be worth a floor. The next takes those that it passed before it knew."""
         self._next_wave_at = 0.0
         self._unread: set[bytes] = set()
-        """Keys of the last wave that storage was asked for. What comes later, another sweep finds."""
+        """Keys of the last wave that storage was asked for. The next one waits for them."""
 
     def found(self, key: bytes, ballot: int, sweep: int) -> bool:
         """The sweep of that number has found a key of which nothing is accepted. Whether that sets anything going."""
@@ -54,7 +56,8 @@ class Promises:
         if not ballot or key in self._agenda or not self._reaches_all(key):
             return False
         self._sweep, self._found = sweep, self._found + 1 if sweep == self._sweep else 1
-        if not context.floor_ballot and self._found <= _FLOOR_SHARE * context.capacity.tombstones:
+        self._are_many = self._are_many or self._found > _FLOOR_SHARE * context.capacity.tombstones
+        if not (context.floor_ballot or self._are_many):
             return False
         rest_s = _OWN_S if ballots.node_of(ballot) == context.node else _OTHERS_S
         self._agenda.add(key, context.now + rest_s * self._pace)
@@ -72,7 +75,8 @@ class Promises:
         if context.now < self.deadline():
             return
         self._next_wave_at = context.now + _WAVE_S * self._pace
-        if context.background < _WAVE:
+        self._unread &= self._records.loading  # Where too much is asked of storage, some never were.
+        if context.background < _WAVE and not self._unread:
             keys = self._agenda.take(context.now, _WAVE)
             unread = [key for key in keys if self._records.get(key) is None]
             self._unread = set(unread)

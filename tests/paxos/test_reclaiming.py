@@ -144,15 +144,21 @@ def test_tombstones_wait_for_a_node_that_is_down() -> None:
     assert counted(cluster, "forgotten_tombstones") == [100] * 3
 
 
-def with_promises(count: int, promisers: tuple[int, ...], cache_bytes: int = 1 << 28) -> Cluster:
-    """Some minutes after these nodes were started with so many records that hold nothing else."""
-    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1), cache_bytes=cache_bytes)
+def started_with_promises(
+    count: int, promisers: tuple[int, ...], cache_bytes: int = 1 << 28, tombstones: int = 1
+) -> Cluster:
+    """These nodes have so many records that hold nothing else."""
+    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=tombstones), cache_bytes=cache_bytes)
     promise = Record(b"")
     promise.promised = ballots.make_ballot(1, 1)
     for number in promisers:
         cluster.crash(number)
         cluster.nodes[number].disk.fold([(b"%05d" % key, promise.to_blob()) for key in range(count)])
         cluster.restart(number)
+    return cluster
+
+
+def minutes_later(cluster: Cluster) -> Cluster:
     for _ in range(10):
         cluster.settle(30)
         for number in cluster.up:
@@ -164,7 +170,7 @@ def with_promises(count: int, promisers: tuple[int, ...], cache_bytes: int = 1 <
 @pytest.mark.parametrize("cache_bytes", [1 << 28, 2000])
 def test_a_promise_that_came_to_nothing_goes_too(promisers: tuple[int, ...], cache_bytes: int) -> None:
     """Each write of a new key that ended between its two rounds left a record for ever."""
-    cluster = with_promises(100, promisers, cache_bytes)
+    cluster = minutes_later(started_with_promises(100, promisers, cache_bytes))
     assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
     assert counted(cluster, "forgotten_tombstones") == [100] * 3, "what is gone is not taken again"
 
@@ -184,7 +190,41 @@ def test_a_key_that_was_written_since_its_promise_was_found_is_left_alone_though
 
 def test_a_few_promises_are_not_worth_a_floor() -> None:
     """With it a store that never deletes would lose its first writes of one round trip, after one short outage."""
-    assert counted(with_promises(30, (1, 2, 3)), "proposed_steps") == [0] * 3
+    assert counted(minutes_later(started_with_promises(30, (1, 2, 3))), "proposed_steps") == [0] * 3
+
+
+def test_a_few_promises_more_than_that_takes_all_go() -> None:
+    """Those beyond the bound became tombstones, too few to be forgotten, and the others stayed."""
+    cluster = minutes_later(started_with_promises(4 * 64 + 1, (1, 2, 3), tombstones=4))
+    assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
+
+
+def test_no_promise_is_taken_while_a_replica_is_away_that_would_have_to_forget_it() -> None:
+    cluster = started_with_promises(100, (1, 2))
+    cluster.crash(3)
+    assert counted(minutes_later(cluster), "proposed_steps") == [0, 0]
+
+
+@pytest.mark.parametrize(("promiser", "rest_s"), [(1, 5), (2, 15)])
+def test_a_promise_is_left_to_its_write_for_a_while(promiser: int, rest_s: float) -> None:
+    cluster = started_with_promises(1, (promiser,), tombstones=0)
+    wait(cluster, rest_s - 0.5)
+    assert counted(cluster, "proposed_steps") == [0] * 3
+    wait(cluster, 2)
+    assert counted(cluster, "proposed_steps")[promiser - 1]
+
+
+def test_promises_go_though_their_records_take_long_to_read() -> None:
+    """Each wave forgot what the one before had asked for."""
+    cluster = started_with_promises(400, (1,), cache_bytes=2000, tombstones=0)
+    for key in cluster.nodes[1].disk.records:
+        cluster.engine(1).unused_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+    wait(cluster, 4)
+    for _ in range(20):
+        for _ in range(3):
+            cluster.tick(0.1)
+        cluster.exchange(*cluster.up)
+    assert counted(cluster, "proposed_steps")[0] >= 400
 
 
 def test_forgotten_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
