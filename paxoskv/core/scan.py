@@ -226,7 +226,7 @@ class LocalPages:
         under way have to end: they need the one that there is."""
         records = self._records
         order = records.order
-        if order is None or order.size > 2 * _RUN_KEYS + 2 * records.unsaved_count:
+        if order is None or self._is_bloated(order):
             if self._asked or self.ready:
                 return
             # Before storage is asked: what is saved while it answers is in the order then.
@@ -237,6 +237,10 @@ class LocalPages:
             order.asked = self._number
             self._asked[self._number] = wanted
             self._ask(Scan(wanted.start, wanted.end, b"", self._number, wanted.limit, wanted.heads or wanted.hopeful))
+
+    def _is_bloated(self, order: KeyOrder) -> bool:
+        """Most of its keys have been saved since."""
+        return order.size > 2 * _RUN_KEYS + 2 * self._records.unsaved_count
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], beyond: bytes | None) -> None:
         """Storage has answered."""
@@ -285,8 +289,11 @@ class LocalPages:
             self._begin()
 
     def tick(self, now: float) -> None:
-        """Forget the order when nobody scans any more."""
-        if self._records.order is not None and not self._asked and not self.ready and now > self._used_at + 60.0:
+        """Forget the order when nobody scans any more, or the next page would make it anew anyway."""
+        order = self._records.order
+        if order is None or self._asked or self.ready:
+            return
+        if now > self._used_at + 60.0 or self._is_bloated(order):
             self._records.order = None
 
 

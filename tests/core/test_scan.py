@@ -243,6 +243,21 @@ def test_the_order_is_forgotten_a_minute_after_the_last_scan() -> None:
     assert finds(pages, asked, 300.0) == [b"a", b"b"]
 
 
+def test_and_sooner_where_many_keys_were_written_and_saved_since() -> None:
+    """After one scan a node kept every key of the next minute, whatever its cache was allowed."""
+    records = Records(1 << 20)
+    asked: list[Scan] = []
+    pages = LocalPages(records, asked.append)
+    assert finds(pages, asked, 100.0) == []
+    for number in range(40_000):
+        records.soil(records.add(Record(b"%08d" % number)))
+    pages.tick(101.0)
+    assert records.order is not None
+    save_all(records)
+    pages.tick(102.0)
+    assert records.order is None
+
+
 def test_the_order_is_not_forgotten_under_a_page_that_needs_it() -> None:
     """A disk that takes a minute is asked all the same, and a page that it has answered is not made at once."""
     records = Records(1 << 20)
