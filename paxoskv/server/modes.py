@@ -20,6 +20,12 @@ class Mode:
 
     codec: peer.Codec[Any]
     build: Callable[[ClusterConfig, int, Options, Storage], Engine[Any]]
+    own_bytes: int
+    """What a node with small values takes besides its records, as measured (docs/operating.md, Disks)."""
+
+    def memory_needed(self, cache_bytes: int) -> int:
+        """Bytes that a node comes to whose cache is full, if values are small."""
+        return cache_bytes + cache_bytes // 8 + self.own_bytes
 
 
 def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storage) -> Engine[Any]:
@@ -54,4 +60,8 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
     )
 
 
-MODES: Final[Mapping[str, Mode]] = {"paxos": Mode(paxos.CODEC, _paxos), "raft": Mode(raft.CODEC, _raft)}
+MODES: Final[Mapping[str, Mode]] = {
+    "paxos": Mode(paxos.CODEC, _paxos, own_bytes=96 * 1024 * 1024),
+    # With its log, and what a follower has not applied yet while it catches up.
+    "raft": Mode(raft.CODEC, _raft, own_bytes=352 * 1024 * 1024),
+}

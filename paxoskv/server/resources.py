@@ -12,8 +12,6 @@ _CLIENTS_MAX: Final = 100_000
 _OWN_FILES: Final = 128
 # The log's, SQLite's, libuv's four and the kernel's for the journal come to ten; the others look up names.
 _THREADS: Final = 16
-# Of a node with small values, besides its records.
-_OWN_BYTES: Final = 96 * 1024 * 1024
 
 
 def clients_max() -> int:
@@ -57,11 +55,6 @@ def threads_explained() -> Iterator[None]:
         raise ConfigurationError(
             f"this process can start no more threads, and a node wants {_THREADS}; raise the limit (ulimit -u or -v)"
         ) from None
-
-
-def memory_needed(cache_bytes: int) -> int:
-    """Bytes that a node comes to whose cache is full, if values are small."""
-    return cache_bytes + cache_bytes // 8 + _OWN_BYTES
 
 
 def memory_limit(root: Path = Path("/")) -> int | None:

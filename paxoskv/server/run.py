@@ -19,7 +19,7 @@ from paxoskv.server import resources
 from paxoskv.server.clients import ClientPort
 from paxoskv.server.config import ClusterConfig, Options, override
 from paxoskv.server.logs import NodeLog
-from paxoskv.server.modes import MODES
+from paxoskv.server.modes import MODES, Mode
 from paxoskv.server.node import TASK_FAILED, Node
 from paxoskv.server.peers import PeerConnection
 from paxoskv.server.signals import ending_signals
@@ -141,7 +141,7 @@ async def _serve_from(
     node.start()
     node.spawn(_collect_garbage(Collector(engine.status()["cached_bytes"]), engine))
     node.spawn(_give_back_memory())
-    _warn_of_little_memory(log, options.cache_bytes)
+    _warn_of_little_memory(log, options.cache_bytes, MODES[config.mode])
     if reason := loops.why_slower():
         log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
     log.info(
@@ -163,8 +163,8 @@ async def _serve_from(
     return left
 
 
-def _warn_of_little_memory(log: NodeLog, cache_bytes: int) -> None:
-    limit, needed = resources.memory_limit(), resources.memory_needed(cache_bytes)
+def _warn_of_little_memory(log: NodeLog, cache_bytes: int, mode: Mode) -> None:
+    limit, needed = resources.memory_limit(), mode.memory_needed(cache_bytes)
     if limit is not None and limit < needed:
         log.warning(
             "too little memory",

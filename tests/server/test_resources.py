@@ -7,6 +7,7 @@ import pytest
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import resources, run
 from paxoskv.server.logs import NodeLog
+from paxoskv.server.modes import MODES
 from paxoskv.server.resources import check_threads, memory_limit
 
 
@@ -49,12 +50,14 @@ def test_a_node_without_threads_is_refused(tmp_path: Path) -> None:
         check_threads(tmp_path)
 
 
-@pytest.mark.parametrize(("limit_mib", "warns"), [(256, True), (384, False)])
+@pytest.mark.parametrize(("mode", "needed_mib"), [("paxos", 384), ("raft", 640)])
+@pytest.mark.parametrize("warns", [True, False])
 def test_a_cache_that_does_not_fit_is_warned_of(
-    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], limit_mib: int, warns: bool
+    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], mode: str, needed_mib: int, warns: bool
 ) -> None:
+    limit_mib = needed_mib - warns
     monkeypatch.setattr(resources, "memory_limit", lambda: limit_mib << 20)
     log = NodeLog(1, "info")
-    run._warn_of_little_memory(log, 256 << 20)
+    run._warn_of_little_memory(log, 256 << 20, MODES[mode])
     log.flush(60)
-    assert ('"too little memory" limit_mib=256 needed_mib=384' in capfd.readouterr().err) == warns
+    assert (f'"too little memory" limit_mib={limit_mib} needed_mib={needed_mib}' in capfd.readouterr().err) == warns
