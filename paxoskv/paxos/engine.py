@@ -580,6 +580,7 @@ class PaxosEngine:
 
     def folded(self, keys: Sequence[bytes]) -> None:
         self.records.folded(keys)
+        self.pages.tick(self.context.now)  # A node that only votes has no other reason to.
 
     @property
     def wants_checkpoint(self) -> bool:

@@ -348,3 +348,14 @@ def test_a_page_that_a_former_incarnation_asked_for_is_sent_to_nobody() -> None:
 def deliver_all(cluster: Cluster, kind: type) -> None:
     for packet in [packet for packet in cluster.packets if isinstance(packet.message, kind)]:
         cluster.deliver(packet)
+
+
+def test_a_replica_that_only_votes_drops_the_order_of_a_scan_when_its_keys_are_saved() -> None:
+    """It has no reason for a tick."""
+    cluster = Cluster()
+    scan(cluster, 1)
+    cluster.submit(1, *[put(b"%05d" % number) for number in range(17_000)])
+    cluster.exchange(1, 2, 3)
+    assert cluster.engine(2).records.order is not None
+    cluster.checkpoint(2)
+    assert cluster.engine(2).records.order is None
