@@ -238,12 +238,11 @@ class Origin:
 
     def on_read_index(self, number: int, index: int) -> None:
         """The leader's answer."""
-        now = self._context.now
-        for pending in self._pending:
-            if (transit := pending.transit) is not None:
-                transit.answered(number, now)
-                if transit.ends_at <= now and not pending.is_through:
-                    pending.transit, pending.is_through = Transit(now, self._request_number, self._context.timing), True
+        if self._pending and (transit := (first := self._pending[0]).transit) is not None:
+            now = self._context.now
+            transit.answered(number, now)
+            if transit.ends_at <= now and not first.is_through:
+                first.transit, first.is_through = Transit(now, self._request_number, self._context.timing), True
         request = self._requests.pop(number, None)
         if request is None or not request.operations:
             return

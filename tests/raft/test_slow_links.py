@@ -116,13 +116,20 @@ def test_so_does_a_forwarded_batch() -> None:
     assert not forwarded_bytes(cluster.packets)
 
 
-def test_and_one_whose_acknowledgement_waits_behind_later_ones() -> None:
+@pytest.mark.parametrize("was_lost", [False, True])
+def test_and_one_whose_acknowledgement_waits_behind_later_ones(was_lost: bool) -> None:
     """With node 2 down, the first batch was through and not committed. All went again."""
     cluster = Cluster()
     cluster.elect(1)
     cluster.crash(2)
-    writes = [put(number) for number in range(6)]
-    assert through_a_slow_link(cluster, 3, 1, lambda: writes[-1].done, writes) == len(writes)
+    first, *writes = [put(number) for number in range(7)]
+    cluster.submit(3, first)
+    if was_lost:
+        cluster.packets.clear()
+        while not forwarded_bytes(cluster.packets):
+            cluster.exchange(1, 3)
+            cluster.tick(0.05)
+    assert through_a_slow_link(cluster, 3, 1, lambda: writes[-1].done, writes) == 1 + len(writes)
     assert not forwarded_bytes(cluster.packets)
 
 
