@@ -487,12 +487,17 @@ class Node:
 
     def _look_at_majority(self) -> None:
         """Log what the loss of peers comes to. A follower needs none but its leader."""
-        leader = self.links.get(self.writes_to)
-        if self._is_cut_off and not (leader is not None and leader.up):
+        if self._storage.membership.joining:
+            return
+        voters = self.acquaintances.voters
+        missing = [number for number, link in self.links.items() if not (link.up and number in voters)]
+        follows = self.writes_to in self.links and self.writes_to not in missing
+        if len(self.links) - len(missing) < self._peers_needed and not follows:
             self._cut_off_looks += 1
             if self._cut_off_looks == _CUT_OFF_LOOKS:
-                missing = listed([number for number, link in self.links.items() if not link.up])
-                self.log.error("no majority", missing=missing, effect="until enough are back, operations are refused")
+                self.log.error(
+                    "no majority", missing=listed(missing), effect="until enough vote, operations are refused"
+                )
         else:
             if self._cut_off_looks >= _CUT_OFF_LOOKS:
                 self.log.info("majority reached")

@@ -12,6 +12,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 import paxoskv.sync
+from paxoskv.server.launcher import LocalCluster, free_base_port, prepare
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -44,10 +45,29 @@ def test_a_node_whose_peers_are_silent_says_so_and_refuses_until_it_hears_them(t
     assert log.read_text().count('event="peer silent"') >= 2
 
 
+def test_a_node_that_waits_for_the_others_to_begin_says_only_that(tmp_path: Path) -> None:
+    """It missed a majority that had never been, and found it again when a second node came that did not vote either."""
+    cluster = LocalCluster(prepare(tmp_path, 3, free_base_port(3), None), ())
+    try:
+        cluster.start(1)
+        cluster.wait_ready(1)
+        with paxoskv.sync.connect(cluster.endpoints[0]) as kv:
+            while kv.status()[0]["uptime_s"] < 2.5:
+                time.sleep(0.01)
+    finally:
+        cluster.stop_all()
+    log = (tmp_path / "node-1.log").read_text()
+    assert "event=joining" in log
+    assert "majority" not in log
+
+
 def wait_for(event: str, log: Path) -> None:
     """Until it is the last word about the majority."""
-    while event not in "".join([line for line in log.read_text().splitlines() if "majority" in line][-1:]):
+    for _ in range(6000):
+        if event in "".join([line for line in log.read_text().splitlines() if "majority" in line][-1:]):
+            return
         time.sleep(0.01)
+    raise AssertionError(f"{event} is not logged")
 
 
 def refusal(door: redis.Redis) -> str:
