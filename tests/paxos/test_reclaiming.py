@@ -145,10 +145,10 @@ def test_tombstones_wait_for_a_node_that_is_down() -> None:
 
 
 def started_with_promises(
-    count: int, promisers: tuple[int, ...], cache_bytes: int = 1 << 28, tombstones: int = 1
+    count: int, promisers: tuple[int, ...], cache_bytes: int = 1 << 28, tombstones: int = 1, loads: int = 1000
 ) -> Cluster:
     """These nodes have so many records that hold nothing else."""
-    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=tombstones), cache_bytes=cache_bytes)
+    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=tombstones, loads=loads), cache_bytes=cache_bytes)
     promise = Record(b"")
     promise.promised = ballots.make_ballot(1, 1)
     for number in promisers:
@@ -197,6 +197,13 @@ def test_a_few_promises_more_than_that_takes_all_go() -> None:
     """Those beyond the bound became tombstones, too few to be forgotten, and the others stayed."""
     cluster = minutes_later(started_with_promises(4 * 64 + 1, (1, 2, 3), tombstones=4))
     assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
+
+
+def test_no_wave_waits_for_records_that_storage_was_too_busy_to_be_asked_for() -> None:
+    cluster = started_with_promises(30, (1,), tombstones=0, loads=4)
+    for key in cluster.nodes[1].disk.records:
+        cluster.engine(1).unused_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+    assert set(minutes_later(cluster).nodes[1].disk.records) == {FLOOR_KEY}
 
 
 def test_no_promise_is_taken_while_a_replica_is_away_that_would_have_to_forget_it() -> None:
