@@ -179,8 +179,9 @@ async def test_a_node_killed_under_load_takes_nobody_with_it_and_comes_back_with
             await kv.put(key, value)
             acknowledged[key] = value
 
-    async with only(cluster, 1) as one, only(cluster, 2) as two:
-        writers = [asyncio.create_task(write(kv, f"{i}-{j}")) for i, kv in enumerate((one, two)) for j in range(16)]
+    # In a group, a writer that fails ends the test, which would otherwise wait for its writes for ever.
+    async with only(cluster, 1) as one, only(cluster, 2) as two, asyncio.TaskGroup() as group:
+        writers = [group.create_task(write(kv, f"{i}-{j}")) for i, kv in enumerate((one, two)) for j in range(16)]
         for _ in range(3):
             while len(acknowledged) < 400:
                 await asyncio.wait(writers, timeout=0.01)
