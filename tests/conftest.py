@@ -3,6 +3,7 @@
 import gc
 import os
 import signal
+from collections.abc import Iterator
 
 import pytest
 
@@ -44,6 +45,16 @@ def pytest_collection_finish() -> None:
     """Thousands of tests and all that they import stay: no collection need look at them again."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True)
+def _collector_stays_on() -> Iterator[None]:
+    """A node turns it off in its process. Here, the tests after that would take 2 GB, and nobody would be warned of
+    what they leave open."""
+    yield
+    if not gc.isenabled():
+        gc.enable()
+        pytest.fail("this test has left the garbage collector off; a node belongs in a process of its own")
 
 
 def _give_each_its_ports() -> None:

@@ -1,8 +1,8 @@
 """`serve --trace`: what live nodes write down, how much at the most, and that nothing of it can hurt them."""
 
 import json
-import os
-import signal
+import subprocess
+import sys
 from collections import Counter
 from pathlib import Path
 
@@ -12,6 +12,7 @@ from harness.processes import running_cluster
 
 from paxoskv import sync
 from paxoskv.film import make_reel
+from paxoskv.server.launcher import free_base_port, prepare
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.tracing import TraceFile, TraceRecorder
 from paxoskv.trace import merging, reading
@@ -164,25 +165,18 @@ def test_a_full_disk_ends_the_trace_and_not_the_node(capfd: pytest.CaptureFixtur
 @pytest.mark.interpreted
 def test_nothing_is_traced_unless_asked(tmp_path: Path) -> None:
     """Not even a wrapper is on the way then."""
-    import asyncio
+    script = f"""
+import asyncio, os, signal, sys
+import paxoskv.cli, paxoskv.server.run
 
-    from paxoskv.server import run
+class Seen(paxoskv.server.run.Node):
+    def start(self):
+        print(type(self._engine).__name__)
+        super().start()
+        asyncio.get_running_loop().call_soon(os.kill, os.getpid(), signal.SIGTERM)
 
-    async def main() -> str:
-        made: list[str] = []
-
-        class Seen(run.Node):
-            def start(self) -> None:
-                made.append(type(self._engine).__name__)
-                super().start()
-                asyncio.get_running_loop().call_soon(os.kill, os.getpid(), signal.SIGTERM)
-
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(run, "Node", Seen)
-            from paxoskv.server import config, launcher
-
-            configuration = launcher.prepare(tmp_path, 1, launcher.free_base_port(1), None)
-            await run.serve(configuration, 1, config.Options())
-        return made[0]
-
-    assert asyncio.run(main()) == "PaxosEngine"
+paxoskv.server.run.Node = Seen
+sys.argv = ["paxoskv", "serve", "--config", "{prepare(tmp_path, 1, free_base_port(1), None).path}", "--node", "1"]
+paxoskv.cli.main()
+"""
+    assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60) == "PaxosEngine\n"
