@@ -17,8 +17,9 @@ MAKE_VENV = -m venv $(if $(wildcard $(1)/pyvenv.cfg),--clear) $(1)
 # By its path. An import finder, as setuptools would have it, comes after the working directory, and there a clone's folder
 # has the package's name.
 EDITABLE := --config-settings editable_mode=compat --editable
-# More than four processes would fight over the disk. A file's tests share clusters, so they stay together.
-SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder
+# More than four processes would fight over the disk. A file's tests share clusters, so they stay together. Ten failures say
+# what is wrong; hundreds, as on a full disk, only push that out of a log.
+SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder --maxfail 10
 
 .PHONY: help bytecode install demo test lint types pytest sim verify agreement bench compare can-compile compiled test-compiled clean
 

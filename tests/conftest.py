@@ -2,7 +2,9 @@
 
 import gc
 import os
+import shutil
 import signal
+import tempfile
 from collections.abc import Iterator
 
 import pytest
@@ -29,6 +31,13 @@ def pytest_configure(config: pytest.Config) -> None:
     runs_tests = "PYTEST_XDIST_WORKER" in os.environ or not config.getoption("numprocesses", None)
     if runs_tests and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
         signal.signal(signal.SIGHUP, _ignore)
+
+
+def pytest_report_header() -> str:
+    """A full disk fails hundreds of tests, each in a way of its own."""
+    folder = tempfile.gettempdir()
+    free_gb = shutil.disk_usage(folder).free / 1e9
+    return f"room in {folder}: {free_gb:.1f} GB (all tests together need 2; TMPDIR names another place)"
 
 
 def pytest_xdist_auto_num_workers() -> int:
