@@ -145,10 +145,10 @@ def test_tombstones_wait_for_a_node_that_is_down() -> None:
 
 
 def started_with_promises(
-    count: int, promisers: tuple[int, ...], cache_bytes: int = 1 << 28, tombstones: int = 1, loads: int = 1000
+    count: int, promisers: tuple[int, ...], cache_bytes: int = 1 << 28, tombstones: int = 1, **bounds: int
 ) -> Cluster:
     """These nodes have so many records that hold nothing else."""
-    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=tombstones, loads=loads), cache_bytes=cache_bytes)
+    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=tombstones, **bounds), cache_bytes=cache_bytes)
     promise = Record(b"")
     promise.promised = ballots.make_ballot(1, 1)
     for number in promisers:
@@ -232,6 +232,32 @@ def test_promises_go_though_their_records_take_long_to_read() -> None:
             cluster.tick(0.1)
         cluster.exchange(*cluster.up)
     assert counted(cluster, "proposed_steps")[0] >= 400
+
+
+def test_no_more_promises_are_taken_while_those_before_them_are_not_through() -> None:
+    cluster = started_with_promises(1000, (1,), tombstones=0)
+    for key in cluster.nodes[1].disk.records:
+        cluster.engine(1).unused_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+    wait(cluster, 4)
+    for _ in range(100):
+        cluster.tick(STEP_S)
+        cluster.exchange(1)  # Its disk works, and nothing gets to the others.
+    assert 0 < cluster.engine(1).context.background < 2 * 128
+    assert set(minutes_later(cluster).nodes[1].disk.records) == {FLOOR_KEY}
+
+
+def test_a_node_whose_disk_hangs_takes_no_promise(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The others would accept the tombstone, and its own promise would stay to be found again."""
+    cluster = started_with_promises(10, (1,), tombstones=0, backlog_bytes=1000)
+    wait(cluster, 1)
+    commit = cluster.commit
+    monkeypatch.setattr(cluster, "commit", lambda number: number != 1 and commit(number))
+    write(cluster, range(100, 200), node=2)
+    assert cluster.engine(1).muted
+    wait(cluster, 20)
+    assert counted(cluster, "proposed_steps")[0] == 0
+    monkeypatch.undo()
+    assert not {b"%05d" % key for key in range(10)} & set(minutes_later(cluster).nodes[1].disk.records)
 
 
 def test_forgotten_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
