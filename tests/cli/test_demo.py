@@ -48,7 +48,7 @@ def test_what_does_not_start_leaves_no_folder_behind(tmp_path: Path, monkeypatch
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_base_port(1)
     with LocalClusterOn(base, tmp_path / "occupant"):
-        done = program("demo", "--nodes", "1", "--base-port", str(base))
+        done = program("demo", "--nodes", "1", "--base-port", str(base), "--out", str(tmp_path))
     assert done.returncode == 2
     assert b"Address already in use" in done.stderr
     assert [path.name for path in tmp_path.iterdir()] == ["occupant"]
