@@ -95,6 +95,7 @@ compiled:
 	@[ "$$($(COMPILED_VENV)/bin/python -c '$(WHICH_PYTHON)' 2>/dev/null)" = "$$($(COMPILED_PYTHON) -c '$(WHICH_PYTHON)')" ] || rm -f $(COMPILED)
 	@$(MAKE) --no-print-directory $(COMPILED)
 
+# With a cache of its own, since `make types` may run meanwhile.
 $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 	@$(MAKE) --no-print-directory can-compile
 	@rm -rf build
@@ -102,7 +103,7 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 	@echo "compiling into $(COMPILED_VENV), a minute or two ..."
 	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite
 	@rm -rf dist
-	@PAXOSKV_COMPILE=1 $(COMPILED_VENV)/bin/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .
+	@PAXOSKV_COMPILE=1 MYPY_CACHE_DIR=build/mypy $(COMPILED_VENV)/bin/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .
 	@rm -rf build
 	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check "$$(ls ./dist/paxoskv-*.whl)[dev]"
 	@touch $@
