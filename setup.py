@@ -14,11 +14,11 @@ from setuptools import setup
 # rest: what is not hot; the checker, whose recursive types mypyc 2.5 does not survive; the client, whose cancelled
 # calls hang; and the load generator, which awaits while an exception is on its way (mypyc hands that to other tasks).
 GROUPS = {
-    "paxos": ["paxoskv/core", "paxoskv/paxos"],
+    "paxos": ["paxoskv/core", "paxoskv/cluster", "paxoskv/records", "paxoskv/paxos"],
     "raft": ["paxoskv/raft"],
     "server": [
         "paxoskv/redis",
-        "paxoskv/server/acquaintances.py",
+        "paxoskv/server/peer_registry.py",
         "paxoskv/server/clients.py",
         "paxoskv/server/node.py",
         "paxoskv/server/peers.py",
@@ -40,7 +40,7 @@ GROUPS = {
         "paxoskv/sim/raft.py",
         "paxoskv/sim/replica.py",
         "paxoskv/sim/timeline.py",
-        "paxoskv/sim/universe.py",
+        "paxoskv/sim/simulation.py",
         "paxoskv/workload.py",
     ],
 }
@@ -48,6 +48,7 @@ GROUPS = {
 # bodies of its classes, which mypyc does not know; nothing in it is hot. The others are classes of msgspec,
 # which reads their annotations.
 INTERPRETED = {
+    "paxoskv/cluster/membership.py",
     "paxoskv/core/numbers.py",
     "paxoskv/core/errors.py",
     "paxoskv/core/message.py",

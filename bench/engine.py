@@ -18,10 +18,10 @@ from typing import Any, Final, NamedTuple
 
 from bench import measuring
 from bench.measuring import BATCHES, Figures
+from paxoskv.cluster.placement import EveryNode, home_index
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode, home_index
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.wire import framing, paxos, peer
 

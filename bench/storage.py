@@ -24,10 +24,10 @@ import msgpack
 
 from bench import measuring
 from bench.measuring import BATCHES, Figures
+from paxoskv.cluster.membership import Identity
 from paxoskv.net import loops
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals
-from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import paxos
 

@@ -16,10 +16,10 @@ from typing import Any, Final
 
 import msgpack
 
+from paxoskv.cluster.placement import EveryNode, ReplicaSet, home_index
 from paxoskv.core import operations
 from paxoskv.core.engine import Engine
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode, ReplicaSet, home_index
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.sim.timeline import Timeline

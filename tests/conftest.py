@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from paxoskv.server import launcher
+from paxoskv.local import launcher
 
 _SLOW_FOLDERS = ("bench", "cli", "comparison", "server", "sim", "storage", "verify")
 

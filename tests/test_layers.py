@@ -13,26 +13,28 @@ PACKAGE = Path(__file__).parents[1] / "paxoskv"
 # What each package may import of ours, besides itself.
 ALLOWED = {
     "core": set(),
-    "paxos": {"core"},
-    "raft": {"core"},
+    "cluster": {"core"},
+    "records": {"core"},
+    "paxos": {"core", "cluster", "records"},
+    "raft": {"core", "cluster", "records"},
     "check": set(),
-    "wire": {"core", "paxos", "raft"},
-    "storage": {"core"},
+    "wire": {"core", "cluster", "paxos", "raft"},
+    "storage": {"core", "cluster"},
     "workload": {"core"},
     "trace": {"core"},
-    "sim": {"core", "paxos", "raft", "check", "wire", "storage", "workload", "trace"},
+    "sim": {"core", "cluster", "records", "paxos", "raft", "check", "wire", "storage", "workload", "trace"},
     "net": set(),
     "redis": {"core", "net"},
-    "server": {"core", "paxos", "raft", "net", "redis", "wire", "storage", "trace"},
-    "client": {"core", "net", "wire"},
-    "load": {"core", "client", "net"},
-    "verify": {"core", "client", "check", "server", "workload", "trace", "net", ""},
+    "server": {"core", "cluster", "records", "paxos", "raft", "net", "redis", "wire", "storage", "trace"},
+    "client": {"core", "cluster", "net", "wire"},
+    "load": {"core", "cluster", "client", "net"},
+    "verify": {"core", "local", "client", "check", "server", "workload", "trace", "net", ""},
     "film": {"core", "check", "sim", "trace", "workload"},
-    "demo": {"core", "check", "server", "net", ""},
+    "local": {"core", "cluster", "client", "storage", "wire", "check", "server", "net", ""},
     "sync": {"client"},
 }
 # Nothing here may know what time it is, draw by chance unless it was given a generator, or touch the world.
-PURE = ("core", "paxos", "raft")
+PURE = ("core", "cluster", "records", "paxos", "raft")
 # What may be imported there of others' modules: all of it, or these names.
 HARMLESS = {
     *(
@@ -136,7 +138,7 @@ def test_a_package_imports_only_what_lies_below_it(package: str) -> None:
 
 @pytest.mark.parametrize("package", PURE)
 def test_an_engine_reaches_nothing_of_the_world(package: str) -> None:
-    assert len(files(package)) > 5
+    assert len(files(package)) > 1
     for path in files(package):
         assert not reached(path.read_text(encoding="utf-8")), path
 

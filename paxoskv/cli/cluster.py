@@ -14,7 +14,8 @@ from paxoskv.cli.serve import Size
 from paxoskv.cli.streams import do_not_wait_for_output
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server import config, launcher
+from paxoskv.local import launcher
+from paxoskv.server import config
 
 _POLL_S = 0.1
 

@@ -11,14 +11,14 @@ import click
 from rich.table import Table
 from rich.text import Text
 
-from paxoskv import demo as demonstration
 from paxoskv.check import Result, Verdict, check, write_html, write_jsonl
 from paxoskv.check.sentences import quote
 from paxoskv.cli import DEFINITE_ERROR, Number, json_option, make_console, make_folder
 from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server import launcher
+from paxoskv.local import demo as demonstration
+from paxoskv.local import launcher
 
 _SENTENCES_MAX = 10
 _OUT = "paxoskv-demo"

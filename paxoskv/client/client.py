@@ -20,6 +20,7 @@ from paxoskv.client.health import Health
 from paxoskv.client.linger import Linger
 from paxoskv.client.link import CONNECT_S, Held, Hooks, Link, Read
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
+from paxoskv.cluster.placement import home_index
 from paxoskv.core import operations
 from paxoskv.core.errors import (
     BadRequest,
@@ -30,7 +31,6 @@ from paxoskv.core.errors import (
     Unavailable,
 )
 from paxoskv.core.operations import Argument, Expiry
-from paxoskv.core.placement import home_index
 from paxoskv.core.scan import LIMIT_MAX, PAGE_KEYS_MAX, next_limit, prefix_end
 
 CLOSED: Final = "the client is closed; make a new one with connect()"

@@ -18,9 +18,9 @@ from paxoskv.sim.configuration import Configuration, Fault, Wire, draw
 from paxoskv.sim.modes import mode_of
 from paxoskv.sim.network import Network
 from paxoskv.sim.replica import Replica
+from paxoskv.sim.simulation import FAILED, OK, UNKNOWN, Call
 from paxoskv.sim.timeline import Timeline
 from paxoskv.sim.trace import Trace
-from paxoskv.sim.universe import FAILED, OK, UNKNOWN, Call
 from paxoskv.workload import Request
 
 MS: Final = 0.001

@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.core.placement import home_index
+from paxoskv.cluster.placement import home_index
 from paxoskv.load.plan import Plan
 
 # YCSB's constant.

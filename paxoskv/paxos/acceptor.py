@@ -8,11 +8,11 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
-from paxoskv.core.cache import DIRTY
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.messages import Refusal
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import EMPTY, EXPIRING, PRESENT, descends, is_tombstone
+from paxoskv.records.cache import DIRTY
 
 
 class Acceptor:

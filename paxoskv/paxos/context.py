@@ -4,9 +4,9 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
+from paxoskv.cluster.placement import Placement, ReplicaSet
 from paxoskv.core.context import EngineContext
 from paxoskv.core.limits import Capacity
-from paxoskv.core.placement import Placement, ReplicaSet
 from paxoskv.paxos.messages import Message, Reads
 
 _NEVER: Final = float("-inf")

@@ -6,22 +6,24 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 from typing import Any, Final
 
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
-from paxoskv.core.cache import BLANK_MAX
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import Placement
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner, LocalPages, ScanOperation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.audit import Audit
+from paxoskv.paxos.admission.intake import Intake
+from paxoskv.paxos.admission.pending_loads import Parking, changes_bytes
 from paxoskv.paxos.context import Context, Timing
-from paxoskv.paxos.directed import Directed
-from paxoskv.paxos.forgetting import Forgetting
-from paxoskv.paxos.intake import Intake
-from paxoskv.paxos.joining import Joining
+from paxoskv.paxos.maintain.anti_entropy import Audit
+from paxoskv.paxos.maintain.bootstrap import Joining
+from paxoskv.paxos.maintain.gc_scheduler import Reclaiming
+from paxoskv.paxos.maintain.hinted_handoff import Repair
+from paxoskv.paxos.maintain.orphan_promises import Promises
+from paxoskv.paxos.maintain.tombstone_gc import Forgetting
 from paxoskv.paxos.messages import (
     Accepted,
     Copied,
@@ -48,14 +50,12 @@ from paxoskv.paxos.messages import (
     Relays,
     Versions,
 )
-from paxoskv.paxos.parking import Parking, changes_bytes
-from paxoskv.paxos.promises import Promises
-from paxoskv.paxos.proposer import Proposer
-from paxoskv.paxos.reader import Reader
-from paxoskv.paxos.reclaiming import Reclaiming
+from paxoskv.paxos.propose.proposer import Proposer
+from paxoskv.paxos.read.reader import Reader
+from paxoskv.paxos.read.scanner import Scanner
+from paxoskv.paxos.read.write_back import Directed
 from paxoskv.paxos.records import Records
-from paxoskv.paxos.repair import Repair
-from paxoskv.paxos.scanner import Scanner
+from paxoskv.records.cache import BLANK_MAX
 
 _ANSWER_BYTES_MAX: Final = 512 * 1024
 # Of the records that a replay needs, so many or more are asked for at a time, however small the journal's entries are.

@@ -4,13 +4,13 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
-from paxoskv.core.cache import BLANK, CLEAN, RecordCache
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import register
+from paxoskv.records.cache import BLANK, CLEAN, RecordCache
 
 if TYPE_CHECKING:
-    from paxoskv.paxos.batch import SoloPrepares, SoloRelays, SoloSteps
+    from paxoskv.paxos.propose.batch import SoloPrepares, SoloRelays, SoloSteps
 
 _BLOB_HEAD: Final = Struct(">QQ")
 

@@ -14,13 +14,13 @@ from typing import Final
 from paxoskv.core.operations import OK
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.batch import SoloRelays
-from paxoskv.paxos.chain import Chain, is_plain_put
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.forward.outbox import MESSAGE_BYTES_MAX, OPERATION_BYTES
+from paxoskv.paxos.forward.sender import Relaying
 from paxoskv.paxos.messages import PutRelays, RelayAnswer, put_answer
+from paxoskv.paxos.propose.batch import SoloRelays
+from paxoskv.paxos.propose.key_state import Chain, is_plain_put
 from paxoskv.paxos.records import Record
-from paxoskv.paxos.relaying import Relaying
-from paxoskv.paxos.relays import MESSAGE_BYTES_MAX, OPERATION_BYTES
 
 STEPS_MAX: Final = 64
 """A ballot is relayed to for so many steps. Then the key is taken, so that it comes to whoever goes on writing it."""

@@ -12,13 +12,10 @@ from typing import Any, Final
 
 import msgpack
 
-from paxoskv.core.cache import BLANK_MAX
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.core.reaper import Reaper
 from paxoskv.core.scan import LocalPages, ScanOperation
-from paxoskv.core.sweep import Findings, Sweep
 from paxoskv.raft import entry as entries
 from paxoskv.raft import messages, records
 from paxoskv.raft.context import Context, Flow, Timing
@@ -35,6 +32,9 @@ from paxoskv.raft.purge import Purge
 from paxoskv.raft.records import Records
 from paxoskv.raft.scanner import Scanner
 from paxoskv.raft.snapshot import Sender
+from paxoskv.records.cache import BLANK_MAX
+from paxoskv.records.expiry import Reaper
+from paxoskv.records.sweep import Findings, Sweep
 
 # Entries that are applied are kept in memory for followers that lag; who lags more gets a snapshot of what has changed.
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024

@@ -18,11 +18,11 @@ from itertools import islice, repeat
 from typing import Final, NamedTuple
 
 from paxoskv.core import errors, operations
-from paxoskv.core.cache import DIRTY
 from paxoskv.core.operations import Argument, Condition, Expiry, Operation
 from paxoskv.core.results import Result
 from paxoskv.raft.entry import POSITION_BITS, Batch, Entry
 from paxoskv.raft.records import Record, Records
+from paxoskv.records.cache import DIRTY
 
 _LACKING_MAX: Final = 256
 

@@ -21,13 +21,13 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
-from paxoskv.core.agenda import ENTRY_BYTES
 from paxoskv.core.scan import LocalPages
 from paxoskv.raft.context import Context
 from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.messages import Checkpointed
 from paxoskv.raft.records import tombstone_version
+from paxoskv.records.timer_wheel import ENTRY_BYTES
 
 # Until a checkpoint has removed them from storage, purged keys take memory.
 _PURGED_MAX: Final = 32_768

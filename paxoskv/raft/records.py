@@ -8,7 +8,7 @@ tombstone, for as long as somebody may need it (see `purge`).
 
 from typing import Final
 
-from paxoskv.core.cache import BLANK, CLEAN, RecordCache
+from paxoskv.records.cache import BLANK, CLEAN, RecordCache
 
 VERSION_BYTES: Final = 8
 EXPIRY_BYTES: Final = 8

@@ -15,8 +15,8 @@ from paxoskv.core.address import Address
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, PUT, SETRANGE, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.net.unfinished import SMALL_BYTES
-from paxoskv.net.unread import Unread
+from paxoskv.net.output_backlog import Unread
+from paxoskv.net.partial_requests import SMALL_BYTES
 from paxoskv.redis import replies
 from paxoskv.redis.commands import find
 from paxoskv.redis.commands.strings import answer_ok, answer_value

@@ -5,8 +5,8 @@ from typing import Any, Protocol
 
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import ScanOperation
-from paxoskv.net.unfinished import Unfinished
-from paxoskv.net.unread import Unread
+from paxoskv.net.output_backlog import Unread
+from paxoskv.net.partial_requests import Unfinished
 
 
 class Host(Protocol):

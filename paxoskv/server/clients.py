@@ -10,8 +10,8 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
+from paxoskv.net.output_backlog import Unread
 from paxoskv.net.sockets import keep_alive
-from paxoskv.net.unread import Unread
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing

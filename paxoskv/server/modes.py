@@ -5,8 +5,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core.engine import Engine
-from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.server.config import ClusterConfig, Options

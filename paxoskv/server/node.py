@@ -22,15 +22,15 @@ from paxoskv.core.errors import ProtocolError, StorageError
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import ScanOperation
-from paxoskv.net.unfinished import Unfinished
-from paxoskv.net.unread import Unread, make_room
+from paxoskv.net.output_backlog import Unread, make_room
+from paxoskv.net.partial_requests import Unfinished
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.redis.session import Sessions
-from paxoskv.server.acquaintances import Acquaintances, listed
 from paxoskv.server.clients import ClientConnection, ClientPort
 from paxoskv.server.clocks import Clocks
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import NodeLog
+from paxoskv.server.peer_registry import Acquaintances, listed
 from paxoskv.server.peers import PeerConnection, PeerLink
 from paxoskv.server.resources import clients_max
 from paxoskv.server.stall import WriteStall

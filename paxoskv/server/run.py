@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn
 
+from paxoskv.cluster.membership import Identity
 from paxoskv.core.address import Address
 from paxoskv.core.engine import Engine
 from paxoskv.core.errors import ConfigurationError, StorageError
@@ -24,7 +25,6 @@ from paxoskv.server.node import TASK_FAILED, Node
 from paxoskv.server.peers import PeerConnection
 from paxoskv.server.signals import ending_signals
 from paxoskv.server.tracing import TracedNode
-from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 
 DRAIN_S_MAX: Final = 10.0

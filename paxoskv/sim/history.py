@@ -9,7 +9,7 @@ from paxoskv.check.history import History
 from paxoskv.check.history import Operation as Checked
 from paxoskv.core import errors, operations
 from paxoskv.core.scan import ScanOperation
-from paxoskv.sim.universe import FAILED, OK, Call
+from paxoskv.sim.simulation import FAILED, OK, Call
 
 # States for one key. Where many outcomes are unknown the search explodes; a universe with such a key is not worth it.
 _BUDGET = 20_000

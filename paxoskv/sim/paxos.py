@@ -5,8 +5,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core.engine import Effects, Engine
-from paxoskv.core.placement import EveryNode
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import describe
 from paxoskv.paxos.context import Timing

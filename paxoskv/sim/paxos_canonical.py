@@ -17,15 +17,15 @@ import msgpack
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.batch import Batch, SoloPrepares, SoloRelays
-from paxoskv.paxos.chain import Chain, RelayJob
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.directed import Directed
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.forgetting import Forgetting
+from paxoskv.paxos.forward.result_cache import Witness
+from paxoskv.paxos.forward.sender import Relaying
+from paxoskv.paxos.maintain.hinted_handoff import Repair
+from paxoskv.paxos.maintain.tombstone_gc import Forgetting
 from paxoskv.paxos.messages import (
     Accepted,
     Evaluations,
@@ -46,13 +46,13 @@ from paxoskv.paxos.messages import (
     Versions,
     spelled_out,
 )
-from paxoskv.paxos.proposer import Proposer
-from paxoskv.paxos.reader import KeyRead, ReadBatch, Reader
+from paxoskv.paxos.propose.batch import Batch, SoloPrepares, SoloRelays
+from paxoskv.paxos.propose.key_state import Chain, RelayJob
+from paxoskv.paxos.propose.proposer import Proposer
+from paxoskv.paxos.read.reader import KeyRead, ReadBatch, Reader
+from paxoskv.paxos.read.write_back import Directed
 from paxoskv.paxos.records import Record
-from paxoskv.paxos.relaying import Relaying
-from paxoskv.paxos.repair import Repair
 from paxoskv.paxos.solo_relays import SoloRelaying
-from paxoskv.paxos.witness import Witness
 from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
 from paxoskv.wire import paxos, peer
 

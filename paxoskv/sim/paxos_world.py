@@ -4,9 +4,9 @@ from collections.abc import Collection, Iterator
 from itertools import permutations
 from typing import Any, ClassVar, Final
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
-from paxoskv.core.placement import EveryNode
 from paxoskv.paxos import describe
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from paxoskv.sim import history
 from paxoskv.sim.configuration import Configuration, Wire, draw, draw_swarm
+from paxoskv.sim.simulation import Failure, Universe
 from paxoskv.sim.trace import Trace
-from paxoskv.sim.universe import Failure, Universe
 
 # A search for a smaller universe ends after so many attempts.
 SHRINK_ATTEMPTS_MAX: Final = 400

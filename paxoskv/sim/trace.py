@@ -14,7 +14,7 @@ from paxoskv.wire import peer
 from paxoskv.workload import key_names
 
 if TYPE_CHECKING:
-    from paxoskv.sim.universe import Call
+    from paxoskv.sim.simulation import Call
 
 
 class Trace(Events):

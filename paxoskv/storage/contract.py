@@ -6,25 +6,9 @@ slices; and the node's **identity** with its incarnation.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
-if TYPE_CHECKING:
-    from paxoskv.storage.membership import Membership
-
-
-@dataclass(frozen=True, slots=True)
-class Identity:
-    """Whose disk this is. A file with another identity is refused."""
-
-    cluster: str
-    node: int
-    mode: str
-    nodes: tuple[int, ...]
-    """All nodes of the cluster, ascending."""
-    epoch: int = 1
-    """Of cluster.toml. `nodes` change with a higher one only, and how they may says `membership`."""
-
+from paxoskv.cluster.membership import Identity, Membership
 
 Saved = tuple[bytes, bytes | None]
 """A key and its record, None to have none any more."""

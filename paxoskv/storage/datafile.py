@@ -27,11 +27,10 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
+from paxoskv.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import checksum, journal, walfile
-from paxoskv.storage.contract import Identity
 from paxoskv.storage.journal import Journal
-from paxoskv.storage.membership import Membership
 
 FILE = "paxoskv.db"
 JOURNAL = "paxoskv.journal"

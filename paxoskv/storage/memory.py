@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NoReturn
 
+from paxoskv.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
-from paxoskv.storage.contract import Identity, Saved
-from paxoskv.storage.membership import Membership
+from paxoskv.storage.contract import Saved
 
 REPLAY_ROWS = 1000
 SCAN_ROWS = 64

@@ -22,16 +22,16 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from pathlib import Path
 from typing import Any
 
+from paxoskv.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.storage import checksum, datafile, health, journal
 from paxoskv.storage.changes import Changes
 from paxoskv.storage.connection import Connection, Gate
-from paxoskv.storage.contract import Identity, Saved
+from paxoskv.storage.contract import Saved
 from paxoskv.storage.health import Health
 from paxoskv.storage.journal import Journal
 from paxoskv.storage.listing import SHORT_BYTES_MAX, Listing
-from paxoskv.storage.membership import Membership
 from paxoskv.storage.writer import Writer
 
 WAL_EXTENT_BYTES = 4 << 20

@@ -11,7 +11,7 @@ from typing import Final
 
 from paxoskv.client.connection import Connection
 from paxoskv.core.errors import ConfigurationError, NotReached, ProtocolError
-from paxoskv.server.launcher import LocalCluster
+from paxoskv.local.launcher import LocalCluster
 from paxoskv.verify.proxy import Links
 
 KILL: Final = "kill"

@@ -15,10 +15,11 @@ from paxoskv import __version__, check
 from paxoskv.check.formats import jsonl
 from paxoskv.check.history import Fault, History
 from paxoskv.core.errors import ConfigurationError
+from paxoskv.local import launcher
+from paxoskv.local.launcher import LocalCluster
 from paxoskv.net import collector
-from paxoskv.server import config, launcher
+from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig
-from paxoskv.server.launcher import LocalCluster
 from paxoskv.trace import merging, reading
 from paxoskv.trace.reading import Event
 from paxoskv.verify import nemesis, proxy

@@ -20,8 +20,8 @@ from harness.processes import running_cluster, started
 
 import paxoskv.sync
 from paxoskv.core.errors import ConfigurationError
+from paxoskv.local.launcher import BEGUN_NAME, answers, free_base_port, prepare
 from paxoskv.server import config
-from paxoskv.server.launcher import BEGUN_NAME, answers, free_base_port, prepare
 
 
 class Running:

@@ -11,12 +11,12 @@ from cli.conftest import PROGRAM, program
 from harness.processes import started
 
 import paxoskv
-from paxoskv import demo
 from paxoskv.check import History, Operation, Recorder, check, read
 from paxoskv.check import Verdict as Judgement
 from paxoskv.cli.demo import complaints_about
-from paxoskv.demo import Ledger, Verdict
-from paxoskv.server.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.local import demo
+from paxoskv.local.demo import Ledger, Verdict
+from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 
 
 @pytest.mark.slow

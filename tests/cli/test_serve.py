@@ -18,14 +18,14 @@ from harness.processes import started
 
 import paxoskv.sync
 from paxoskv.cli.serve import Size, serve
+from paxoskv.cluster.membership import Identity
+from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record
 from paxoskv.redis.commands.table import WINDOW
 from paxoskv.server import config
-from paxoskv.server.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.storage import datafile
-from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import paxos
 

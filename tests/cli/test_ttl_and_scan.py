@@ -19,7 +19,7 @@ import paxoskv
 from paxoskv.cli import main
 from paxoskv.client.connection import Connection
 from paxoskv.core.errors import BY_STATUS
-from paxoskv.server.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 
 
 @pytest.fixture(scope="module", params=["paxos", "raft"])

@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 
 import paxoskv
 from paxoskv.client import link as link_module
+from paxoskv.cluster.placement import home_index
 from paxoskv.core import errors, operations
 from paxoskv.core.address import Address
-from paxoskv.core.placement import home_index
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 

@@ -40,7 +40,7 @@ def test_what_failed_comes_back_from_another_process() -> None:
     """It could not be unpickled there, and the run never ended."""
     code = """
 import multiprocessing
-from paxoskv.sim.universe import Failure
+from paxoskv.sim.simulation import Failure
 if __name__ == "__main__":
     with multiprocessing.get_context("spawn").Pool(1) as pool:
         print(pool.apply(Failure, ("liveness", "stuck")))
@@ -50,7 +50,7 @@ if __name__ == "__main__":
 
 def test_a_process_that_a_compiled_one_starts_is_compiled_too() -> None:
     """Though ``python -m paxoskv`` would find the sources in this folder."""
-    code = "import subprocess; from paxoskv.server.launcher import own_python\n"
+    code = "import subprocess; from paxoskv.local.launcher import own_python\n"
     code += "subprocess.run([*own_python(), '-m', 'paxoskv', '--version'], check=True)"
     assert words(begun(code))[-1] == "(compiled)"
     command = [sys.executable, "-c", code]

@@ -4,7 +4,7 @@ import random
 import tracemalloc
 from math import ceil
 
-from paxoskv.core.agenda import ENTRY_BYTES, Agenda
+from paxoskv.records.timer_wheel import ENTRY_BYTES, Agenda
 
 
 def test_each_key_comes_once_at_the_time_that_it_was_given_last() -> None:

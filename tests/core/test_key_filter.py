@@ -2,7 +2,7 @@
 
 import pickle
 
-from paxoskv.core.key_filter import KeyFilter, StoredKeys
+from paxoskv.records.bloom import KeyFilter, StoredKeys
 
 
 def test_what_it_was_given_it_knows_however_much_that_is() -> None:

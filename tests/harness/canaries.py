@@ -58,14 +58,14 @@ def planted(canary: Canary) -> Iterator[None]:
 
 _ACCEPTOR = "paxoskv.paxos.acceptor:Acceptor."
 _ENGINE = "paxoskv.paxos.engine:PaxosEngine."
-_PROPOSER = "paxoskv.paxos.proposer:Proposer."
-_RELAYING = "paxoskv.paxos.relaying:Relaying."
-_INITIAL = "paxoskv.paxos.initial:InitialBallots."
-_READER = "paxoskv.paxos.reader:Reader."
-_CHAIN = "paxoskv.paxos.chain:"
-_SOLOS = "paxoskv.paxos.solo:SoloOperations."
-_FORGETTING = "paxoskv.paxos.forgetting:Forgetting."
-_SCANNER = "paxoskv.paxos.scanner:Scanner."
+_PROPOSER = "paxoskv.paxos.propose.proposer:Proposer."
+_RELAYING = "paxoskv.paxos.forward.sender:Relaying."
+_INITIAL = "paxoskv.paxos.propose.initial_ballots:InitialBallots."
+_READER = "paxoskv.paxos.read.reader:Reader."
+_CHAIN = "paxoskv.paxos.propose.key_state:"
+_SOLOS = "paxoskv.paxos.propose.fast_path:SoloOperations."
+_FORGETTING = "paxoskv.paxos.maintain.tombstone_gc:Forgetting."
+_SCANNER = "paxoskv.paxos.read.scanner:Scanner."
 _PAGES = "paxoskv.core.scan:LocalPages."
 
 # What both engines' scans are made of.
@@ -104,7 +104,7 @@ PAXOS = (
     Canary(
         "quorum of one",
         "section 1",
-        "paxoskv.core.placement:EveryNode.__init__",
+        "paxoskv.cluster.placement:EveryNode.__init__",
         "len(nodes) // 2 + 1",
         "1",
     ),
@@ -172,7 +172,7 @@ PAXOS = (
     Canary(
         "read answered from the holder's memory",
         "section 4",
-        "paxoskv.paxos.intake:Intake.submit",
+        "paxoskv.paxos.admission.intake:Intake.submit",
         "if record is not None and not record.busy:",
         "if record is not None and record.held:\n"
         "                from paxoskv.core.results import Result\n"
@@ -224,7 +224,7 @@ PAXOS = (
         "        del tail.lineage[origin]\n"
         "        tail.lineage.update({origin: last} if last else {})\n"
         "    if evaluation.effect:",
-        also=("paxoskv.paxos.proposer", "paxoskv.paxos.solo"),
+        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
     ),
     Canary(
         "no lineage",
@@ -232,7 +232,7 @@ PAXOS = (
         _CHAIN + "enter",
         "if last is not None and number <= last[0]:",
         "if False:",
-        also=("paxoskv.paxos.proposer", "paxoskv.paxos.solo"),
+        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
     ),
     Canary(
         "no lineage for relayed operations",
@@ -240,7 +240,7 @@ PAXOS = (
         _CHAIN + "enter",
         "if last is not None and number <= last[0]:",
         "if last is not None and number <= last[0] and origin == ballots.node_of(chain.ballot):",
-        also=("paxoskv.paxos.proposer", "paxoskv.paxos.solo"),
+        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
     ),
     Canary(
         "no lineage in a takeover",
@@ -248,7 +248,7 @@ PAXOS = (
         _CHAIN + "enter",
         "if last is not None and number <= last[0]:",
         "if last is not None and number <= last[0] and origin != ballots.node_of(chain.ballot):",
-        also=("paxoskv.paxos.proposer", "paxoskv.paxos.solo"),
+        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
     ),
     Canary(
         "relays carry the last operation alone",
@@ -287,20 +287,20 @@ PAXOS = (
     Canary(
         "results remembered from any ballot",
         "B5",
-        "paxoskv.paxos.evaluations:recall",
+        "paxoskv.paxos.propose.evaluations:recall",
         "evaluations.get(ballots.ballot_of(result.version))",
         "next((each for each in evaluations.values() if each.status != UNKNOWN), None)",
-        also=("paxoskv.paxos.proposer",),
+        also=("paxoskv.paxos.propose.proposer",),
     ),
     Canary(
         "what was passed has the result of its last evaluation",
         "B5",
-        "paxoskv.paxos.evaluations:remember",
+        "paxoskv.paxos.propose.evaluations:remember",
         "known = operation.evaluations.get(ballot)",
         "known = operation.evaluations.get(ballot)\n"
         "    if result.status == UNKNOWN and operation.evaluations:\n"
         "        result = operation.evaluations[max(operation.evaluations)]",
-        also=("paxoskv.paxos.proposer", "paxoskv.paxos.relaying", "paxoskv.paxos.witness"),
+        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.forward.sender", "paxoskv.paxos.forward.result_cache"),
     ),
     Canary(
         "a relay's late results are taken for those of any later ballot",
@@ -314,7 +314,7 @@ PAXOS = (
     Canary(
         "results are answered as soon as a holder tells them",
         "B4",
-        "paxoskv.paxos.witness:Witness.on_evaluations",
+        "paxoskv.paxos.forward.result_cache:Witness.on_evaluations",
         "remember(operation, item.ballot, result)",
         "self._context.answer(operation, result)",
     ),
@@ -452,7 +452,7 @@ PAXOS_FORGETTING = (
     ),
 )
 
-_JOINING = "paxoskv.paxos.joining:Joining."
+_JOINING = "paxoskv.paxos.maintain.bootstrap:Joining."
 
 PAXOS_JOINING = (
     Canary(
@@ -486,7 +486,7 @@ PAXOS_JOINING = (
     Canary(
         "new homes begin keys without asking",
         "section 7",
-        "paxoskv.paxos.initial:InitialBallots.may_begin",
+        "paxoskv.paxos.propose.initial_ballots:InitialBallots.may_begin",
         "not context.founding",
         "False",
     ),
@@ -513,7 +513,7 @@ PAXOS_MEMORY = (
     Canary(
         "a key that a checkpoint has written is taken for absent when it has left memory",
         "(A1)",
-        "paxoskv.core.key_filter:StoredKeys.saving",
+        "paxoskv.records.bloom:StoredKeys.saving",
         "self._known.add(keys)",
         "pass",
     ),

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from harness.watch import Watch
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core.engine import Scan
 from paxoskv.core.limits import HEAD_BYTES, Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner, ScanOperation
 from paxoskv.paxos.context import Timing

@@ -3,8 +3,8 @@
 import hashlib
 
 from paxoskv.sim.configuration import draw
+from paxoskv.sim.simulation import Universe
 from paxoskv.sim.trace import Trace
-from paxoskv.sim.universe import Universe
 
 
 def digest(seed: int, mode: str) -> str:

@@ -11,9 +11,9 @@ import random
 import sys
 from pathlib import Path
 
+from paxoskv.cluster.membership import Identity
 from paxoskv.storage import changes, journal, sqlite, writer
 from paxoskv.storage.connection import Connection
-from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))

@@ -6,19 +6,20 @@ from typing import Any
 import pytest
 from harness.cluster import Cluster
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos import proposer, solo
-from paxoskv.paxos.batch import Batch
-from paxoskv.paxos.chain import PREPARING
 from paxoskv.paxos.engine import PaxosEngine
+from paxoskv.paxos.forward.outbox import cut, fitting, is_too_much
 from paxoskv.paxos.messages import Fetch, Fetches, Message, Proposals, Refusal, Refused, RelayAnswers, Relays
+from paxoskv.paxos.propose import fast_path as solo
+from paxoskv.paxos.propose import proposer
+from paxoskv.paxos.propose.batch import Batch
+from paxoskv.paxos.propose.key_state import PREPARING
 from paxoskv.paxos.register import Register, encode
-from paxoskv.paxos.relays import cut, fitting, is_too_much
 from paxoskv.wire import paxos
 
 KEY = b"k"

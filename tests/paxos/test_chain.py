@@ -1,11 +1,11 @@
 """Operations that enter a chain once more; docs/protocol.md, section 5."""
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.chain import Chain, enter
+from paxoskv.paxos.propose.key_state import Chain, enter
 from paxoskv.paxos.register import Register
 
 

@@ -8,8 +8,8 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Timing
+from paxoskv.paxos.forward.outbox import MESSAGE_BYTES_MAX
 from paxoskv.paxos.messages import Proposals, PutAnswers, PutRelays, RelayAnswers
-from paxoskv.paxos.relays import MESSAGE_BYTES_MAX
 from paxoskv.paxos.solo_relays import STEPS_MAX
 
 KEY = b"k"

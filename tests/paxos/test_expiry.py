@@ -2,9 +2,9 @@
 
 from harness.cluster import Cluster
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.core.results import Result
 from paxoskv.paxos import register as registers
 

@@ -8,14 +8,13 @@ import random
 import pytest
 from harness.cluster import Cluster
 
+from paxoskv.cluster.placement import EveryNode, ReplicaSet
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode, ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.chain import Chain, enter, lapse
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import (
     Accepted,
@@ -32,6 +31,7 @@ from paxoskv.paxos.messages import (
     Relays,
     Versions,
 )
+from paxoskv.paxos.propose.key_state import Chain, enter, lapse
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import Register
 

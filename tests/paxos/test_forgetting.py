@@ -5,10 +5,10 @@ from collections.abc import Callable
 import pytest
 from harness.cluster import Cluster, Packet
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers

@@ -5,14 +5,14 @@ import random
 import pytest
 from harness.cluster import Cluster
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.errors import StorageError, Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
-from paxoskv.paxos.chain import Chain
 from paxoskv.paxos.context import Context, Timing
-from paxoskv.paxos.initial import InitialBallots
+from paxoskv.paxos.propose.initial_ballots import InitialBallots
+from paxoskv.paxos.propose.key_state import Chain
 from paxoskv.paxos.records import Record
 
 PLACEMENT = EveryNode((1, 2, 3))

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 
 import pytest
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.engine import PaxosEngine

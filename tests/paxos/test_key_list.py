@@ -2,10 +2,10 @@
 
 from harness.cluster import Cluster
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.messages import Copied, Copies
 

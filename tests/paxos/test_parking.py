@@ -5,9 +5,9 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.engine import FLOOR_KEY, PaxosEngine
 from paxoskv.paxos.messages import Accepted, Fetch, Fetches, Message, Proposals, Reads, Registers, Versions

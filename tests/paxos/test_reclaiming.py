@@ -103,7 +103,7 @@ def test_what_comes_and_goes_between_two_checkpoints_is_in_neither() -> None:
 
 def test_rounds_of_forgetting_do_not_wait_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each takes a second."""
-    monkeypatch.setattr("paxoskv.paxos.forgetting._KEYS_MAX", 10)
+    monkeypatch.setattr("paxoskv.paxos.maintain.tombstone_gc._KEYS_MAX", 10)
     cluster = begun()
     write(cluster, range(300))
     delete(cluster, range(300))

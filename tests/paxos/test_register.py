@@ -3,12 +3,12 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import ReplicaSet
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register
-from paxoskv.paxos.chain import Chain, enter
+from paxoskv.paxos.propose.key_state import Chain, enter
 from paxoskv.paxos.register import Register
 
 ORIGIN = 2

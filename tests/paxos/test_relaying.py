@@ -4,14 +4,14 @@ import random
 
 import pytest
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos import relaying
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
+from paxoskv.paxos.forward import sender as relaying
 from paxoskv.paxos.messages import Message, Proposals, Reads, Refusal, Refused, RelayAnswer, RelayAnswers, Relays
 from paxoskv.paxos.register import Register, encode
 

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 import pytest
 from harness.cluster import Cluster
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.paxos.context import Context, Timing
-from paxoskv.paxos.directed import Directed
 from paxoskv.paxos.messages import Accepted, Proposals, Refusal
+from paxoskv.paxos.read.write_back import Directed
 
 TIMING = Timing()
 

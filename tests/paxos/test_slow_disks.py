@@ -6,9 +6,9 @@ Time is virtual, so how long something may take is said in seconds.
 import pytest
 from harness.cluster import Cluster
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 
 # The home gives its own disk up after 15 ms; the rest is the steps in which time passes here.
 _SOME_S = 0.05

@@ -2,13 +2,13 @@
 
 from harness.cluster import Cluster
 
+from paxoskv.cluster.placement import EveryNode
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import EveryNode
 from paxoskv.core.results import Result
-from paxoskv.paxos import witness
-from paxoskv.paxos.chain import Chain, RelayJob
+from paxoskv.paxos.forward import result_cache as witness
 from paxoskv.paxos.messages import Evaluated, Evaluations
+from paxoskv.paxos.propose.key_state import Chain, RelayJob
 
 
 def told(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:

@@ -5,7 +5,7 @@ from harness.raft import Cluster
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.sweep import Sweep
+from paxoskv.records.sweep import Sweep
 
 KEY = b"k"
 

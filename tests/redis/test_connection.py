@@ -16,8 +16,8 @@ from paxoskv.core import errors
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, Item, ScanOperation
-from paxoskv.net.unfinished import Unfinished
-from paxoskv.net.unread import Unread
+from paxoskv.net.output_backlog import Unread
+from paxoskv.net.partial_requests import Unfinished
 from paxoskv.redis import connection as connections
 from paxoskv.redis.commands import keyspace
 from paxoskv.redis.commands.table import One, Plan

@@ -3,7 +3,7 @@
 import pytest
 
 from paxoskv.core.errors import ProtocolError
-from paxoskv.server.acquaintances import Acquaintances
+from paxoskv.server.peer_registry import Acquaintances
 from paxoskv.wire.peer import PeerHello
 
 OWN = PeerHello("paxos", "c", 1, 1, 1, 100, "disk 1", 0, True, (1, 2, 3), 1024, 1 << 20)

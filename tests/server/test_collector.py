@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 import paxoskv
+from paxoskv.cluster.membership import Identity
 from paxoskv.core.scan import ScanOperation
+from paxoskv.local.launcher import free_base_port
 from paxoskv.net.collector import Collector
 from paxoskv.server import config
 from paxoskv.server.clients import ClientPort
-from paxoskv.server.launcher import free_base_port
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES
 from paxoskv.server.node import Node
-from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 
 

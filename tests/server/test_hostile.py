@@ -11,8 +11,8 @@ from harness.processes import running_cluster
 
 import paxoskv
 from paxoskv.core import errors, operations
-from paxoskv.net import unfinished
-from paxoskv.server.launcher import LocalCluster
+from paxoskv.local.launcher import LocalCluster
+from paxoskv.net import partial_requests as unfinished
 from paxoskv.wire import client, framing, peer
 
 

@@ -13,11 +13,12 @@ from harness import power_cut
 from harness.power_cut import Disk
 from harness.processes import compiled_shim, fill, small_disk
 
+from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server import config, launcher
-from paxoskv.server.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.local import launcher
+from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.server import config
 from paxoskv.storage import datafile
-from paxoskv.storage.contract import Identity
 
 
 def refusal(folder: Path, nodes: int | None = None, base_port: int | None = None) -> str:
@@ -153,9 +154,7 @@ def test_a_power_cut_while_a_node_is_replaced_leaves_the_old_configuration_or_th
     path = with_data(root, 3, 1, 3).path
     before = path.read_text()
     disk = Disk(root)
-    program = (
-        "import sys, pathlib; from paxoskv.server.launcher import replace; replace(pathlib.Path(sys.argv[1]), [2])"
-    )
+    program = "import sys, pathlib; from paxoskv.local.launcher import replace; replace(pathlib.Path(sys.argv[1]), [2])"
     shim = compiled_shim(power_cut.SOURCE.read_text(), tmp_path)
     assert disk.run(shim, [sys.executable, "-c", program, str(root)]) == 0
     after = path.read_text()

@@ -12,11 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from paxoskv.cluster.membership import Identity
 from paxoskv.core import operations
 from paxoskv.core.address import Address
 from paxoskv.core.errors import StorageError
 from paxoskv.core.results import Result
-from paxoskv.net.unread import Unread, make_room
+from paxoskv.local.launcher import free_base_port
+from paxoskv.net.output_backlog import Unread, make_room
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.context import NUMBERS
 from paxoskv.paxos.engine import PaxosEngine
@@ -24,12 +26,10 @@ from paxoskv.paxos.messages import Fetched, Proposals, Registers
 from paxoskv.server import clients, config, peers, run
 from paxoskv.server import node as node_module
 from paxoskv.server.clients import ClientConnection
-from paxoskv.server.launcher import free_base_port
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES
 from paxoskv.server.node import HANGS, Node, slice_limits
 from paxoskv.server.peers import PeerLink, _Outgoing
-from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing

@@ -8,8 +8,8 @@ import pytest
 from harness.processes import running_cluster
 
 import paxoskv
+from paxoskv.local.launcher import LocalCluster
 from paxoskv.server import config
-from paxoskv.server.launcher import LocalCluster
 
 WRITERS = 4
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from paxoskv.cluster.membership import Identity
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import GET, OK, PUT, Operation
 from paxoskv.core.results import Result
@@ -14,7 +15,7 @@ from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES
 from paxoskv.server.node import Node
 from paxoskv.server.stall import SLICE_S_MAX, STALL_S_MAX, WriteStall
-from paxoskv.storage.contract import Identity, Saved
+from paxoskv.storage.contract import Saved
 from paxoskv.storage.sqlite import SqliteStorage
 
 

@@ -12,7 +12,7 @@ from harness.processes import running_cluster
 
 from paxoskv import sync
 from paxoskv.film import make_reel
-from paxoskv.server.launcher import free_base_port, prepare
+from paxoskv.local.launcher import free_base_port, prepare
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.tracing import TraceFile, TraceRecorder
 from paxoskv.trace import merging, reading

@@ -11,8 +11,8 @@ from harness.digests import digest
 
 from paxoskv.sim import run
 from paxoskv.sim.configuration import CRASH, REPLACE, Fault, draw, fault_kinds
+from paxoskv.sim.simulation import Universe
 from paxoskv.sim.trace import Trace
-from paxoskv.sim.universe import Universe
 
 MODES = ("paxos", "raft")
 
@@ -24,7 +24,7 @@ UNMENDED = {
     Canary(
         "a read is retried after its record has been evicted",
         "section 4",
-        "paxoskv.paxos.reader:Reader.again",
+        "paxoskv.paxos.read.reader:Reader.again",
         "self._acceptor.records.has((key_read.key,))",
         "True",
     ): (8,),

@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
+from paxoskv.cluster.membership import Identity
 from paxoskv.storage import journal, sqlite
-from paxoskv.storage.contract import Identity, Storage
+from paxoskv.storage.contract import Storage
 from paxoskv.storage.memory import MemoryDisk, MemoryStorage
 from paxoskv.storage.sqlite import SqliteStorage
 

@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
+from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
-from paxoskv.storage.contract import Identity, Storage
+from paxoskv.storage.contract import Storage
 
 BIG = bytes(range(256)) * 64  # needs pages of its own, so a full disk shows
 

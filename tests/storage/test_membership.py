@@ -4,8 +4,7 @@ import re
 
 import pytest
 
-from paxoskv.storage.contract import Identity
-from paxoskv.storage.membership import Membership
+from paxoskv.cluster.membership import Identity, Membership
 
 
 def identity(epoch: int, *nodes: int) -> Identity:

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
+from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import datafile, journal, sqlite, walfile
-from paxoskv.storage.contract import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))

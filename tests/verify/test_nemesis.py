@@ -8,7 +8,7 @@ import pytest
 from paxoskv.check import Result, Verdict
 from paxoskv.check.history import History
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server.launcher import LocalCluster
+from paxoskv.local.launcher import LocalCluster
 from paxoskv.verify import nemesis
 from paxoskv.verify.nemesis import Nemesis
 from paxoskv.verify.run import Plan, Recording, Report

@@ -12,7 +12,7 @@ SABOTAGED = Path(__file__).parent / "sabotaged"
 PLACES = (
     "paxoskv.paxos.engine:PaxosEngine._apply",
     "paxoskv.paxos.acceptor:Acceptor.accept",
-    "paxoskv.paxos.reader:Reader._answered",
+    "paxoskv.paxos.read.reader:Reader._answered",
 )
 LOOK = """
 import importlib, sys

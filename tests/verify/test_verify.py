@@ -15,7 +15,8 @@ from harness.processes import running_cluster, started
 import paxoskv.sync
 from paxoskv.core.errors import ConfigurationError, NotReached
 from paxoskv.film import make_reel
-from paxoskv.server import config, launcher
+from paxoskv.local import launcher
+from paxoskv.server import config
 from paxoskv.trace import reading
 from paxoskv.verify import run
 
@@ -84,7 +85,7 @@ import os, signal, sys
 from paxoskv import check
 from paxoskv.check.formats import jsonl
 from paxoskv.cli import main
-from paxoskv.server.launcher import LocalCluster
+from paxoskv.local.launcher import LocalCluster
 
 def signal_in(owner, name, times=1):
     real = getattr(owner, name)

@@ -11,7 +11,7 @@ if (name := os.environ.get("PAXOSKV_TEST_CANARY")) and "serve" in sys.argv:
     LOCAL_READ = Canary(
         "read answered from the local copy",
         "section 4",
-        "paxoskv.paxos.reader:Reader._answered",
+        "paxoskv.paxos.read.reader:Reader._answered",
         "quorum = batch.group.quorum",
         "quorum = 1",
     )

@@ -8,13 +8,13 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
-from paxoskv.paxos import relays
-from paxoskv.paxos.batch import LARGE_BYTES
-from paxoskv.paxos.chain import BACKING_OFF, IDLE, RELAYING, Chain, RelayJob
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.evaluations import remember
+from paxoskv.paxos.forward import outbox as relays
+from paxoskv.paxos.forward.outbox import RelayMail
 from paxoskv.paxos.messages import RelayAnswer
-from paxoskv.paxos.relays import RelayMail
+from paxoskv.paxos.propose.batch import LARGE_BYTES
+from paxoskv.paxos.propose.evaluations import remember
+from paxoskv.paxos.propose.key_state import BACKING_OFF, IDLE, RELAYING, Chain, RelayJob
 
 _HINTS_MAX: Final = 10_000
 # Among equals a relay takes two rounds, or three.

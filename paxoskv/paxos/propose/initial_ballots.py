@@ -1,6 +1,6 @@
 """Whether a key may be begun at its initial ballot, without asking anybody; protocol.md section 3."""
 
-from paxoskv.core.placement import ReplicaSet
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.records import Record
 

@@ -7,17 +7,17 @@ quorum reports (it nearly always is, Accepts go to everybody); otherwise the wri
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.directed import Directed
+from paxoskv.paxos.forward.outbox import cut
 from paxoskv.paxos.messages import Fetch, Fetches, Reads, Refusal, Registers, Versions
-from paxoskv.paxos.relays import cut
+from paxoskv.paxos.read.write_back import Directed
 
 # After so many reads of one key whose unfinished write could not be finished, the key is taken instead.
 _ATTEMPTS_MAX = 3

@@ -6,12 +6,12 @@ A node remembers which of its keys expire soon, as far as it has room. It hears 
 from collections.abc import Callable
 from typing import Any, Final
 
-from paxoskv.core.agenda import Agenda
-from paxoskv.core.cache import RecordCache
 from paxoskv.core.context import EngineContext
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Inner
+from paxoskv.records.cache import RecordCache
+from paxoskv.records.timer_wheel import Agenda
 
 # What lives longer would keep the room from many that do not.
 _SOON_S: Final = 600.0

@@ -8,41 +8,18 @@ it carries; exceptions name their keys. A batch is kept until every replica has 
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import errors, operations
 from paxoskv.core.context import ALONE
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
-from paxoskv.paxos.batch import (
-    AT_ONCE,
-    BATCH_BYTES_MAX,
-    LARGE_BYTES,
-    OWN_FIRST,
-    ROW_BYTES,
-    TURN_BYTES_MAX,
-    UNREAD,
-    Batch,
-    Outbox,
-)
-from paxoskv.paxos.chain import (
-    BACKING_OFF,
-    HOLDING,
-    IDLE,
-    PREPARING,
-    RELAYING,
-    UNKNOWN,
-    Chain,
-    Flight,
-    RelayJob,
-    enter,
-    lapse,
-)
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.evaluations import recall, remember
-from paxoskv.paxos.holder import Holder
-from paxoskv.paxos.initial import InitialBallots
+from paxoskv.paxos.forward.outbox import RelayMail
+from paxoskv.paxos.forward.receiver import Holder
+from paxoskv.paxos.forward.result_cache import Witness, evaluated
+from paxoskv.paxos.forward.sender import Relaying
 from paxoskv.paxos.messages import (
     Accepted,
     Missed,
@@ -55,11 +32,34 @@ from paxoskv.paxos.messages import (
     RelayAnswers,
     Relays,
 )
+from paxoskv.paxos.propose.batch import (
+    AT_ONCE,
+    BATCH_BYTES_MAX,
+    LARGE_BYTES,
+    OWN_FIRST,
+    ROW_BYTES,
+    TURN_BYTES_MAX,
+    UNREAD,
+    Batch,
+    Outbox,
+)
+from paxoskv.paxos.propose.evaluations import recall, remember
+from paxoskv.paxos.propose.fast_path import SoloOperations
+from paxoskv.paxos.propose.initial_ballots import InitialBallots
+from paxoskv.paxos.propose.key_state import (
+    BACKING_OFF,
+    HOLDING,
+    IDLE,
+    PREPARING,
+    RELAYING,
+    UNKNOWN,
+    Chain,
+    Flight,
+    RelayJob,
+    enter,
+    lapse,
+)
 from paxoskv.paxos.records import Record, Records
-from paxoskv.paxos.relaying import Relaying
-from paxoskv.paxos.relays import RelayMail
-from paxoskv.paxos.solo import SoloOperations
-from paxoskv.paxos.witness import Witness, evaluated
 
 # So long a batch of Prepares is remembered at the most, for what it says of the time that promises take.
 _PROMISES_S_MAX = 10.0

@@ -10,14 +10,14 @@ from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import operations
-from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
-from paxoskv.paxos.chain import Chain, RelayJob, is_plain_put
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.evaluations import remember
+from paxoskv.paxos.forward.outbox import cut
 from paxoskv.paxos.messages import Evaluated, Evaluations
-from paxoskv.paxos.relays import cut
+from paxoskv.paxos.propose.evaluations import remember
+from paxoskv.paxos.propose.key_state import Chain, RelayJob, is_plain_put
 
 VALUE_BYTES_MAX: Final = 64 * 1024
 """Of the values in the results of one relay, so much is told."""

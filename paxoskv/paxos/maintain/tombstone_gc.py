@@ -12,7 +12,7 @@ home: of two nodes that each have a tombstone dropped, neither is the last to ha
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.core.placement import ReplicaSet
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context

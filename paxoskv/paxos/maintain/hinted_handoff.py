@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.directed import Directed
 from paxoskv.paxos.messages import Refusal
+from paxoskv.paxos.read.write_back import Directed
 
 _SLICE_KEYS: Final = 512
 _SLICE_BYTES_MAX: Final = 256 * 1024

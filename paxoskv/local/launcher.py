@@ -16,11 +16,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.storage import datafile
-from paxoskv.storage.contract import Identity
 from paxoskv.wire import client, framing
 
 BASE_PORT: Final = 7400

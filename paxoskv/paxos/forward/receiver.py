@@ -9,10 +9,10 @@ from typing import Protocol
 
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.chain import HOLDING, PREPARING, Chain, RelayJob
+from paxoskv.paxos.forward.outbox import RelayMail
 from paxoskv.paxos.messages import RelayItem
+from paxoskv.paxos.propose.key_state import HOLDING, PREPARING, Chain, RelayJob
 from paxoskv.paxos.records import Record, Records
-from paxoskv.paxos.relays import RelayMail
 
 
 class Chains(Protocol):

@@ -7,10 +7,10 @@ and proposed as it is. That makes a tombstone, which `forgetting` sees to.
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from paxoskv.core.agenda import Agenda
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.records import Records
+from paxoskv.records.timer_wheel import Agenda
 
 # So long after the sweep has found one its write has ended. Other nodes' are left to those for a while.
 _OWN_S: Final = 5.0

@@ -8,18 +8,18 @@ promised and never proposed.
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from paxoskv.core.agenda import Agenda
 from paxoskv.core.operations import Operation
-from paxoskv.core.reaper import Reaper
 from paxoskv.core.scan import LocalPages
-from paxoskv.core.sweep import Findings, Sweep
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.forgetting import Forgetting
-from paxoskv.paxos.promises import Promises
+from paxoskv.paxos.maintain.orphan_promises import Promises
+from paxoskv.paxos.maintain.tombstone_gc import Forgetting
 from paxoskv.paxos.records import Record, head, promise
 from paxoskv.paxos.register import expiry, is_tombstone
+from paxoskv.records.expiry import Reaper
+from paxoskv.records.sweep import Findings, Sweep
+from paxoskv.records.timer_wheel import Agenda
 
 # So long past its time, a value is seen to by whoever finds it: if its author cannot be reached, and if it can. That
 # one may have much to do, and nodes that saw to the same keys would take them from each other.

@@ -2,11 +2,11 @@
 
 from typing import Final
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
-from paxoskv.paxos.chain import PREPARING, Chain, Flight
 from paxoskv.paxos.messages import Evaluated, Proposals
+from paxoskv.paxos.propose.key_state import PREPARING, Chain, Flight
 from paxoskv.paxos.records import Record
 
 # How a batch and the own acceptor go together.

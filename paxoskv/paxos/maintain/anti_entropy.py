@@ -10,9 +10,9 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.maintain.hinted_handoff import Repair
 from paxoskv.paxos.messages import Page, Pages
 from paxoskv.paxos.register import is_tombstone
-from paxoskv.paxos.repair import Repair
 
 # After a link has come up, which seldom is the only one.
 _CALM_S: Final = 5.0

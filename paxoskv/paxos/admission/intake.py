@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from paxoskv.core.operations import GET, Operation
+from paxoskv.paxos.admission.large_values import Window
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.proposer import Proposer
-from paxoskv.paxos.reader import Reader
+from paxoskv.paxos.propose.proposer import Proposer
+from paxoskv.paxos.read.reader import Reader
 from paxoskv.paxos.records import Record, Records
-from paxoskv.paxos.window import Window
 
 _NEVER: Final = float("inf")
 

@@ -2,9 +2,9 @@
 
 from typing import Final
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
-from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.records import Record

@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from heapq import merge
 from typing import Final, Generic, Protocol, TypeVar
 
-from paxoskv.core.key_filter import StoredKeys
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.scan import KeyOrder
-from paxoskv.core.sizes import LARGE_RECORD_BYTES, StoredSizes
+from paxoskv.records.bloom import StoredKeys
+from paxoskv.records.sizes import LARGE_RECORD_BYTES, StoredSizes
 
 # States of a record, in the order of how much would be lost with it.
 BLANK: Final = 0

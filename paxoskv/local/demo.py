@@ -16,8 +16,8 @@ from typing import TypeVar
 import paxoskv
 from paxoskv.check.recorder import Call, Recorder
 from paxoskv.core.errors import ConditionFailed, PaxosKVError, Unavailable
+from paxoskv.local.launcher import LocalCluster
 from paxoskv.net import collector
-from paxoskv.server.launcher import LocalCluster
 
 T = TypeVar("T")
 

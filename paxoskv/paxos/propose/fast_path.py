@@ -17,12 +17,16 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final, Protocol
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core.operations import OK, PUT, Operation
-from paxoskv.core.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
-from paxoskv.paxos.batch import (
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.forward.receiver import Holder
+from paxoskv.paxos.forward.sender import Relaying
+from paxoskv.paxos.messages import Promised, PutAnswers, PutRelays, RelayItem, put_relay
+from paxoskv.paxos.propose.batch import (
     AT_ONCE,
     BATCH_BYTES_MAX,
     LARGE_BYTES,
@@ -35,13 +39,9 @@ from paxoskv.paxos.batch import (
     SoloRelays,
     SoloSteps,
 )
-from paxoskv.paxos.chain import HOLDING, PREPARING, Chain, Flight, RelayJob, enter, lapse
-from paxoskv.paxos.context import Context
-from paxoskv.paxos.holder import Holder
-from paxoskv.paxos.initial import InitialBallots
-from paxoskv.paxos.messages import Promised, PutAnswers, PutRelays, RelayItem, put_relay
+from paxoskv.paxos.propose.initial_ballots import InitialBallots
+from paxoskv.paxos.propose.key_state import HOLDING, PREPARING, Chain, Flight, RelayJob, enter, lapse
 from paxoskv.paxos.records import Record
-from paxoskv.paxos.relaying import Relaying
 from paxoskv.paxos.solo_relays import SoloRelaying
 
 # An operation takes three steps at the most, with what expires before and after it.

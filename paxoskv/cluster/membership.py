@@ -8,7 +8,18 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from paxoskv.storage.contract import Identity
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """Whose disk this is. A file with another identity is refused."""
+
+    cluster: str
+    node: int
+    mode: str
+    nodes: tuple[int, ...]
+    """All nodes of the cluster, ascending."""
+    epoch: int = 1
+    """Of cluster.toml. `nodes` change with a higher one only, and how they may says `membership`."""
 
 
 def named(nodes: Iterable[int]) -> str:

@@ -1,0 +1,1 @@
+"""Placement, quorums and membership: pure rules that the server and the simulator share."""

@@ -1,0 +1,1 @@
+"""Clusters of local processes: the launcher and the demo."""

@@ -1,0 +1,1 @@
+"""Forwarding of contended writes to the node that owns the key."""

@@ -1,0 +1,1 @@
+"""Background work: bootstrap, hinted handoff, anti-entropy and garbage collection."""

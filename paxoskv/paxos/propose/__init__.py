@@ -1,0 +1,1 @@
+"""The proposer: phases 1 and 2 of Paxos for each key."""

@@ -1,0 +1,1 @@
+"""Quorum reads, read repair and scans."""
