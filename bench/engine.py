@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from bench import measuring
 from bench.measuring import BATCHES, Figures
-from paxoskv.cluster.placement import EveryNode, home_index
+from paxoskv.cluster.placement import FullReplication, home_index
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -44,7 +44,7 @@ class Node:
     """One engine, what has come in for it, and the time that it took."""
 
     def __init__(self, number: int, packed: bool) -> None:
-        placement = EveryNode(tuple(range(1, NODES + 1)))
+        placement = FullReplication(tuple(range(1, NODES + 1)))
         self.number = number
         # Never crowded, so that an operation goes the same way in batches of any size.
         capacity = Capacity(crowd=Capacity().operations)

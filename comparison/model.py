@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgpack
 
-from paxoskv.cluster.placement import EveryNode, ReplicaSet, home_index
+from paxoskv.cluster.placement import FullReplication, ReplicaSet, home_index
 from paxoskv.core import operations
 from paxoskv.core.engine import Engine
 from paxoskv.core.operations import Operation
@@ -182,7 +182,7 @@ class Model:
         if self.setting.mode == "raft":
             return RaftEngine(number, 1, every, rng, stored=0)
         copies = self.setting.copies
-        return PaxosEngine(number, 1, Ring(voters, copies) if copies else EveryNode(every), rng, stored=0)
+        return PaxosEngine(number, 1, Ring(voters, copies) if copies else FullReplication(every), rng, stored=0)
 
     def measure(self, operations_min: int) -> Counts:
         """Write every key once, let the clients fill the queues, and count so many operations."""
@@ -194,7 +194,7 @@ class Model:
             node.tick_due = True
             self._schedule(number)
         if self.setting.mode == "raft":
-            self.timeline.run(math.inf, lambda: self._nodes[1].engine.writes_to != 0)
+            self.timeline.run(math.inf, lambda: self._nodes[1].engine.leader_hint != 0)
         self._wanting = self.setting.clients
         self._generate()
         self._run(self.setting.keys + 2 * self.setting.clients)
@@ -250,7 +250,7 @@ class Model:
 
     def _counting(self, number: int) -> list[Counts]:
         """Where what a node does is counted."""
-        return [self.counts, self.leading] if self._nodes[number].engine.writes_to == number else [self.counts]
+        return [self.counts, self.leading] if self._nodes[number].engine.leader_hint == number else [self.counts]
 
     def _ended(self, number: int, effects: Any) -> None:
         node = self._nodes[number]
@@ -350,7 +350,7 @@ class Model:
 
     def _home(self, key: bytes) -> int:
         if self.setting.mode == "raft":
-            return self._nodes[1].engine.writes_to or 1
+            return self._nodes[1].engine.leader_hint or 1
         return home_index(key, len(self._nodes)) + 1
 
     def _ask(self, number: int, batch: list[Operation]) -> None:

@@ -104,7 +104,7 @@ def _left(plan: Plan, found: Results, systems: Sequence[type[System]]) -> list[t
         (scenario, repeat, kind)
         for scenario, repeat, kind in turns(plan, systems)
         if not found.has_done(scenario.name, kind.name, repeat)
-        or scenario.owes(kind, functools.partial(found.has, scenario.name, kind.name, repeat))
+        or scenario.set_output_backlog(kind, functools.partial(found.has, scenario.name, kind.name, repeat))
     ]
 
 

@@ -123,7 +123,7 @@ class Scenario(ABC):
         """Why this scenario cannot ask a system."""
         return None
 
-    def owes(self, system: type[System], has: Callable[[Point], bool]) -> bool:
+    def set_output_backlog(self, system: type[System], has: Callable[[Point], bool]) -> bool:
         """Whether a turn that ended well lacks points that the scenario did not measure yet when it was taken, so that
         it is taken again for these; `has` as in `Turn`."""
         return False

@@ -66,7 +66,7 @@ class Ycsb(Scenario):
             found = system.drive(Load(_CLIENTS, pace.seconds, value_size=_VALUE_BYTES, **_WORKLOADS[name]))
             turn.keep({"workload": name}, found)
 
-    def owes(self, system: type[System], has: Callable[[Point], bool]) -> bool:
+    def set_output_backlog(self, system: type[System], has: Callable[[Point], bool]) -> bool:
         return bool(_missing(system, has))
 
     def tell(self, results: Results) -> Section | None:

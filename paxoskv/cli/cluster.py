@@ -183,7 +183,7 @@ def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
 
 
 def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int, options: list[str]) -> None:
-    how = launcher.how_ended(code) + ("" if code < 0 else f" ({local.nodes[number].last_words})")
+    how = launcher.describe_exit(code) + ("" if code < 0 else f" ({local.nodes[number].log_tail})")
     # Not by their processes: one that was started again in another shell is none of ours.
     nodes = local.config.nodes
     running = sum([launcher.answers(node, local.config.cluster) for node in nodes.values()])

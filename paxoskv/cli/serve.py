@@ -13,7 +13,7 @@ from paxoskv.net import loops
 from paxoskv.paxos.ballot import STEP_MAX
 from paxoskv.server import config
 from paxoskv.server.logs import LEVELS
-from paxoskv.server.signals import ending_signals
+from paxoskv.server.signals import shutdown_signals
 
 # Of a size or a number, past which it is none that anybody means.
 _DIGITS_MAX = 15
@@ -171,7 +171,7 @@ def serve(
     failed commit ends the process with 70, and it is safe to start it again.
     """
     # Until the node looks after signals itself: nothing has begun that would have to be ended.
-    for number in ending_signals():
+    for number in shutdown_signals():
         signal.signal(number, _leave)
     check_asserts()
     # It takes a while to load.

@@ -17,7 +17,7 @@ from paxoskv.cli.ending import ended_by_sigterm
 from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
-    from paxoskv.sim.run import Report, Totals, Universes
+    from paxoskv.sim.run import Report, Simulations, Totals
 
 _FAILURES_MAX = 10
 _SEEDS_MAX = 10**9
@@ -93,7 +93,7 @@ def simulate(
     check_asserts()
     if trace is not None and len(seeds) > 1:
         raise click.UsageError("--trace writes one universe; give one seed")
-    universes = run.Universes(mode, nodes, operations, changes, swarm)
+    universes = run.Simulations(mode, nodes, operations, changes, swarm)
     started = time.monotonic()
     totals = run.Totals()
     failed: list[run.Report] = []
@@ -134,7 +134,7 @@ def simulate(
     raise SystemExit(1 if failures else INTERRUPTED if interrupted else 0)
 
 
-def _reports(universes: "Universes", seeds: range, jobs: int, trace: Path | None) -> "Iterator[Report]":
+def _reports(universes: "Simulations", seeds: range, jobs: int, trace: Path | None) -> "Iterator[Report]":
     from paxoskv.sim import run
     from paxoskv.sim.trace import Trace
 
@@ -175,7 +175,7 @@ def _say_shrinking(count: int, as_json: bool) -> None:
         click.echo(f"\rlooking for a smaller universe that fails: {count} tried", err=True, nl=False)
 
 
-def _command(universes: "Universes", seed: int, smaller: Sequence[str] = ()) -> str:
+def _command(universes: "Simulations", seed: int, smaller: Sequence[str] = ()) -> str:
     words = ["paxoskv", "simulate", "--mode", universes.mode, "--seeds", str(seed)]
     if universes.nodes is not None:
         words += ["--nodes", str(universes.nodes)]

@@ -15,7 +15,7 @@ from typing import Any, Final, Protocol, cast
 
 from paxoskv.core.errors import BadRequest, NotReached, ProtocolError
 from paxoskv.core.operations import GET, Argument, Expiry
-from paxoskv.net.sockets import forget_unsent, keep_alive
+from paxoskv.net.sockets import discard_unsent, keep_alive
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
@@ -63,10 +63,10 @@ class Connection(asyncio.Protocol):
         """False while the transport holds more than it should; submitting then only grows its buffer."""
         self.on_room: Callable[[], object] | None = None
         """Called when `writable` becomes true again."""
-        self.writes_to = 0
+        self.leader_hint = 0
         """The id of the node that takes writes with the least detour, as far as this one knows one."""
         self.on_route: Callable[[], object] | None = None
-        """Called when `writes_to` has changed."""
+        """Called when `leader_hint` has changed."""
         self.on_heard: Callable[[], object] | None = None
         """Called when `suspect` ends."""
         self.on_leaving: Callable[[], object] | None = None
@@ -288,7 +288,7 @@ class Connection(asyncio.Protocol):
             self._reason = reason
             if not self._transport.is_closing() and (self.in_flight or self._has_given_up):
                 # A write that was given up must not arrive a minute later, over what was written since.
-                forget_unsent(self._transport)
+                discard_unsent(self._transport)
             self._transport.abort()
 
     # asyncio's side.
@@ -356,7 +356,7 @@ class Connection(asyncio.Protocol):
             if take is not None:
                 take(status, reason, items, cursor)
         elif kind == wire.WRITES_TO and len(body) == 2 and type(body[1]) is int:
-            self.writes_to = body[1]
+            self.leader_hint = body[1]
             if self.on_route is not None:
                 self.on_route()
         elif kind == wire.LEAVING:
@@ -399,7 +399,7 @@ class Connection(asyncio.Protocol):
 
 def favoured(connections: Sequence[Connection | None]) -> int | None:
     """The index of the connection to which most of these nodes would have writes sent, None if there is none."""
-    said = collections.Counter([each.writes_to for each in connections if each is not None and each.writes_to])
+    said = collections.Counter([each.leader_hint for each in connections if each is not None and each.leader_hint])
     if said:
         [(favourite, _)] = said.most_common(1)
         for index, each in enumerate(connections):

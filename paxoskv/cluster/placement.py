@@ -26,7 +26,7 @@ def home_index(key: bytes, nodes: int) -> int:
     return zlib.crc32(key) % nodes
 
 
-class EveryNode:
+class FullReplication:
     """All nodes vote on every key; a majority is a quorum."""
 
     def __init__(self, nodes: tuple[int, ...]) -> None:

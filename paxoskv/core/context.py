@@ -9,7 +9,7 @@ from paxoskv.core.engine import Effects
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import CONDITION_FAILED, GET, RENEW, Operation, value_bytes
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Inner
+from paxoskv.core.scan import InternalReply
 
 MessageT = TypeVar("MessageT")
 
@@ -31,7 +31,7 @@ class EngineContext(Generic[MessageT]):
         """Operations that are not answered yet, this engine's own gets among them."""
         self.in_flight_bytes = 0
         """Of the values that came with them."""
-        self.owed_bytes = 0
+        self.output_backlog_bytes = 0
         """Of the values that clients have not taken yet, those of this turn among them."""
         self.inner = 0
         """Gets of this engine's own that are under way."""
@@ -68,11 +68,11 @@ class EngineContext(Generic[MessageT]):
             if type(value) is bytes:
                 bound = self.capacity.answer_bytes
                 if (
-                    self.owed_bytes < bound
-                    or self.owed_bytes + _RESERVE_SHARES * len(value) <= bound + bound // 2
+                    self.output_backlog_bytes < bound
+                    or self.output_backlog_bytes + _RESERVE_SHARES * len(value) <= bound + bound // 2
                     or not _may_ask_again(operation, result)
                 ):
-                    self.owed_bytes += len(value)
+                    self.output_backlog_bytes += len(value)
                 else:
                     self.overloaded += 1
                     self.refused_values += 1
@@ -92,7 +92,7 @@ class EngineContext(Generic[MessageT]):
             self._alone_since = self.now
 
     @property
-    def is_alone(self) -> bool:
+    def has_lost_quorum(self) -> bool:
         """No majority could be reached for a while."""
         return _UNKNOWN < self._alone_since < self.now - _ALONE_S
 
@@ -123,8 +123,8 @@ class EngineContext(Generic[MessageT]):
         elif self._alone_since < self.now:
             if self._alone_since == _UNKNOWN:
                 self._alone_since = self.now
-            elif self.is_alone:
-                refusal = ALONE
+            elif self.has_lost_quorum:
+                refusal = NO_QUORUM
         if refusal is not None:
             operation.done = True
             self.answers.append((operation, refusal))
@@ -133,39 +133,39 @@ class EngineContext(Generic[MessageT]):
         self.in_flight_bytes += value_bytes(operation.argument, operation.condition)
         return True
 
-    def begin_inner(self) -> None:
-        """Count a get of this engine's own, whose `reply` is an `Inner`."""
+    def begin_internal_read(self) -> None:
+        """Count a get of this engine's own, whose `reply` is an `InternalReply`."""
         self.inner += 1
         self.in_flight += 1
 
     @property
-    def has_inner(self) -> bool:
+    def has_internal_results(self) -> bool:
         """Some of the answers are to gets of this engine's own."""
-        return bool(self.inner) and any([type(operation.reply) is Inner for operation, _ in self.answers])
+        return bool(self.inner) and any([type(operation.reply) is InternalReply for operation, _ in self.answers])
 
-    def take_inner(self) -> None:
+    def deliver_internal_results(self) -> None:
         """Give answers to this engine's own gets to who waits for them, until none is left."""
-        while self.has_inner:
+        while self.has_internal_results:
             answers, self.answers = self.answers, []
             for operation, result in answers:
                 reply = operation.reply
-                if type(reply) is Inner:
+                if type(reply) is InternalReply:
                     self.inner -= 1
                     reply.answered(operation, result)
                 else:
                     self.answers.append((operation, result))
 
-    def end_turn(self, effects: Effects[MessageT]) -> None:
+    def end_iteration(self, effects: Effects[MessageT]) -> None:
         """Hand over what goes to each peer, and who is answered what, for the empty ones that `effects` has."""
         effects.sends, self.sends = self.sends, effects.sends
         effects.answers, self.answers = self.answers, effects.answers
-        self.owed_bytes = 0
+        self.output_backlog_bytes = 0
 
 
 def _may_ask_again(operation: Operation, result: Result) -> bool:
     """The value is still there, and the answer goes to a client."""
     is_there = operation.kind in (GET, RENEW) or result.status == CONDITION_FAILED
-    return is_there and type(operation.reply) is not Inner
+    return is_there and type(operation.reply) is not InternalReply
 
 
 _UNKNOWN: Final = float("-inf")
@@ -175,7 +175,7 @@ _ALONE_S: Final = 1.0
 # left of that. So those who took all room leave some for smaller values than theirs (dynamic thresholds; Choudhury and
 # Hahne, IEEE/ACM Transactions on Networking 6(2), 1998).
 _RESERVE_SHARES: Final = 512
-ALONE: Final = Result(
+NO_QUORUM: Final = Result(
     errors.Unavailable.status,
     b"this node is cut off from the majority; nothing was changed, ask another node",
     0,

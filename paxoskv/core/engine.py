@@ -89,13 +89,13 @@ class Engine(Protocol[MessageT]):
     def receive(self, sender: int, messages: Sequence[MessageT], now: float) -> None:
         """Take one peer's messages, in the order it sent them."""
 
-    def hears(self, peer: int, now: float) -> None:
+    def record_peer_activity(self, peer: int, now: float) -> None:
         """A peer is in the middle of saying something long, which `receive` will have when it is whole."""
 
     def wall(self, milliseconds: int) -> None:
         """The wall clock shows so many milliseconds since the epoch."""
 
-    def owes(self, value_bytes: int) -> None:
+    def set_output_backlog(self, value_bytes: int) -> None:
         """Of what clients were answered before this turn, they have not taken so much yet. Not called: nothing."""
 
     def committed(self, sequence: int, now: float) -> None:
@@ -162,7 +162,7 @@ class Engine(Protocol[MessageT]):
         """How many incarnations' numbers its operations have taken. From 1 on they are those of later ones."""
 
     @property
-    def writes_to(self) -> int:
+    def leader_hint(self) -> int:
         """The node that takes writes with the least detour, 0 when it makes no difference or is not known. A hint."""
 
     def begin_checkpoint(self, sequence: int) -> int:
@@ -198,7 +198,7 @@ class Engine(Protocol[MessageT]):
         """Memory would be relieved by one."""
 
     @property
-    def is_crowded(self) -> bool:
+    def is_under_memory_pressure(self) -> bool:
         """Checkpoints fall behind, and memory is well over its bound: clients' writes had better wait."""
 
     def status(self) -> dict[str, Any]:

@@ -55,7 +55,7 @@ class Capacity:
     """Keys that each peer is known to lack; what is not remembered, a later read finds."""
     tombstones: int = 1024
     """Leaderless: deleted keys that a node, as their home, finds before the first are forgotten."""
-    agenda_bytes: int = 32 * 1024 * 1024
+    timer_wheel_bytes: int = 32 * 1024 * 1024
     """Of the keys that are known to expire soon, and as much of deleted ones; the sweep finds the others."""
     unapplied_bytes: int = 64 * 1024 * 1024
     """Raft: committed, and waiting for records from storage. Past it nothing more is taken from the leader."""

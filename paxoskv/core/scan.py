@@ -297,7 +297,7 @@ class LocalPages:
             self._records.order = None
 
 
-class Inner:
+class InternalReply:
     """What a get that an engine asks of itself carries as `reply`."""
 
     __slots__ = ("answered",)
@@ -306,7 +306,7 @@ class Inner:
         self.answered = answered
 
 
-class Assembly:
+class PageBuilder:
     """A page on its way: keys whose value is known already, and others that take a get."""
 
     def __init__(
@@ -319,7 +319,7 @@ class Assembly:
         answer: Callable[[Operation, Result], None],
     ) -> None:
         """`keys`: in order, each with value, version and expiry if these are known. Past `page_bytes` the page ends.
-        `get` takes a get whose `reply` is an `Inner`; `answer` is told of the result once."""
+        `get` takes a get whose `reply` is an `InternalReply`; `answer` is told of the result once."""
         self._operation = operation
         self._left = deque(keys)
         self._following = following
@@ -348,7 +348,9 @@ class Assembly:
             self._waits = len(window)
             self._gets_max = min(4 * self._gets_max, _GETS_MAX)
             for key in window:
-                self._get(Operation(operations.GET, key, deadline=operation.deadline, reply=Inner(self._answered)))
+                self._get(
+                    Operation(operations.GET, key, deadline=operation.deadline, reply=InternalReply(self._answered))
+                )
             if self._size > self._page_bytes and self._left:
                 self._following = self._left[0][0]
                 self._left.clear()

@@ -234,7 +234,7 @@ class NodeProcess:
     """Where what this process logs begins; before it are its predecessors'."""
 
     @property
-    def last_words(self) -> str:
+    def log_tail(self) -> str:
         """The last line that it logged."""
         return last_line(self.log_path, self.log_begin)
 
@@ -314,7 +314,7 @@ class LocalCluster:
                 break
             if (code := node.process.poll()) is not None:
                 raise ConfigurationError(
-                    f"node {number} {how_ended(code)} before it was ready; last in {node.log_path}: {node.last_words}"
+                    f"node {number} {describe_exit(code)} before it was ready; last in {node.log_path}: {node.log_tail}"
                 )
             if time.monotonic() - began > timeout_s:
                 raise ConfigurationError(f"node {number} is not ready after {timeout_s:.0f} s; see {node.log_path}")
@@ -385,7 +385,7 @@ def answers(node: NodeConfig, cluster: str) -> bool:
     return False
 
 
-def how_ended(code: int) -> str:
+def describe_exit(code: int) -> str:
     """What a process did that has this `returncode`."""
     if code >= 0:
         return f"ended with exit code {code}"

@@ -14,7 +14,7 @@ _IDLE_LOOKS_MAX: Final = 4
 _CHECKS: Final = 30
 
 
-class Unread:
+class OutputBacklog:
     """Looks after what one connection has written, while its transport says that too much of it lies here."""
 
     def __init__(
@@ -22,7 +22,7 @@ class Unread:
         transport: asyncio.WriteTransport,
         patience_s: float,
         give_up: Callable[[], None],
-        watched: "set[Unread]",
+        watched: "set[OutputBacklog]",
     ) -> None:
         """`give_up` is called when the client has taken nothing for so long. `watched` is all of these that are watched
         at the moment; it adds and removes itself."""
@@ -95,16 +95,16 @@ def _unacknowledged_bytes(transport: asyncio.BaseTransport) -> int:
         return 0
 
 
-def make_room(watched: Collection[Unread], bytes_max: int, has_refused: bool) -> int:
+def make_room(watched: Collection[OutputBacklog], bytes_max: int, has_refused: bool) -> int:
     """To be called regularly; `has_refused` says that a value was refused for lack of room since the last call. If so,
     or if `bytes_max` are owed, give up those who do not read, the one that is owed most first, for as long as that
     helps: until half of it is free, or the rest of them hold no more than an eighth. Answers how many it were."""
-    owed_bytes = sum([unread.waiting_bytes for unread in watched])
+    output_backlog_bytes = sum([unread.waiting_bytes for unread in watched])
     idle = sorted([unread for unread in watched if unread.look()], key=lambda unread: unread.waiting_bytes)
-    if owed_bytes < bytes_max and not has_refused:
+    if output_backlog_bytes < bytes_max and not has_refused:
         return 0
     idle_bytes = sum([unread.waiting_bytes for unread in idle])
-    wanted_bytes = min(owed_bytes - bytes_max // 2, idle_bytes - bytes_max // 8)
+    wanted_bytes = min(output_backlog_bytes - bytes_max // 2, idle_bytes - bytes_max // 8)
     count = 0
     while idle and wanted_bytes > 0:
         unread = idle.pop()

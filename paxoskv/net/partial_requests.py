@@ -12,7 +12,7 @@ GiveUp = Callable[[], None]
 """Forgets what has come of a connection's request, and sees to it that the client hears of it."""
 
 
-class Unfinished:
+class PartialRequests:
     """Those of one node. Where they take too much, who has sent nothing for the longest time is given up.
 
     Not the largest, which may be the only one that gets anywhere; and nobody is made to wait, since he would wait for

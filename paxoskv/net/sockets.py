@@ -33,7 +33,7 @@ def keep_little(transport: asyncio.BaseTransport) -> None:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT_BYTES)
 
 
-def forget_unsent(transport: asyncio.BaseTransport) -> None:
+def discard_unsent(transport: asyncio.BaseTransport) -> None:
     """Have the kernel drop what has not arrived when the connection is closed. Else it goes on sending that for
     minutes, also after this process has ended."""
     with contextlib.suppress(OSError):  # It is closed already.

@@ -271,7 +271,7 @@ class Acceptor:
         record.sequence = self.sequence
         self._changed.append(record)
         if record.state != DIRTY:
-            self.records.soil(record)
+            self.records.mark_dirty(record)
 
     def read(self, keys: Sequence[bytes], use: bool = True) -> tuple[list[int], list[bytes]]:
         """Each key's accepted version and register as they are on disk, which may be answered at once (D1).
@@ -328,7 +328,7 @@ class Acceptor:
             del self._dropped[key]
             self.dropped += not records.discard(records.resident[key])
 
-    def end_turn(self) -> None:
+    def end_iteration(self) -> None:
         """Begin the next turn; what was changed in this one is in the journal's next entry."""
         self._changes.append((self.sequence, self._changed))
         self._changed = []

@@ -12,18 +12,18 @@ from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Inner, LocalPages, ScanOperation
+from paxoskv.core.scan import InternalReply, LocalPages, ScanOperation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.intake import Intake
-from paxoskv.paxos.admission.pending_loads import Parking, changes_bytes
+from paxoskv.paxos.admission.pending_loads import PendingLoads, changes_bytes
 from paxoskv.paxos.context import Context, Timing
-from paxoskv.paxos.maintain.anti_entropy import Audit
-from paxoskv.paxos.maintain.bootstrap import Joining
-from paxoskv.paxos.maintain.gc_scheduler import Reclaiming
-from paxoskv.paxos.maintain.hinted_handoff import Repair
-from paxoskv.paxos.maintain.orphan_promises import Promises
-from paxoskv.paxos.maintain.tombstone_gc import Forgetting
+from paxoskv.paxos.maintain.anti_entropy import AntiEntropy
+from paxoskv.paxos.maintain.bootstrap import Bootstrap
+from paxoskv.paxos.maintain.gc_scheduler import GcScheduler
+from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
+from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
+from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.messages import (
     Accepted,
     Copied,
@@ -53,7 +53,7 @@ from paxoskv.paxos.messages import (
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.read.reader import Reader
 from paxoskv.paxos.read.scanner import Scanner
-from paxoskv.paxos.read.write_back import Directed
+from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Records
 from paxoskv.records.cache import BLANK_MAX
 
@@ -98,25 +98,25 @@ class PaxosEngine:
         self.context.founding, self.context.joining = founding, joining
         self.records = Records(cache_bytes, stored)
         self.acceptor = Acceptor(self.records)
-        self.parking = Parking(self.acceptor, capacity, self._load)
-        self.directed = Directed(self.context, self._vote)
+        self.parking = PendingLoads(self.acceptor, capacity, self._load)
+        self.directed = WriteBack(self.context, self._vote)
         self.reader = Reader(self.context, self.acceptor, self.directed, self._settle, self._load)
-        self.repair = Repair(self.context, self.acceptor, self.directed, self._load, self._renew)
+        self.repair = HintedHandoff(self.context, self.acceptor, self.directed, self._load, self._renew)
         self.proposer = Proposer(self.context, self.records, self._vote, self._read, self.repair.add)
         self.pages = LocalPages(self.records, self._ask)
         self.scanner = Scanner(self.context, self.acceptor, self.pages, self._get)
-        self.forgetting = Forgetting(self.context, self.acceptor, self._forget, self._renew)
-        self.joining = Joining(self.context, self.acceptor, self.pages, self._load, self._journal)
-        self.unused_promises = Promises(self.context, self.records, self._load, self._take_promised, sweep_pace)
+        self.forgetting = TombstoneCollector(self.context, self.acceptor, self._forget, self._renew)
+        self.joining = Bootstrap(self.context, self.acceptor, self.pages, self._load, self._journal)
+        self.unused_promises = OrphanPromises(self.context, self.records, self._load, self._take_promised, sweep_pace)
         self.reclaiming = (
-            Reclaiming(
+            GcScheduler(
                 self.context, self.acceptor, self.pages, self.forgetting, self.unused_promises, self._expire, sweep_pace
             )
             if sweeps
             else None
         )
         self.intake = Intake(self.context, self.records, self.reader, self.proposer, self._load)
-        self.audit = Audit(self.context, self.scanner.read, self.repair, sweep_pace) if sweeps else None
+        self.audit = AntiEntropy(self.context, self.scanner.read, self.repair, sweep_pace) if sweeps else None
         self._effects: Effects[Message] = Effects()
         self._held: deque[tuple[int, int, list[Message]]] = deque()
         """What waits for the disk: (turn, peer, messages), in the order of the turns."""
@@ -179,7 +179,7 @@ class PaxosEngine:
 
     def _get(self, operation: Operation) -> None:
         """A get of this engine's own, whose answer stays here."""
-        self.context.begin_inner()
+        self.context.begin_internal_read()
         self.intake.read(operation)
 
     def _load(self, keys: Iterable[bytes]) -> None:
@@ -224,7 +224,7 @@ class PaxosEngine:
         """A get of this engine's own, of what has expired. Who holds the key need not ask what it is."""
         record = self.records.resident.get(operation.key)
         if record is not None and record.held:
-            self.context.begin_inner()
+            self.context.begin_internal_read()
             self.proposer.submit(operation, record)
         else:
             self._get(operation)
@@ -239,11 +239,13 @@ class PaxosEngine:
         if record is None or record.accepted != version or record.busy or key in self.proposer.chains:
             return
         record.held = False  # Another step of this ballot would be refused as well.
-        self.context.begin_inner()
+        self.context.begin_internal_read()
         self.context.background += 1
         self.proposer.open(key, record).round_seen = ballots.round_of(above)
         deadline = self.context.now + _RENEWAL_S_MAX
-        self.proposer.submit(Operation(operations.GET, key, deadline=deadline, reply=Inner(self._renewed)), record)
+        self.proposer.submit(
+            Operation(operations.GET, key, deadline=deadline, reply=InternalReply(self._renewed)), record
+        )
 
     def _take_promised(self, key: bytes) -> None:
         # Without the own vote the promise would stay as it is, and be found again and again.
@@ -455,7 +457,7 @@ class PaxosEngine:
         self.context.advance(now)
         self.context.founding, self.context.joining = founding, False
 
-    def hears(self, peer: int, now: float) -> None:
+    def record_peer_activity(self, peer: int, now: float) -> None:
         self.context.advance(now)
         self.context.busy_at[peer] = now
         self.context.send(peer, Listening())
@@ -496,8 +498,8 @@ class PaxosEngine:
         # A clock before 1970 says nothing, and is no reason to write what no node would decode.
         self.context.wall_ms = milliseconds if milliseconds > 0 else 0
 
-    def owes(self, value_bytes: int) -> None:
-        self.context.owed_bytes = value_bytes
+    def set_output_backlog(self, value_bytes: int) -> None:
+        self.context.output_backlog_bytes = value_bytes
 
     def committed(self, sequence: int, now: float) -> None:
         self.context.advance(now)
@@ -547,7 +549,7 @@ class PaxosEngine:
             acceptor.accept(message.accept_keys, message.accept_versions, message.accept_registers, message.begins)
         self._replayed += 1
         # It is on disk: the past of the next turn.
-        acceptor.end_turn()
+        acceptor.end_iteration()
         acceptor.committed(acceptor.sequence - 1)
 
     def begin_checkpoint(self, sequence: int) -> int:
@@ -575,7 +577,7 @@ class PaxosEngine:
                 if saved is not blob:
                     blobs[index] = (key, saved)
                     self.records.stored.saving((key,), 0)
-                    self.records.soil(self.records.resident[key])
+                    self.records.mark_dirty(self.records.resident[key])
         return blobs
 
     def folded(self, keys: Sequence[bytes]) -> None:
@@ -587,8 +589,8 @@ class PaxosEngine:
         return self.records.wants_checkpoint or self.forgetting.wants_checkpoint
 
     @property
-    def is_crowded(self) -> bool:
-        return self.records.is_crowded
+    def is_under_memory_pressure(self) -> bool:
+        return self.records.is_under_memory_pressure
 
     # Time, and the end of a turn.
 
@@ -622,7 +624,7 @@ class PaxosEngine:
         return self.context.incarnations_used
 
     @property
-    def writes_to(self) -> int:
+    def leader_hint(self) -> int:
         return 0
 
     def command(self, name: str, argument: Any, now: float) -> str:
@@ -677,7 +679,7 @@ class PaxosEngine:
             proposer.mail.flush()
         effects = self._effects
         self._effects = Effects()
-        context.end_turn(effects)
+        context.end_iteration(effects)
         if effects.journal:
             acceptor = self.acceptor
             effects.sequence = acceptor.sequence
@@ -686,7 +688,7 @@ class PaxosEngine:
             self._turn_bytes = 0
             if acceptor.mortal and self.reclaiming is not None:
                 self.reclaiming.accepted(acceptor.mortal)
-            acceptor.end_turn()
+            acceptor.end_iteration()
         if self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX or self._is_full:
             self.records.evict()
             self._is_full = self.records.exceeds(context.capacity.excess_bytes)
@@ -710,13 +712,13 @@ class PaxosEngine:
         # A vote of the own acceptor, or its own copy, can answer a get at once, so that there may be some again.
         while True:
             if context.inner:
-                context.take_inner()
+                context.deliver_internal_results()
             self.proposer.advance()
-            if not (self.directed.queues or self.reader.busy or (context.inner and context.has_inner)):
+            if not (self.directed.queues or self.reader.busy or (context.inner and context.has_internal_results)):
                 break
             self.directed.flush()
             self.reader.flush()
-        self.proposer.end_turn()
+        self.proposer.end_iteration()
 
     def status(self) -> dict[str, Any]:
         return {

@@ -16,10 +16,10 @@ from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import MESSAGE_BYTES_MAX, OPERATION_BYTES
-from paxoskv.paxos.forward.sender import Relaying
+from paxoskv.paxos.forward.sender import ForwardSender
 from paxoskv.paxos.messages import PutRelays, RelayAnswer, put_answer
 from paxoskv.paxos.propose.batch import SoloRelays
-from paxoskv.paxos.propose.key_state import Chain, is_plain_put
+from paxoskv.paxos.propose.key_state import KeyState, is_plain_put
 from paxoskv.paxos.records import Record
 
 STEPS_MAX: Final = 64
@@ -33,9 +33,9 @@ class SoloRelaying:
     def __init__(
         self,
         context: Context,
-        relaying: Relaying,
+        relaying: ForwardSender,
         counters: dict[str, int],
-        open_chain: Callable[[bytes, Record], Chain],
+        open_chain: Callable[[bytes, Record], KeyState],
         ended: Callable[[Record], None],
     ) -> None:
         """`open_chain` begins a chain, which takes the solo operation on its key; `ended` is told that one is over."""
@@ -166,7 +166,7 @@ class SoloRelaying:
         context = self._context
         self._avoided_until[peer] = context.now + context.patience(context.timing.hint_s)
 
-    def hand_over(self, solos: SoloRelays, record: Record, chain: Chain) -> None:
+    def hand_over(self, solos: SoloRelays, record: Record, chain: KeyState) -> None:
         """The chain, which has the operation, waits for the answer from now on."""
         number = solos.numbers.pop(record)
         del self._records[number]
@@ -178,7 +178,7 @@ class SoloRelaying:
             if solos.peer == peer:
                 self._give_chains(solos)
 
-    def _give_chains(self, solos: SoloRelays) -> list[Chain]:
+    def _give_chains(self, solos: SoloRelays) -> list[KeyState]:
         return [self._open(record.key, record) for record in list(solos.numbers)]
 
     def tick(self) -> None:

@@ -118,9 +118,9 @@ class Context(EngineContext[Message]):
         """When this process last came to after a pause; what it did not hear before that proves nothing."""
 
     @property
-    def is_alone(self) -> bool:
+    def has_lost_quorum(self) -> bool:
         """Nor the leader, which is all that a follower needs."""
-        return super().is_alone and self.leader not in self.up
+        return super().has_lost_quorum and self.leader not in self.up
 
     def note(self, name: str, **fields: int) -> None:
         """Have it logged."""

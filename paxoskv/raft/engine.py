@@ -33,7 +33,7 @@ from paxoskv.raft.records import Records
 from paxoskv.raft.scanner import Scanner
 from paxoskv.raft.snapshot import Sender
 from paxoskv.records.cache import BLANK_MAX
-from paxoskv.records.expiry import Reaper
+from paxoskv.records.expiry import ExpiryScheduler
 from paxoskv.records.sweep import Findings, Sweep
 
 # Entries that are applied are kept in memory for followers that lag; who lags more gets a snapshot of what has changed.
@@ -93,7 +93,7 @@ class RaftEngine:
         self.leader: Leader | None = None
         self.pages = LocalPages(self.records, self._ask)
         self.scanner = Scanner(self.context, self.records, self.pages, self._get)
-        self.reaper = Reaper(self.context, self.records, self._expiry_of, self._get)
+        self.reaper = ExpiryScheduler(self.context, self.records, self._expiry_of, self._get)
         self.sweep = Sweep(self.pages, self._look) if sweeps else None
         self.purge = Purge(self.context, self.machine, self.pages, self.loads.load)
         self.origin.on_scan = self.scanner.take
@@ -160,7 +160,7 @@ class RaftEngine:
 
     def _get(self, operation: Operation) -> None:
         """A get of this engine's own, whose answer stays here."""
-        self.context.begin_inner()
+        self.context.begin_internal_read()
         self.origin.submit(operation)
         self.origin.settling = True
 
@@ -210,7 +210,7 @@ class RaftEngine:
                 election.follow(message.term, 0)
             self._handlers[kind](sender, message)
 
-    def hears(self, peer: int, now: float) -> None:
+    def record_peer_activity(self, peer: int, now: float) -> None:
         # On a slow link one entry can take longer than an election time-out, and heartbeats come after it.
         self.context.advance(now)
         if self.leader is not None:
@@ -326,8 +326,8 @@ class RaftEngine:
         # A clock before 1970 says nothing, and is no reason to write what no node would decode.
         self.context.wall_ms = max(0, milliseconds)
 
-    def owes(self, value_bytes: int) -> None:
-        self.context.owed_bytes = value_bytes
+    def set_output_backlog(self, value_bytes: int) -> None:
+        self.context.output_backlog_bytes = value_bytes
 
     def committed(self, sequence: int, now: float) -> None:
         self.context.advance(now)
@@ -454,8 +454,8 @@ class RaftEngine:
         return self.records.wants_checkpoint or self.purge.wants_checkpoint
 
     @property
-    def is_crowded(self) -> bool:
-        return self.records.is_crowded
+    def is_under_memory_pressure(self) -> bool:
+        return self.records.is_under_memory_pressure
 
     # Records that are not in memory.
 
@@ -580,7 +580,7 @@ class RaftEngine:
         return 0.0  # A batch has its incarnation beside its number.
 
     @property
-    def writes_to(self) -> int:
+    def leader_hint(self) -> int:
         return self.election.leader
 
     def command(self, name: str, argument: Any, now: float) -> str:
@@ -630,15 +630,15 @@ class RaftEngine:
         if self.pages.ready:
             self.pages.advance()
         if context.inner:
-            context.take_inner()
+            context.deliver_internal_results()
             self.reaper.tick()
         if self.machine.expiring or self.machine.absent:
             self._note_mortal()
         self._effects = Effects()
-        context.end_turn(effects)
+        context.end_iteration(effects)
         effects.events, context.events = context.events, ()
-        self.loads.end_turn(effects)
-        self.journal.end_turn(self.election.take_state(self.journal.sequence), effects)
+        self.loads.end_iteration(effects)
+        self.journal.end_iteration(self.election.take_state(self.journal.sequence), effects)
         if self.log.bytes > self._log_bytes * 5 // 4:
             self._compact()
         if (self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX) and (

@@ -75,7 +75,7 @@ class Journal:
         self.durable_index = min(self.durable_index, index)
         self._appended = deque([(sequence, min(last, index)) for sequence, last in self._appended])
 
-    def end_turn(self, state: HardState | None, effects: Effects[Message]) -> None:
+    def end_iteration(self, state: HardState | None, effects: Effects[Message]) -> None:
         """Hand over the row, if there is one; `state` is what has changed of term and vote."""
         if state is not None:
             self._messages.insert(0, state)

@@ -70,6 +70,6 @@ class Loads:
         self._records.admit(key, blob)
         return True
 
-    def end_turn(self, effects: Effects[Message]) -> None:
+    def end_iteration(self, effects: Effects[Message]) -> None:
         """Hand over what storage is to be asked for."""
         effects.loads, self._wanted = self._wanted, []

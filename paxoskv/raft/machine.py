@@ -236,7 +236,7 @@ class StateMachine:
                 self.expiring.append(record)
             size += len(value or b"") - len(old or b"")
             if record.state != DIRTY:
-                records.soil(record)
+                records.mark_dirty(record)
         records.bytes += size
         return end
 

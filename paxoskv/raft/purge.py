@@ -63,9 +63,9 @@ class Purge:
         self._floor = 0
         """Tombstones up to there may go (T1)."""
         self._remembered: OrderedDict[bytes, int] = OrderedDict()
-        """Keys, the oldest first, each with the index of its tombstone or a later one. Not an `Agenda`, which would
+        """Keys, the oldest first, each with the index of its tombstone or a later one. Not an `TimerWheel`, which would
         keep a slot for every index while a node is down, be it for one key."""
-        self._bytes_left = context.capacity.agenda_bytes
+        self._bytes_left = context.capacity.timer_wheel_bytes
         self._made = 0
         """Tombstones since the last wave."""
         self._missed_at = 0
@@ -181,7 +181,7 @@ class Purge:
             record = records.resident.get(key)
             if record is not None and record.value is None and self._is_old(record.version):
                 record.version = 0
-                records.soil(record)
+                records.mark_dirty(record)
                 self._purged += 1
                 self.counters["forgotten_tombstones"] += 1
         if self._purged >= _PURGED_MAX:

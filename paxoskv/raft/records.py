@@ -99,4 +99,4 @@ class Records(RecordCache[Record]):
             record.value, record.version, record.expires_at = value, version, expires_at
         else:
             return
-        self.soil(record)
+        self.mark_dirty(record)

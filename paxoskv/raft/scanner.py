@@ -10,7 +10,7 @@ from typing import Final
 from paxoskv.core import errors
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Assembly, LocalPages, ScanOperation
+from paxoskv.core.scan import LocalPages, PageBuilder, ScanOperation
 from paxoskv.raft.context import Context
 from paxoskv.raft.records import Records, parse
 
@@ -73,7 +73,7 @@ class Scanner:
                 self.counters["scan_reads"] += 1
             found.append((key, known))
         self.counters["scan_keys"] += len(found)
-        Assembly(operation, found, following, page_bytes, self._get, self._context.answer).advance()
+        PageBuilder(operation, found, following, page_bytes, self._get, self._context.answer).advance()
 
     def tick(self) -> None:
         """Give up what is past its deadline while the disk hangs."""

@@ -24,7 +24,7 @@ def _patterns() -> list[int]:
 _PATTERNS: Final = _patterns()
 
 
-class KeyFilter:
+class BloomFilter:
     """Knows all keys that it was given, and takes few others for known: one of 1,000 for each layer that is full.
 
     Few they have to be, since a whole batch waits for the disk if one of its keys does. A layer is a Bloom filter with
@@ -74,8 +74,8 @@ class StoredKeys:
     def __init__(self, stored: int, spare: int) -> None:
         """Storage has so many keys. Filters have room for `spare` more, and so many removed ones do not matter."""
         self._spare = spare
-        self._known: KeyFilter | None = None
-        self._next: KeyFilter | None = KeyFilter(stored + spare)
+        self._known: BloomFilter | None = None
+        self._next: BloomFilter | None = BloomFilter(stored + spare)
         self._removed = 0
 
     @property
@@ -102,7 +102,7 @@ class StoredKeys:
         """Only while nothing is on its way to storage: that could be in neither the list nor the new filter."""
         known = self._known
         if known is not None and self._next is None and self._removed > max(self._spare, known.count // 2):
-            self._next = KeyFilter(max(known.count - self._removed, 0) + self._spare)
+            self._next = BloomFilter(max(known.count - self._removed, 0) + self._spare)
             self._removed = 0
 
     def lacks(self, key: bytes) -> bool:

@@ -155,7 +155,7 @@ class RecordCache(Generic[RecordT]):
             self.blank += 1
         return record
 
-    def soil(self, record: RecordT) -> None:
+    def mark_dirty(self, record: RecordT) -> None:
         """The record differs from what storage has."""
         if record.state != DIRTY:
             if record.state == BLANK:
@@ -204,7 +204,7 @@ class RecordCache(Generic[RecordT]):
         return self.bytes > self.cache_bytes and len(self.dirty) * 4 > len(self.resident)
 
     @property
-    def is_crowded(self) -> bool:
+    def is_under_memory_pressure(self) -> bool:
         """They keep it well over its bound: checkpoints fall behind."""
         return self.exceeds(_CROWDED_BYTES)
 

@@ -9,9 +9,9 @@ from typing import Any, Final
 from paxoskv.core.context import EngineContext
 from paxoskv.core.operations import GET, Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Inner
+from paxoskv.core.scan import InternalReply
 from paxoskv.records.cache import RecordCache
-from paxoskv.records.timer_wheel import Agenda
+from paxoskv.records.timer_wheel import TimerWheel
 
 # What lives longer would keep the room from many that do not.
 _SOON_S: Final = 600.0
@@ -28,7 +28,7 @@ _STRAGGLERS: Final = 32
 _PATIENCE_S: Final = 10.0
 
 
-class Reaper:
+class ExpiryScheduler:
     """One node's. Bounded: an agenda, with what the sweep finds in a moment; a wave of gets at a time."""
 
     def __init__(
@@ -40,14 +40,14 @@ class Reaper:
         pace: float = 1.0,
     ) -> None:
         """`expiry_of` says when a key expires, in milliseconds; 0 if it does not, or another node sees to it; None if
-        it is not in memory. `get` takes a get whose reply is an `Inner`: that makes what has expired absent."""
+        it is not in memory. `get` takes a get whose reply is an `InternalReply`: that makes what has expired absent."""
         self.counters = {"swept_keys": 0}
         self._context = context
         self._records = records
         self._expiry_of = expiry_of
         self._get = get
-        self._agenda = Agenda(_SLOT_S * pace, context.capacity.agenda_bytes)
-        self._inner = Inner(self._answered)
+        self._agenda = TimerWheel(_SLOT_S * pace, context.capacity.timer_wheel_bytes)
+        self._inner = InternalReply(self._answered)
         self._under_way = 0
         self._written = 0
         """Since the last wave,"""

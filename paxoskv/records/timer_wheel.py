@@ -10,7 +10,7 @@ _SHRINK_AT: Final = frozenset((0, 4, 16, 64, 256, 1024, 4096))
 _NEVER: Final = float("inf")
 
 
-class Agenda:
+class TimerWheel:
     """Times are seconds, rounded up to multiples of `slot_s`, so that what is due comes in batches."""
 
     def __init__(self, slot_s: float, bytes_max: int) -> None:

@@ -15,7 +15,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.operations import ERROR_STATUS_MIN, GET, PUT, SETRANGE, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.net.output_backlog import Unread
+from paxoskv.net.output_backlog import OutputBacklog
 from paxoskv.net.partial_requests import SMALL_BYTES
 from paxoskv.redis import replies
 from paxoskv.redis.commands import find
@@ -84,7 +84,7 @@ class RedisConnection(asyncio.Protocol):
         self._looked_through = 0
         """How much of the next command, if it is a long one."""
         self._writable = self._reading = True
-        self._unread: Unread | None = None
+        self._unread: OutputBacklog | None = None
         self._ended = self._half_closed = False
         self._refusal = ""
         self._flush_due = False
@@ -96,7 +96,7 @@ class RedisConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=_WRITE_BYTES)
-        self._unread = Unread(self._transport, UNREAD_S_MAX, self._transport.abort, self._host.unread)
+        self._unread = OutputBacklog(self._transport, UNREAD_S_MAX, self._transport.abort, self._host.unread)
         peer, own = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
         session = self._session = Session(self._host, self._sessions, _address(peer), _address(own))
         session.pending = self._pending

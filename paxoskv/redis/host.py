@@ -5,8 +5,8 @@ from typing import Any, Protocol
 
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import ScanOperation
-from paxoskv.net.output_backlog import Unread
-from paxoskv.net.partial_requests import Unfinished
+from paxoskv.net.output_backlog import OutputBacklog
+from paxoskv.net.partial_requests import PartialRequests
 
 
 class Host(Protocol):
@@ -33,11 +33,11 @@ class Host(Protocol):
         """It takes no more operations."""
 
     @property
-    def unread(self) -> set[Unread]:
+    def unread(self) -> set[OutputBacklog]:
         """Connections that do not read as fast as they are answered."""
 
     @property
-    def unfinished(self) -> Unfinished:
+    def unfinished(self) -> PartialRequests:
         """Requests of which a part has come."""
 
     def now(self) -> float:

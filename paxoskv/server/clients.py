@@ -10,7 +10,7 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
-from paxoskv.net.output_backlog import Unread
+from paxoskv.net.output_backlog import OutputBacklog
 from paxoskv.net.sockets import keep_alive
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.wire import client as wire
@@ -118,7 +118,7 @@ class ClientConnection(asyncio.Protocol):
         self._scans = 0
         """Of what is in flight."""
         self._writable = True
-        self._unread: Unread | None = None
+        self._unread: OutputBacklog | None = None
         self._reading = True
         self._answers: list[wire.Answer] = []
         self._has_greeted = False
@@ -135,7 +135,7 @@ class ClientConnection(asyncio.Protocol):
         peername = transport.get_extra_info("peername")
         self._peername = f"{peername[0]}:{peername[1]}" if peername else "?"
         self._transport.set_write_buffer_limits(high=1024 * 1024)
-        self._unread = Unread(self._transport, UNREAD_S_MAX, self._abort, self._node.unread)
+        self._unread = OutputBacklog(self._transport, UNREAD_S_MAX, self._abort, self._node.unread)
         self._node.connections.add(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -225,7 +225,7 @@ class ClientConnection(asyncio.Protocol):
             hello = wire.NodeHello(self._node.cluster, self._node.id, limits.key_bytes_max, limits.value_bytes_max)
             self._write(wire.pack_node_hello(hello))
             self._has_greeted = True
-            if self._node.writes_to:
+            if self._node.leader_hint:
                 self.write_route()
         elif kind == wire.STATUS and len(body) == 2 and type(body[1]) is int:
             self._write(framing.pack((wire.STATUS, body[1], json.dumps(self._node.status()))))
@@ -241,7 +241,7 @@ class ClientConnection(asyncio.Protocol):
     def write_route(self) -> None:
         """Tell the client which node takes writes with the least detour."""
         if self._has_greeted:
-            self._write(framing.pack((wire.WRITES_TO, self._node.writes_to)))
+            self._write(framing.pack((wire.WRITES_TO, self._node.leader_hint)))
 
     def leave(self) -> None:
         """Have the client send nothing more, and close the connection when it has all answers."""

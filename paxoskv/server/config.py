@@ -75,7 +75,7 @@ class Options:
     @property
     def capacity(self) -> Capacity:
         """Of this process' engine."""
-        return Capacity(operations=self.operations_max, agenda_bytes=self.cache_bytes // 8)
+        return Capacity(operations=self.operations_max, timer_wheel_bytes=self.cache_bytes // 8)
 
 
 def load(path: Path) -> ClusterConfig:

@@ -22,15 +22,15 @@ from paxoskv.core.errors import ProtocolError, StorageError
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import ScanOperation
-from paxoskv.net.output_backlog import Unread, make_room
-from paxoskv.net.partial_requests import Unfinished
+from paxoskv.net.output_backlog import OutputBacklog, make_room
+from paxoskv.net.partial_requests import PartialRequests
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.redis.session import Sessions
 from paxoskv.server.clients import ClientConnection, ClientPort
 from paxoskv.server.clocks import Clocks
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import NodeLog
-from paxoskv.server.peer_registry import Acquaintances, listed
+from paxoskv.server.peer_registry import PeerRegistry, listed
 from paxoskv.server.peers import PeerConnection, PeerLink
 from paxoskv.server.resources import clients_max
 from paxoskv.server.stall import WriteStall
@@ -106,9 +106,9 @@ class Node:
         self.connections: set[ClientConnection] = set()
         self.silent_connections: set[ClientPort] = set()
         self.redis_sessions = Sessions(options.redis_serial)
-        self.unread: set[Unread] = set()
+        self.unread: set[OutputBacklog] = set()
         """Connections of clients that do not read as fast as they are answered."""
-        self.unfinished = Unfinished(self.client_refused)
+        self.unfinished = PartialRequests(self.client_refused)
         self.clients_max = clients_max()
         self.key_bytes_max = config.limits.key_bytes_max
         self.value_bytes_max = config.limits.value_bytes_max
@@ -131,7 +131,7 @@ class Node:
             config.limits.key_bytes_max,
             config.limits.value_bytes_max,
         )
-        self.acquaintances = Acquaintances(self.hello, storage.peers, storage.membership.voters)
+        self.acquaintances = PeerRegistry(self.hello, storage.peers, storage.membership.voters)
         self._storage = storage
         self._engine = engine
         self._loop = asyncio.get_running_loop()
@@ -160,7 +160,7 @@ class Node:
         self._reserved = self._reserving = 0
         """How many later incarnations' numbers this one may take, and will once the disk knows."""
         self._joining = storage.membership.joining
-        self.writes_to = 0
+        self.leader_hint = 0
         """The node that takes writes with the least detour, 0 when that is any, or not known."""
         self._unanswered = 0
         """Operations and scans that the engine has."""
@@ -303,7 +303,7 @@ class Node:
         now = self.now()
         engine.wall(self.wall_ms())
         if self.unread:
-            engine.owes(sum([connection.waiting_bytes for connection in self.unread]))
+            engine.set_output_backlog(sum([connection.waiting_bytes for connection in self.unread]))
         if self._committed > self._committed_seen:
             self._committed_seen = self._committed
             engine.committed(self._committed, now)
@@ -315,9 +315,9 @@ class Node:
         if self._operations or self._stall.waiting:
             operations = self._operations
             self._operations = []
-            is_crowded = self._checkpointing and engine.is_crowded
-            if is_crowded or self._stall.waiting:
-                operations = self._stall.admit(operations, is_crowded and not self.stopping, now)
+            is_under_memory_pressure = self._checkpointing and engine.is_under_memory_pressure
+            if is_under_memory_pressure or self._stall.waiting:
+                operations = self._stall.admit(operations, is_under_memory_pressure and not self.stopping, now)
             if operations:
                 self._turns += 1
                 self._turn_operations += len(operations)
@@ -358,8 +358,8 @@ class Node:
                 connection.flush()
         for event in effects.events:
             self.log.info(event.name, **event.fields)
-        if self._engine.writes_to != self.writes_to:
-            self.writes_to = self._engine.writes_to
+        if self._engine.leader_hint != self.leader_hint:
+            self.leader_hint = self._engine.leader_hint
             for client in self.connections:
                 client.write_route()
         if self.stopping and not self._in_flight() and self._engine.retired:
@@ -452,7 +452,7 @@ class Node:
             await self._storage.trim(boundary)
         self._checkpointing = False
         self.log.debug("checkpoint", records=count, seconds=time.monotonic() - started)
-        if self._engine.is_crowded:
+        if self._engine.is_under_memory_pressure:
             # Writes wait, so that there may be no commit to begin the next one.
             self._checkpoint_if_wanted()
 
@@ -491,7 +491,7 @@ class Node:
             return
         voters = self.acquaintances.voters
         missing = [number for number, link in self.links.items() if not (link.up and number in voters)]
-        follows = self.writes_to in self.links and self.writes_to not in missing
+        follows = self.leader_hint in self.links and self.leader_hint not in missing
         if len(self.links) - len(missing) < self._peers_needed and not follows:
             self._cut_off_looks += 1
             if self._cut_off_looks == _CUT_OFF_LOOKS:
@@ -595,9 +595,9 @@ class Node:
         ready = sum([other.keeps_up for other in self.links.values() if other is not link])
         return self.config.mode == "paxos" and 2 * (ready + 1) > len(self.config.nodes)
 
-    def hears(self, number: int) -> None:
+    def record_peer_activity(self, number: int) -> None:
         """A peer is in the middle of a long frame."""
-        self._engine.hears(number, self.now())
+        self._engine.record_peer_activity(number, self.now())
         if not self._scheduled:
             self._schedule()
 

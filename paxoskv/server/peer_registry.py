@@ -22,7 +22,7 @@ def listed(nodes: Sequence[int]) -> str:
     return ", ".join(map(str, nodes[:_NODES_SHOWN_MAX])) + (", ..." if len(nodes) > _NODES_SHOWN_MAX else "")
 
 
-class Acquaintances:
+class PeerRegistry:
     """One node's."""
 
     def __init__(self, own: peer.PeerHello, uuids: Mapping[int, str], voters: Iterable[int]) -> None:

@@ -398,7 +398,7 @@ class PeerConnection(asyncio.Protocol):
             self._partial_since = now
         elif self._hello is not None and now - self._partial_since > _PARTIAL_S:
             self._partial_since = now
-            self._node.hears(self._hello.node)
+            self._node.record_peer_activity(self._hello.node)
 
     def _receive(self, body: bytes) -> None:
         node = self._node

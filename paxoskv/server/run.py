@@ -23,7 +23,7 @@ from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES, Mode
 from paxoskv.server.node import TASK_FAILED, Node
 from paxoskv.server.peers import PeerConnection
-from paxoskv.server.signals import ending_signals
+from paxoskv.server.signals import shutdown_signals
 from paxoskv.server.tracing import TracedNode
 from paxoskv.storage.sqlite import SqliteStorage
 
@@ -180,7 +180,7 @@ class _Stop:
     def __init__(self, with_stdin: bool) -> None:
         self.wanted = asyncio.Event()
         self._loop = asyncio.get_running_loop()
-        for number in ending_signals():
+        for number in shutdown_signals():
             self._loop.add_signal_handler(number, self.wanted.set)
         if with_stdin:
             self._loop.add_reader(sys.stdin.fileno(), self._on_stdin)

@@ -3,7 +3,7 @@
 import signal
 
 
-def ending_signals() -> list[signal.Signals]:
+def shutdown_signals() -> list[signal.Signals]:
     """What ends a node in order: SIGTERM, SIGINT, and SIGHUP, by which a terminal closes, unless nohup said no."""
     ending = [signal.SIGTERM, signal.SIGINT]
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:

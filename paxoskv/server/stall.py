@@ -39,7 +39,7 @@ class WriteStall:
         self._saved += records
         self._slice_until = now + SLICE_S_MAX
 
-    def admit(self, operations: list[Operation], is_crowded: bool, now: float) -> list[Operation]:
+    def admit(self, operations: list[Operation], is_under_memory_pressure: bool, now: float) -> list[Operation]:
         """Which operations go to the engine now: of these, which have just come, and of those that wait."""
         if not self.waiting:
             self._bytes = self._saved = 0
@@ -54,7 +54,7 @@ class WriteStall:
                 # With what is left it can still succeed.
                 self._until = min(self._until, now + (operation.deadline - now) / 3)
         if (
-            is_crowded
+            is_under_memory_pressure
             and now < self.deadline()
             and self._saved // _SAVED_FOR_EACH < len(self.waiting) < self._capacity.operations
             and self._bytes < self._capacity.operation_bytes

@@ -103,7 +103,7 @@ class TraceFile:
         self._file.write("\n")
         self._size += len(line) + 1
 
-    def end_turn(self) -> None:
+    def end_iteration(self) -> None:
         """Hand to the system what was written, so that it is there although the process be killed."""
         self._file.flush()
         if self._size > self._half:
@@ -135,7 +135,7 @@ class TraceRecorder:
         self._file = TraceFile(path, bytes_max, self._head)
         self._head()
         self.events.started(self._node, begin["incarnation"])
-        self.end_turn()
+        self.end_iteration()
 
     def _head(self) -> None:
         self.events.forget()
@@ -156,16 +156,16 @@ class TraceRecorder:
         """What follows happens now."""
         self.moment = time.monotonic()
 
-    def end_turn(self) -> None:
+    def end_iteration(self) -> None:
         """What was written so far can be read by others."""
         if not self._off:
-            self._attempt(self._file.end_turn)
+            self._attempt(self._file.end_iteration)
 
     def close(self) -> None:
         """The node stops, and says so."""
         self.tick()
         self.events.event("stop", node=self._node)
-        self.end_turn()
+        self.end_iteration()
         self._attempt(self._file.close)
 
     def _attempt(self, action: Callable[[], object]) -> None:
@@ -218,7 +218,7 @@ class TracedNode(Node):
             self.recorder.events.event(kind, kind=str(name), node=self.id, peer=None)
             if name == "clock-jump":
                 self.recorder.events.event("heal", kind=str(name), node=self.id, peer=None)
-            self.recorder.end_turn()
+            self.recorder.end_iteration()
         return refused
 
 
@@ -353,7 +353,7 @@ class Watched:
             self._answered(operation, result)
         if events.remembered > _KEYS_REMEMBERED:
             events.forget()
-        self._recorder.end_turn()
+        self._recorder.end_iteration()
         return effects
 
     def _answered(self, operation: Operation, result: Result) -> None:

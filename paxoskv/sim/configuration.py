@@ -184,7 +184,7 @@ class Configuration:
             window_bytes=self.backlog_bytes // 16,
             parked_messages=self.parked_messages,
             tombstones=self.tombstones,
-            agenda_bytes=self.cache_bytes // 8,
+            timer_wheel_bytes=self.cache_bytes // 8,
             repairs=self.repairs,
             unapplied_bytes=self.unapplied_bytes,
             lag=self.lag,

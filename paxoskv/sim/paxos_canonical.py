@@ -17,15 +17,15 @@ import msgpack
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.forward.result_cache import Witness
-from paxoskv.paxos.forward.sender import Relaying
-from paxoskv.paxos.maintain.hinted_handoff import Repair
-from paxoskv.paxos.maintain.tombstone_gc import Forgetting
+from paxoskv.paxos.forward.result_cache import ResultCache
+from paxoskv.paxos.forward.sender import ForwardSender
+from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
+from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.messages import (
     Accepted,
     Evaluations,
@@ -47,10 +47,10 @@ from paxoskv.paxos.messages import (
     spelled_out,
 )
 from paxoskv.paxos.propose.batch import Batch, SoloPrepares, SoloRelays
-from paxoskv.paxos.propose.key_state import Chain, RelayJob
+from paxoskv.paxos.propose.key_state import KeyState, RelayJob
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.read.reader import KeyRead, ReadBatch, Reader
-from paxoskv.paxos.read.write_back import Directed
+from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.solo_relays import SoloRelaying
 from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
@@ -224,7 +224,7 @@ def _named(world: "World", names: Naming, shapes: list["_Shape"], ranks: dict[in
 @lru_cache(maxsize=100_000)
 def _recovered(rows: tuple[bytes, ...]) -> tuple[Any, ...]:
     """What an engine finds that starts on these rows."""
-    engine = PaxosEngine(1, 1, EveryNode((1,)), cast(random.Random, None), stored=0)
+    engine = PaxosEngine(1, 1, FullReplication((1,)), cast(random.Random, None), stored=0)
     for row in rows:
         engine.recover([paxos.CODEC.decode(encoded) for encoded in msgpack.unpackb(row, use_list=False)])
     resident = engine.records.resident
@@ -422,17 +422,17 @@ def _round(walk: _Walk, owner: Any, value: Any) -> Any:
 
 _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (Proposer, "_batches"): _batches,
-    (Relaying, "_relays"): _batches,
-    (Relaying, "_given_up"): _batches,
-    (Witness, "kept"): _kept,
+    (ForwardSender, "_relays"): _batches,
+    (ForwardSender, "_given_up"): _batches,
+    (ResultCache, "kept"): _kept,
     (Reader, "_batches"): _batches,
     (Reader, "_without_own"): _batches,
     (Reader, "_fetches"): _batches,
-    (Directed, "_sent"): _sent,
+    (WriteBack, "_sent"): _sent,
     (Batch, "number"): _batch,
     (ReadBatch, "number"): _batch,
     (KeyRead, "fetch"): _batch,
-    (Chain, "relay_number"): _batch,
+    (KeyState, "relay_number"): _batch,
     (RelayJob, "number"): lambda walk, owner, value: walk.relay(owner.origin, value),
     (Operation, "reply"): lambda walk, owner, value: (
         walk.relay(owner.origin, value) if owner.origin else walk.of(value)
@@ -442,7 +442,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (SoloRelaying, "on_their_way"): lambda walk, owner, value: walk.of([each for each in value if each.numbers]),
     (SoloRelays, "numbers"): _solo_relays,
     (SoloRelays, "peer"): _node,
-    (Forgetting, "_round"): _round,
+    (TombstoneCollector, "_round"): _round,
     (Acceptor, "_floors"): lambda walk, owner, value: tuple([(walk.late(turn), floor) for turn, floor in value]),
     (Acceptor, "sequence"): _late,
     (Acceptor, "durable"): lambda walk, owner, value: 0,
@@ -456,15 +456,15 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (Context, "_asked"): _by_node,
     (Context, "up"): _nodes,
     (Batch, "acks"): _bits,
-    (Chain, "promises"): _bits,
+    (KeyState, "promises"): _bits,
     (SoloPrepares, "promises"): _bits,
     (ReadBatch, "answers"): _by_node,
     (KeyRead, "sources"): _bits,
     (KeyRead, "holders"): _bits,
     (KeyRead, "asked"): _bits,
-    (Repair, "_behind"): _by_node,
-    (Repair, "_sent"): _by_node,
-    (Repair, "_wake"): _by_node,
+    (HintedHandoff, "_behind"): _by_node,
+    (HintedHandoff, "_sent"): _by_node,
+    (HintedHandoff, "_wake"): _by_node,
 }
 _PLANS: Final[dict[type, list[tuple[str, _Special | None]]]] = {}
 

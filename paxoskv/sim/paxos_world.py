@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator
 from itertools import permutations
 from typing import Any, ClassVar, Final
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos import describe
@@ -35,7 +35,7 @@ class PaxosWorld(World):
                 self.nodes[number].engine.proposer.solos.relays.wants_keys(other)
 
     def build(self, number: int) -> PaxosEngine:
-        placement = EveryNode(tuple(self.nodes))
+        placement = FullReplication(tuple(self.nodes))
         engine = PaxosEngine(
             number,
             self.nodes[number].incarnation,

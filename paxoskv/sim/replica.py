@@ -272,7 +272,7 @@ class Replica:
         """A part of a peer's frame has come."""
         if self.engine is not None and not self._paused and source in self._incarnations:
             self._marks["parts_of_frames"] += 1
-            self.engine.hears(source, self.clock())
+            self.engine.record_peer_activity(source, self.clock())
             self._schedule()
 
     # Turns.

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from paxoskv.sim import history
 from paxoskv.sim.configuration import Configuration, Wire, draw, draw_swarm
-from paxoskv.sim.simulation import Failure, Universe
+from paxoskv.sim.simulation import Failure, Simulation
 from paxoskv.sim.trace import Trace
 
 # A search for a smaller universe ends after so many attempts.
@@ -72,7 +72,7 @@ class Totals:
 
 def simulate(configuration: Configuration, trace: Trace | None = None) -> Report:
     """Run one universe and judge it: its invariants, its end, and what its clients saw."""
-    universe = Universe(configuration, trace)
+    universe = Simulation(configuration, trace)
     outcome = universe.run()
     failure, undecided = outcome.failure, 0
     proof: list[int] = []
@@ -96,7 +96,7 @@ def simulate(configuration: Configuration, trace: Trace | None = None) -> Report
 
 
 @dataclass(frozen=True, slots=True)
-class Universes:
+class Simulations:
     """Which universe each seed is: what is drawn for it, with the same changes to all. `nodes` None: as drawn."""
 
     mode: str
@@ -115,7 +115,7 @@ class Universes:
         return simulate(self.configuration(seed))
 
 
-def simulate_all(universes: Universes, seeds: Iterable[int], jobs: int = 1) -> Iterator[Report]:
+def simulate_all(universes: Simulations, seeds: Iterable[int], jobs: int = 1) -> Iterator[Report]:
     """Run universes on so many cores; reports in the order of the seeds. Raises ValueError at a seed that is none."""
     if jobs == 1:
         thresholds = gc.get_threshold()

@@ -111,7 +111,7 @@ class Stuck(Exception):
     """Something did not come to its end in time."""
 
 
-class Universe:
+class Simulation:
     """A cluster under one configuration. Use `run` once."""
 
     def __init__(self, configuration: Configuration, trace: Trace | None = None) -> None:
@@ -565,7 +565,7 @@ class Universe:
 class _Client:
     """Asks, waits for the answer, thinks, and asks again."""
 
-    def __init__(self, universe: Universe, number: int) -> None:
+    def __init__(self, universe: Simulation, number: int) -> None:
         self.node = 0
         self.finished = False
         self.rng = random.Random(f"{universe.configuration.seed} client {number}")
@@ -604,7 +604,7 @@ class _Client:
 class _Scanner(_Client):
     """Asks for page after page of all keys, each through any node."""
 
-    def __init__(self, universe: Universe, number: int) -> None:
+    def __init__(self, universe: Simulation, number: int) -> None:
         super().__init__(universe, number)
         self._call: Call | None = None
         self._start = b""

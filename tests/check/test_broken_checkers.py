@@ -1,7 +1,7 @@
 """Checkers that are broken on purpose: the comparison with the model notices each of them."""
 
 import pytest
-from harness.canaries import Canary, planted
+from harness.mutants import Mutant, planted
 
 from check.test_agreement import seen_otherwise
 
@@ -11,81 +11,81 @@ _ZONES = "paxoskv.check.zones:Zones."
 _SEARCH = "paxoskv.check.search:Search."
 _CHECKER = ("paxoskv.check.checker",)
 
-CANARIES = (
-    Canary(
+MUTANTS = (
+    Mutant(
         "a chain does not look at the clock",
         "rule 4",
         _CHAIN + "_put_in_order",
         "if not any(map(operator.gt, latest, ended)):",
         "if True:",
     ),
-    Canary(
+    Mutant(
         "what was seen need not be what was made", "rule 1", _CHAIN + "_check_sightings", "if not right:", "if False:"
     ),
-    Canary(
+    Mutant(
         "one version may be made twice",
         "rule 3",
         _CHAIN + "_number_states",
         "if len(writers) < len(makers):",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "a mutation that nobody saw never happened",
         "unknown outcomes",
         _MOVES + "_effective",
         "if value is REFUSED or value == content:",
         "if True:",
     ),
-    Canary(
+    Mutant(
         "deletes without a version go anywhere",
         "gaps",
         _CHAIN + "first_gap",
         "return bisect.bisect_left(self.numbers, self._numbers_in_order[at - 1])",
         "return 0",
     ),
-    Canary(
+    Mutant(
         "zones may overlap",
         "rule 5",
         _ZONES + "_blocks",
         "if any(map(operator.gt, begun, ended[1:])):",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "a chain of tied values does not look at the clock",
         "rule 4",
         _ZONES + "_blocks",
         "if earliest[cluster] < start:",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "zones are believed where they are not exact",
         "unknown outcomes",
         "paxoskv.check.checker:_by_value",
         "if finding.verdict is Verdict.ILLEGAL and not zones.exact:",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "a state is visited once, whatever was used up",
         "memory",
         "paxoskv.check.search:_remember",
         "if any(used & ~node.used == 0 for used in before):",
         "if before:",
     ),
-    Canary(
+    Mutant(
         "a value that only unknown mutations bring back is not left",
         "pruning",
         _SEARCH + "_may_leave",
         "if last >= following or unknown & ~used or any",
         "if last >= following or any",
     ),
-    Canary(
+    Mutant(
         "a value that was shown is like any other",
         "lost writes",
         "paxoskv.check.alike:Alike.of",
         "is_shown = at < len(self._shown) and self._shown[at] == value",
         "is_shown = False",
     ),
-    Canary(
+    Mutant(
         "appends that nobody saw came in any order",
         "lists",
         "paxoskv.check.growing:number_list",
@@ -93,14 +93,14 @@ CANARIES = (
         "unseen.reverse()",
         _CHECKER,
     ),
-    Canary(
+    Mutant(
         "the length that an append told is not looked at",
         "texts",
         "paxoskv.check.texts:Texts._rewritten",
         "if length is not None and (after is None or len(after) != length):",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "a delete that found nothing removed something",
         "normal form",
         "paxoskv.check.normal:_deletes",
@@ -113,10 +113,10 @@ SEEDS = 20_000
 BEGIN = {"a state is visited once, whatever was used up": 19_442, "appends that nobody saw came in any order": 4160}
 
 
-@pytest.mark.parametrize("canary", CANARIES, ids=str)
-def test_a_broken_checker_is_noticed(canary: Canary) -> None:
-    begin = BEGIN.get(canary.name, 0)
-    with planted(canary):
+@pytest.mark.parametrize("mutant", MUTANTS, ids=str)
+def test_a_broken_checker_is_noticed(mutant: Mutant) -> None:
+    begin = BEGIN.get(mutant.name, 0)
+    with planted(mutant):
         for seed in (*range(begin, SEEDS), *range(begin)):
             try:
                 wrong = seen_otherwise(seed)[1]

@@ -124,7 +124,7 @@ async def test_prefer_names_an_endpoint_or_its_index(pair: Pair) -> None:
 
 async def test_writes_go_where_the_nodes_say_and_reads_where_the_keys_hash_does(pair: Pair) -> None:
     first, second = pair
-    first.writes_to = second.writes_to = second.node
+    first.leader_hint = second.leader_hint = second.node
     async with paxoskv.connect([first.address, second.address]) as kv:
         await ready(kv, 2)
         await asyncio.gather(*[kv.put(f"k{number}", "v") for number in range(20)])
@@ -149,7 +149,7 @@ async def test_writes_go_where_the_nodes_say_and_reads_where_the_keys_hash_does(
 
 async def test_when_the_node_for_writes_is_gone_or_refuses_another_one_takes_them(pair: Pair) -> None:
     first, second = pair
-    first.writes_to = second.writes_to = second.node
+    first.leader_hint = second.leader_hint = second.node
     async with paxoskv.connect([first.address, second.address]) as kv:
         await ready(kv, 2)
         second.refuse_with = paxoskv.Unavailable.status
@@ -162,10 +162,10 @@ async def test_when_the_node_for_writes_is_gone_or_refuses_another_one_takes_the
 
 async def test_a_stranger_is_no_place_for_writes_and_a_preference_comes_first(pair: Pair) -> None:
     first, second = pair
-    first.writes_to = second.writes_to = 9
+    first.leader_hint = second.leader_hint = 9
     async with paxoskv.connect([first.address, second.address]) as kv:
         await kv.put("k", "v")
-    first.writes_to = second.writes_to = second.node
+    first.leader_hint = second.leader_hint = second.node
     seen = len(second.seen)
     async with both(pair) as kv:
         await ready(kv, 2)
@@ -1235,7 +1235,7 @@ async def test_writes_that_wait_for_room_at_a_leader_follow_the_next_one(
 ) -> None:
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 2)
     first, second = pair
-    first.writes_to = second.writes_to = first.node
+    first.leader_hint = second.leader_hint = first.node
     async with paxoskv.connect([first.address, second.address], timeout=ENDLESS) as kv:
         await ready(kv, 2)
         first.hold = True

@@ -79,7 +79,7 @@ class Grown(Scenario):
         self.fails = False
         self.measured: list[str] = []
 
-    def owes(self, system: type[System], has: Callable[[Point], bool]) -> bool:
+    def set_output_backlog(self, system: type[System], has: Callable[[Point], bool]) -> bool:
         return not all(has({"what": what}) for what in self.points)
 
     def run(self, turn: Turn) -> None:
@@ -276,10 +276,10 @@ def test_ycsb_asks_for_the_workloads_that_are_missing_and_that_a_system_can_do()
     def earlier(point: Point) -> bool:
         return point["workload"] != "E"
 
-    owed = [name for name, kind in SYSTEMS.items() if ycsb.owes(kind, earlier)]
+    owed = [name for name, kind in SYSTEMS.items() if ycsb.set_output_backlog(kind, earlier)]
     assert owed == ["leaderless", "leaderless-compiled", "raft", "raft-compiled", "etcd"]
-    assert all(ycsb.owes(kind, lambda point: False) for kind in SYSTEMS.values())
-    assert not any(ycsb.owes(kind, lambda point: True) for kind in SYSTEMS.values())
+    assert all(ycsb.set_output_backlog(kind, lambda point: False) for kind in SYSTEMS.values())
+    assert not any(ycsb.set_output_backlog(kind, lambda point: True) for kind in SYSTEMS.values())
 
 
 def test_what_an_interruption_left_half_done_is_done_again_once(tmp_path: Path) -> None:

@@ -4,12 +4,12 @@ import random
 import tracemalloc
 from math import ceil
 
-from paxoskv.records.timer_wheel import ENTRY_BYTES, Agenda
+from paxoskv.records.timer_wheel import ENTRY_BYTES, TimerWheel
 
 
 def test_each_key_comes_once_at_the_time_that_it_was_given_last() -> None:
     rng = random.Random(0)
-    agenda = Agenda(4.0, 50 * (ENTRY_BYTES + 3))
+    agenda = TimerWheel(4.0, 50 * (ENTRY_BYTES + 3))
     model: dict[bytes, int] = {}
     for now in range(2000):
         for _ in range(rng.randrange(8)):
@@ -27,7 +27,7 @@ def test_each_key_comes_once_at_the_time_that_it_was_given_last() -> None:
 def test_keys_that_are_put_off_leave_no_memory_behind() -> None:
     """As sessions are, at each request; one of them ends in each slot."""
     keys = [b"%d" % number for number in range(1000)]
-    agenda = Agenda(1.0, 1 << 20)
+    agenda = TimerWheel(1.0, 1 << 20)
     tracemalloc.start()
     try:
         for moment in range(50):

@@ -47,7 +47,7 @@ def changed(count: int) -> RecordCache[OneRecord]:
     """So many changed records, in no order."""
     cache: RecordCache[OneRecord] = RecordCache(1 << 30)
     for number in random.Random(1).sample(range(count), count):
-        cache.soil(cache.add(OneRecord(CountedKey(b"%08d" % number))))
+        cache.mark_dirty(cache.add(OneRecord(CountedKey(b"%08d" % number))))
     return cache
 
 
@@ -82,7 +82,7 @@ def test_a_checkpoint_writes_its_records_in_the_order_of_their_keys(count: int, 
     assert cache.begin_checkpoint() == count
     while ordered and cache.order_checkpoint():
         # Those belong to the next one.
-        cache.soil(cache.add(OneRecord(b"new %d" % len(cache.resident))))
+        cache.mark_dirty(cache.add(OneRecord(b"new %d" % len(cache.resident))))
     written: list[bytes] = []
     while records := cache.checkpoint_slice(SLICE):
         assert len(records) <= SLICE
@@ -97,8 +97,8 @@ def test_blank_records_are_counted_until_they_change_or_leave() -> None:
     blank = [cache.add(OneRecord(b"%d" % number, BLANK)) for number in range(4)]
     cache.add(OneRecord(b"clean"))
     assert cache.blank == 4
-    cache.soil(blank[0])
-    cache.soil(blank[0])
+    cache.mark_dirty(blank[0])
+    cache.mark_dirty(blank[0])
     assert cache.blank == 3
     cache.evict()
     # What is dirty stays.
@@ -133,7 +133,7 @@ def test_what_has_changed_behind_a_slice_is_not_clean_when_that_is_on_the_disk()
     [record] = cache.resident.values()
     cache.begin_checkpoint()
     [(key, _)] = cache.checkpoint_slice(SLICE)
-    cache.soil(record)
+    cache.mark_dirty(record)
     cache.folded([key])
     assert record.state == DIRTY
     cache.cache_bytes = 0

@@ -11,7 +11,7 @@ from paxoskv.core.engine import Effects
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Inner
+from paxoskv.core.scan import InternalReply
 
 
 @pytest.mark.parametrize(
@@ -34,12 +34,12 @@ def test_large_values_are_bounded_by_their_bytes(large: Any) -> None:
     assert context.admit(large())
 
 
-@pytest.mark.parametrize("is_alone", [False, True])
-def test_of_many_at_once_the_same_are_taken_as_one_by_one(is_alone: bool) -> None:
+@pytest.mark.parametrize("has_lost_quorum", [False, True])
+def test_of_many_at_once_the_same_are_taken_as_one_by_one(has_lost_quorum: bool) -> None:
     for seed in range(300):
         rng = random.Random(seed)
         capacity = Capacity(operations=rng.randint(1, 12), operation_bytes=rng.randint(1, 24))
-        together, singly = [EngineContext[Any](1, rng, capacity, 2 if is_alone else 1) for _ in range(2)]
+        together, singly = [EngineContext[Any](1, rng, capacity, 2 if has_lost_quorum else 1) for _ in range(2)]
         for now in range(3):
             together.now = singly.now = now
             asked = [
@@ -70,11 +70,11 @@ def test_clients_are_owed_no_more_values_than_so_much() -> None:
     assert status(size=100) == operations.OK, "who reads small values does not pay for those who read nothing"
     assert status(operations.TAKE) == operations.OK, "it has happened"
     assert status(operations.RENEW) == errors.OutcomeUnknown.status, "so has this, but one value can be had without end"
-    assert status(reply=Inner(lambda *_: None)) == operations.OK, "nobody has to take it"
+    assert status(reply=InternalReply(lambda *_: None)) == operations.OK, "nobody has to take it"
     assert errors.Overloaded.status in [status(size=100) for _ in range(3000)], "but MGET asks for any number of those"
-    context.end_turn(Effects())
+    context.end_iteration(Effects())
     assert status() == operations.OK
-    context.owed_bytes = 1_000_000  # What was written in former turns, and is not read yet.
+    context.output_backlog_bytes = 1_000_000  # What was written in former turns, and is not read yet.
     assert status() == errors.Overloaded.status
 
 
@@ -89,7 +89,7 @@ def test_who_asks_for_less_than_those_who_have_taken_all_room_is_answered(size: 
 
     large = bytes(size)
     while is_answered(large):
-        assert context.owed_bytes < 1.5 * context.capacity.answer_bytes
+        assert context.output_backlog_bytes < 1.5 * context.capacity.answer_bytes
     assert all([is_answered(bytes(4000)) for _ in range(500)])
 
 

@@ -2,11 +2,11 @@
 
 import pickle
 
-from paxoskv.records.bloom import KeyFilter, StoredKeys
+from paxoskv.records.bloom import BloomFilter, StoredKeys
 
 
 def test_what_it_was_given_it_knows_however_much_that_is() -> None:
-    known = KeyFilter()
+    known = BloomFilter()
     keys = [b"key %d" % number for number in range(300_000)]
     for begin in range(0, len(keys), 1000):
         known.add(keys[begin : begin + 1000])
@@ -16,7 +16,7 @@ def test_what_it_was_given_it_knows_however_much_that_is() -> None:
 
 def test_it_does_not_grow_with_keys_that_it_knows() -> None:
     """Each checkpoint writes what has changed again."""
-    known = KeyFilter()
+    known = BloomFilter()
     keys = [b"key %d" % number for number in range(10_000)]
     known.add(keys)
     size = len(pickle.dumps(known))
@@ -26,7 +26,7 @@ def test_it_does_not_grow_with_keys_that_it_knows() -> None:
 
 
 def test_it_takes_few_others_for_known() -> None:
-    known = KeyFilter(60_000)
+    known = BloomFilter(60_000)
     known.add([b"key %d" % number for number in range(60_000)])
     assert sum([b"other %d" % number in known for number in range(10_000)]) < 30
     known.add([b"key %d" % number for number in range(60_000, 300_000)])
@@ -35,7 +35,7 @@ def test_it_takes_few_others_for_known() -> None:
 
 def test_and_still_few_when_it_has_grown_from_nothing() -> None:
     """Every fifth new key was looked for on the disk, and so nearly every batch of them waited for it."""
-    known = KeyFilter()
+    known = BloomFilter()
     for begin in range(0, 200_000, 100):
         known.add([b"key %d" % number for number in range(begin, begin + 100)])
     assert sum([b"key %d" % number in known for number in range(200_000, 210_000)]) < 200

@@ -9,7 +9,7 @@ from paxoskv.core import operations
 from paxoskv.core.engine import Scan
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Assembly, Inner, KeyOrder, LocalPages, ScanOperation, after, prefix_end
+from paxoskv.core.scan import InternalReply, KeyOrder, LocalPages, PageBuilder, ScanOperation, after, prefix_end
 from paxoskv.paxos.records import Record, Records
 
 keys = st.binary(min_size=1, max_size=3)
@@ -62,10 +62,10 @@ def test_a_page_ends_once_it_is_full_and_says_where_the_next_one_begins() -> Non
     operation = ScanOperation(b"", None)
     large = bytes(100)
     keys = [(b"a", (large, 1, 0)), (b"b", None), (b"c", (large, 1, 0)), (b"d", (large, 1, 0))]
-    assembly = Assembly(operation, keys, None, 250, asked.append, lambda _, result: answered.append(result))
+    assembly = PageBuilder(operation, keys, None, 250, asked.append, lambda _, result: answered.append(result))
     assembly.advance()
     [get] = asked
-    assert isinstance(get.reply, Inner)
+    assert isinstance(get.reply, InternalReply)
     get.reply.answered(get, Result(operations.OK, large, 1))
     assert [result.status for result in answered] == [operations.OK]
     assert [item.key for item in operation.items] == [b"a", b"b"]
@@ -76,7 +76,7 @@ def assemble(values: list[bytes], keys_only: bool) -> tuple[ScanOperation, list[
     """A page of 10,000 bytes of which each key takes a get, and how many of those were under way together."""
     operation = ScanOperation(b"", None, keys_only)
     asked: list[Operation] = []
-    Assembly(
+    PageBuilder(
         operation, [(bytes([n]), None) for n in range(len(values))], None, 10_000, asked.append, lambda *_: None
     ).advance()
     together = []
@@ -84,7 +84,7 @@ def assemble(values: list[bytes], keys_only: bool) -> tuple[ScanOperation, list[
         asked.clear()
         together.append(len(gets))
         for get in gets:
-            assert isinstance(get.reply, Inner)
+            assert isinstance(get.reply, InternalReply)
             get.reply.answered(get, Result(operations.OK, values[get.key[0]], 1))
     return operation, together
 
@@ -129,7 +129,7 @@ def test_the_order_does_not_grow_for_ever_where_somebody_always_scans() -> None:
     for number in range(3000):
         pages.page(b"", None, note, number * 0.001)
         for new in range(20):
-            records.soil(records.add(Record(b"%08d" % (number * 20 + new))))
+            records.mark_dirty(records.add(Record(b"%08d" % (number * 20 + new))))
         if number % 50 == 0:
             save_all(records)
         # What was asked in the round before: whenever a page begins, another one is under way.
@@ -188,7 +188,7 @@ def test_what_was_saved_and_left_memory_before_a_page_began_is_taken_from_storag
         records.evict()
         assert not records.resident
 
-    records.soil(records.add(Record(b"a")))
+    records.mark_dirty(records.add(Record(b"a")))
     scan(save)
     scan(lambda: None)
     assert found == [([b"a", b"b"], {b"b": b"B"}), ([b"a", b"b"], {b"a": b"A", b"b": b"B"})]
@@ -232,14 +232,14 @@ def test_the_order_is_forgotten_a_minute_after_the_last_scan() -> None:
     records = Records(1 << 20)
     asked: list[Scan] = []
     pages = LocalPages(records, asked.append)
-    records.soil(records.add(Record(b"a")))
+    records.mark_dirty(records.add(Record(b"a")))
     for begin in (100.0, 150.0):
         assert finds(pages, asked, begin) == [b"a"]
         pages.tick(begin + 59.0)
         assert records.order is not None
     pages.tick(211.0)
     assert records.order is None
-    records.soil(records.add(Record(b"b")))
+    records.mark_dirty(records.add(Record(b"b")))
     assert finds(pages, asked, 300.0) == [b"a", b"b"]
 
 
@@ -250,7 +250,7 @@ def test_and_sooner_where_many_keys_were_written_and_saved_since() -> None:
     pages = LocalPages(records, asked.append)
     assert finds(pages, asked, 100.0) == []
     for number in range(40_000):
-        records.soil(records.add(Record(b"%08d" % number)))
+        records.mark_dirty(records.add(Record(b"%08d" % number)))
     pages.tick(101.0)
     assert records.order is not None
     save_all(records)
@@ -263,7 +263,7 @@ def test_the_order_is_not_forgotten_under_a_page_that_needs_it() -> None:
     records = Records(1 << 20)
     asked: list[Scan] = []
     pages = LocalPages(records, asked.append)
-    records.soil(records.add(Record(b"a")))
+    records.mark_dirty(records.add(Record(b"a")))
     found: list[bytes] = []
     pages.page(b"", None, lambda keys, *_: found.extend(keys), 100.0)
     pages.tick(200.0)

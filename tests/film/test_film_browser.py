@@ -62,7 +62,7 @@ def universe(
 ) -> Reel:
     """What happened to a simulated cluster under faults."""
     lines: list[str] = []
-    universes = run.Universes(mode, 3, operations, tuple(changes))
+    universes = run.Simulations(mode, 3, operations, tuple(changes))
     run.simulate(universes.configuration(seed), Trace(lines.append))
     return make_reel([*reading.parse((line + "\n" for line in lines), "a universe"), *extra])
 

@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from harness.watch import Watch
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core.engine import Scan
 from paxoskv.core.limits import HEAD_BYTES, Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Inner, ScanOperation
+from paxoskv.core.scan import InternalReply, ScanOperation
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Message
@@ -127,7 +127,7 @@ class Cluster:
         engine = PaxosEngine(
             number,
             disk.incarnation,
-            EveryNode(tuple(self.nodes)),
+            FullReplication(tuple(self.nodes)),
             random.Random(self.rng.getrandbits(64)),
             timing=self.timing,
             cache_bytes=self.cache_bytes,
@@ -205,7 +205,7 @@ class Cluster:
         if effects.journal:
             node.disk.queued.append((effects.sequence, [paxos.CODEC.encode(message) for message in effects.journal]))
         for operation, result in effects.answers:
-            assert type(operation.reply) is not Inner, "what the engine asked itself, it answers to itself"
+            assert type(operation.reply) is not InternalReply, "what the engine asked itself, it answers to itself"
             self.answers.append((operation, result))
             self.trace("{} answers {} {}", number, operation, result)
         assert not node.engine.records.resident.keys() & set(effects.loads), "what is in memory is newer than storage"

@@ -3,12 +3,12 @@
 import hashlib
 
 from paxoskv.sim.configuration import draw
-from paxoskv.sim.simulation import Universe
+from paxoskv.sim.simulation import Simulation
 from paxoskv.sim.trace import Trace
 
 
 def digest(seed: int, mode: str) -> str:
     """Of its trace: every frame with its bytes, every commit, crash, call and answer."""
     hashed = hashlib.sha256()
-    Universe(draw(seed, mode, operations=100), Trace(lambda line: hashed.update(line.encode()))).run()
+    Simulation(draw(seed, mode, operations=100), Trace(lambda line: hashed.update(line.encode()))).run()
     return hashed.hexdigest()

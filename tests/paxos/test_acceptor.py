@@ -54,7 +54,7 @@ def test_an_accept_below_the_promise_is_refused_and_one_at_it_is_not() -> None:
 def test_an_earlier_step_of_the_same_ballot_changes_nothing_and_waits_for_the_later_ones_commit() -> None:
     voter = acceptor()
     _, first = voter.accept([KEY], [version(1, 1, 2)], [value(b"second")])
-    voter.end_turn()
+    voter.end_iteration()
     refusals, wait = voter.accept([KEY], [version(1, 1, 1)], [value(b"first")])
     assert refusals == []
     assert wait == first, "what stands here may still be on its way to the disk (B10)"
@@ -79,7 +79,7 @@ def test_who_asks_for_a_promise_again_hears_of_it_when_it_is_on_the_disk() -> No
     voter = acceptor()
     ballot = ballots.make_ballot(3, 1)
     _, _, _, first = voter.prepare([KEY], [ballot], [0])
-    voter.end_turn()
+    voter.end_iteration()
     _, _, [refusal], wait = voter.prepare([KEY], [ballot], [0])
     assert (refusal.promised, wait) == (ballot, first)
     assert voter.prepare([KEY], [ballots.make_ballot(2, 1)], [0])[3] == 0, "nobody waits to hear of a lower one"
@@ -97,7 +97,7 @@ def test_reads_see_what_is_on_the_disk() -> None:
     seen = []
     for step in (1, 2, 3):
         voter.accept([KEY], [version(1, 1, step)], [value(b"%d" % step)])
-        voter.end_turn()
+        voter.end_iteration()
     for durable in (0, 1, 2, 3):
         voter.committed(durable)
         [found], _ = voter.read([KEY])
@@ -117,7 +117,7 @@ def test_a_key_that_changes_during_every_commit_keeps_no_more_of_its_past_than_t
     voter = acceptor()
     for step in range(1, 101):
         voter.accept([KEY], [version(1, 1, step)], [value(b"%d" % step)])
-        voter.end_turn()
+        voter.end_iteration()
         if step > 3:
             voter.committed(voter.sequence - 4)
             assert voter.read([KEY]) == ([version(1, 1, step - 3)], [value(b"%d" % (step - 3))])
@@ -163,7 +163,7 @@ def test_promises_never_decrease_and_replay_gives_the_same_record(
         assert ballots.ballot_of(record.accepted) <= record.promised
         promised = record.promised
         if ends:
-            voter.end_turn()
+            voter.end_iteration()
     record = voter.records.resident[KEY]
     final = (record.promised, record.accepted, record.register)
     replayed = acceptor()
@@ -192,7 +192,7 @@ def test_reads_see_what_is_on_disk_and_a_repeated_prepare_waits_for_it_in_any_or
                 voter.accept([b"k"], [accepted], [bytes(26)])
             elif event == "turn":
                 accepted_after.append(accepted)
-                voter.end_turn()
+                voter.end_iteration()
             elif event == "commit":
                 voter.committed(min(voter.durable + 1, voter.sequence - 1))
             else:

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -154,7 +154,7 @@ def test_votes_that_are_made_again_are_bounded_too() -> None:
     for put in puts:
         engine.submit([put], cluster.now)
         engine.proposer.advance()
-        engine.proposer.end_turn()
+        engine.proposer.end_iteration()
     engine.take_effects()
     cluster.tick(10.0, 1)
     [(_, row)] = cluster.nodes[1].disk.queued
@@ -208,7 +208,7 @@ def accept(number: int, key: bytes, value: bytes) -> Proposals:
 
 def alone(**more: Any) -> PaxosEngine:
     """Node 1 of three, which has heard of node 2."""
-    engine = PaxosEngine(1, 1, EveryNode((1, 2, 3)), random.Random(0), **more)
+    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0), **more)
     engine.recover([])
     engine.take_effects()
     engine.peer_up(2, 1, 1.0)
@@ -288,7 +288,7 @@ def test_a_disk_that_does_not_read_is_asked_for_no_more_than_so_many_records() -
 
 
 def test_what_was_replayed_is_no_backlog() -> None:
-    engine = PaxosEngine(1, 2, EveryNode((1, 2, 3)), random.Random(0), stored=0)
+    engine = PaxosEngine(1, 2, FullReplication((1, 2, 3)), random.Random(0), stored=0)
     for number in range(1, 41):
         engine.recover([accept(number, b"k", b"v" * MEGABYTE)])
     engine.take_effects()

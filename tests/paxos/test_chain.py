@@ -5,7 +5,7 @@ from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.propose.key_state import Chain, enter
+from paxoskv.paxos.propose.key_state import KeyState, enter
 from paxoskv.paxos.register import Register
 
 
@@ -13,7 +13,7 @@ def test_what_was_too_large_is_not_taken_for_done_by_a_node_with_another_limit()
     """There it would have taken effect, so what it would have been answered is not what happened."""
     tail = Register()
     tail.value = b"1234"
-    chain = Chain(b"k", ReplicaSet((1, 2, 3), 2), None)
+    chain = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
     chain.ballot, chain.tail = ballots.make_ballot(1, 1), tail
     append = Operation(operations.APPEND, b"k", b"5")
     append.number, append.exposed = 1, chain.ballot

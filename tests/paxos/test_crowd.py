@@ -148,7 +148,7 @@ def test_a_holder_that_falls_silent_is_waited_for_briefly_and_once() -> None:
     cluster.tick(Timing().silence_s + 0.001, 2)
     cluster.exchange(2, 3)
     assert is_ok(cluster, operation)
-    cluster.engine(2).hears(1, cluster.now)
+    cluster.engine(2).record_peer_activity(1, cluster.now)
     cluster.turn(2)
     cluster.packets.clear()
     cluster.submit(2, put(b"a", b"other"))
@@ -161,7 +161,7 @@ def test_so_is_one_that_is_heard_and_does_not_answer() -> None:
     cluster.submit(2, operation)
     for _ in range(2):
         cluster.tick(0.6 * Timing().silence_s, 2)
-        cluster.engine(2).hears(1, cluster.now)
+        cluster.engine(2).record_peer_activity(1, cluster.now)
     cluster.exchange(2, 3)
     assert is_ok(cluster, operation)
 

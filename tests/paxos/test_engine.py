@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -84,7 +84,7 @@ def test_a_vote_that_the_own_hung_disk_took_no_notice_of_is_cast_when_it_works_a
 
 def test_what_is_in_memory_is_never_asked_of_the_disk() -> None:
     """An older copy of it could arrive when the newer one has been written, and has left memory."""
-    engine = PaxosEngine(1, 1, EveryNode((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
     loads = []
     for key in (b"a", b"b"):
         engine.submit([get(key)], 0.0)
@@ -104,7 +104,7 @@ def test_what_is_in_memory_is_never_asked_of_the_disk() -> None:
 @pytest.mark.parametrize("is_prepare", [True, False])
 def test_a_change_behind_a_checkpoints_slice_is_written_by_the_next_one(is_prepare: bool) -> None:
     """A slice can be taken in the middle of a turn, which has changed the record before and changes it again."""
-    engine = PaxosEngine(1, 1, EveryNode((1, 2, 3)), random.Random(0), stored=0)
+    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0), stored=0)
     earlier, later = ballots.make_ballot(1, 2), ballots.make_ballot(2, 3)
 
     def change(sender: int, ballot: int) -> None:

@@ -2,7 +2,7 @@
 
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -77,7 +77,7 @@ def test_a_put_that_keeps_the_expiry_says_so_though_it_was_overtaken() -> None:
     """Its acknowledgement is lost, and node 2 writes over it."""
     cluster = Cluster()
     # One whose home is the node that is asked.
-    key = next(b"%d" % number for number in range(99) if EveryNode((1, 2, 3)).home(b"%d" % number) == 1)
+    key = next(b"%d" % number for number in range(99) if FullReplication((1, 2, 3)).home(b"%d" % number) == 1)
     cluster.run(1, Operation(operations.PUT, key, b"v", expiry=9_000))
     keeps = Operation(operations.PUT, key, b"w", expiry=operations.KEEP)
     cluster.submit(1, keeps)

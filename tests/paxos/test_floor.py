@@ -8,7 +8,7 @@ import random
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode, ReplicaSet
+from paxoskv.cluster.placement import FullReplication, ReplicaSet
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -31,11 +31,11 @@ from paxoskv.paxos.messages import (
     Relays,
     Versions,
 )
-from paxoskv.paxos.propose.key_state import Chain, enter, lapse
+from paxoskv.paxos.propose.key_state import KeyState, enter, lapse
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import Register
 
-PLACEMENT = EveryNode((1, 2, 3))
+PLACEMENT = FullReplication((1, 2, 3))
 UNKNOWN = errors.OutcomeUnknown.status
 # One that node 1 prepares, and one that it may begin.
 KEY = next(key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) == 2)
@@ -297,8 +297,8 @@ def test_promises_of_another_ballot_say_nothing_of_the_horizon(engine: PaxosEngi
 # Steps.
 
 
-def chain_at(ballot: int, tail: Register) -> Chain:
-    chain = Chain(KEY, ReplicaSet((1, 2, 3), 2), None)
+def chain_at(ballot: int, tail: Register) -> KeyState:
+    chain = KeyState(KEY, ReplicaSet((1, 2, 3), 2), None)
     chain.ballot, chain.tail = ballot, tail
     return chain
 

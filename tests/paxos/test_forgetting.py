@@ -5,7 +5,7 @@ from collections.abc import Callable
 import pytest
 from harness.cluster import Cluster, Packet
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -19,7 +19,7 @@ from paxoskv.paxos.messages import Forgets
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import Register
 
-PLACEMENT = EveryNode((1, 2, 3))
+PLACEMENT = FullReplication((1, 2, 3))
 KEY, OTHER = [key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) == 1][:2]
 
 
@@ -52,7 +52,7 @@ def acceptor() -> Acceptor:
 
 
 def commit(acceptor: Acceptor) -> None:
-    acceptor.end_turn()
+    acceptor.end_iteration()
     acceptor.committed(acceptor.sequence - 1)
 
 
@@ -99,7 +99,7 @@ def test_what_is_not_on_the_disk_yet_is_not_said_to_be_there() -> None:
     records.get(KEY)
     acceptor = Acceptor(records)
     acceptor.accept([KEY], [GONE], [made(None)])
-    acceptor.end_turn()
+    acceptor.end_iteration()
     assert acceptor.lacking([KEY], [GONE]) == [0]
     assert acceptor.forget([KEY], [GONE]) == []
     acceptor.committed(acceptor.sequence - 1)
@@ -163,10 +163,10 @@ def test_a_checkpoint_keeps_the_tombstone_until_its_drop_is_on_the_disk(acceptor
     """A crash takes drop and floor together. Without either, and without the tombstone, old values could come back."""
     tombstone = record_of(acceptor).to_blob()
     acceptor.forget([KEY], [GONE])
-    acceptor.end_turn()
+    acceptor.end_iteration()
     # Nor is what has come of the key since written in its place.
     acceptor.prepare([KEY], [ballots.make_ballot(9, 1)], [0])
-    acceptor.end_turn()
+    acceptor.end_iteration()
     acceptor.committed(acceptor.sequence - 3)
     assert acceptor.saved(KEY, None) == tombstone
     acceptor.committed(acceptor.sequence - 1)

@@ -3,7 +3,7 @@
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -14,7 +14,7 @@ from paxoskv.paxos.messages import Forgets
 
 def homes(node: int, nodes: int = 3) -> list[bytes]:
     """Keys whose home the node is."""
-    placement = EveryNode(tuple(range(1, nodes + 1)))
+    placement = FullReplication(tuple(range(1, nodes + 1)))
     return [key for key in (b"k%d" % number for number in range(60)) if placement.home(key) == node]
 
 

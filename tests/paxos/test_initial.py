@@ -5,17 +5,17 @@ import random
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.errors import StorageError, Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.context import Context, Timing
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
-from paxoskv.paxos.propose.key_state import Chain
+from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.records import Record
 
-PLACEMENT = EveryNode((1, 2, 3))
+PLACEMENT = FullReplication((1, 2, 3))
 GROUP = PLACEMENT.replicas(b"")
 TIMING = Timing()
 
@@ -41,12 +41,12 @@ def initial() -> InitialBallots:
     return InitialBallots(context)
 
 
-def fresh(key: bytes) -> Chain:
-    return Chain(key, PLACEMENT.replicas(key), Record(key))
+def fresh(key: bytes) -> KeyState:
+    return KeyState(key, PLACEMENT.replicas(key), Record(key))
 
 
 def test_every_node_is_home_to_some_keys_and_says_the_same() -> None:
-    others = EveryNode((3, 1, 2))
+    others = FullReplication((3, 1, 2))
     assert all(len(names(node)) > 20 for node in (1, 2, 3))
     assert all(others.home(key) == PLACEMENT.home(key) for key in names(2))
 
@@ -56,7 +56,7 @@ def test_only_what_was_never_used_is_begun() -> None:
     key = names(1)[0]
     assert may_begin(fresh(key))
     assert not may_begin(fresh(names(2)[0]))
-    assert not may_begin(Chain(key, PLACEMENT.replicas(key), None))  # Nobody knows.
+    assert not may_begin(KeyState(key, PLACEMENT.replicas(key), None))  # Nobody knows.
     promised, lost, heard = fresh(key), fresh(key), fresh(key)
     assert promised.record is not None
     promised.record.promised = 1 << 8 | 2
@@ -114,7 +114,9 @@ def test_without_a_majority_nothing_is_exposed(nodes: int) -> None:
     """On the own disk alone it would be unknown what becomes of it; and it came to light when the others were back."""
     cluster = Cluster(nodes, watched=True)
     key = next(
-        key for key in (b"k%d" % number for number in range(100)) if EveryNode(tuple(cluster.nodes)).home(key) == 1
+        key
+        for key in (b"k%d" % number for number in range(100))
+        if FullReplication(tuple(cluster.nodes)).home(key) == 1
     )
     for other in range(2, nodes + 1):
         cluster.crash(other)

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
@@ -28,7 +28,7 @@ from paxoskv.paxos.messages import (
     Versions,
 )
 
-MEMBERS = EveryNode((1, 2, 4))
+MEMBERS = FullReplication((1, 2, 4))
 
 
 def version(round_: int, node: int, step: int = 1) -> int:

@@ -2,14 +2,14 @@
 
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.messages import Copied, Copies
 
-KEY = next(key for key in (b"k%d" % number for number in range(50)) if EveryNode((1, 2, 3)).home(key) == 1)
+KEY = next(key for key in (b"k%d" % number for number in range(50)) if FullReplication((1, 2, 3)).home(key) == 1)
 
 
 def test_a_load_from_before_the_list_was_known_takes_no_vote_back() -> None:

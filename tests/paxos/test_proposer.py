@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -27,7 +27,7 @@ from paxoskv.paxos.register import Register, encode
 
 def test_who_never_heard_of_a_relays_ballot_is_no_holder_all_the_same() -> None:
     """Its promise can be lost in a crash. An answer that names no ballot would say that the list was taken."""
-    engine = PaxosEngine(2, 2, EveryNode((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(2, 2, FullReplication((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(1, 1, 0.0)
     ballot = ballots.make_ballot(3, 2)
@@ -40,7 +40,7 @@ def test_who_never_heard_of_a_relays_ballot_is_no_holder_all_the_same() -> None:
 
 def test_an_answer_of_a_type_that_the_operation_never_has_is_as_none() -> None:
     """It went to the client: a text for an increment, which the Redis door then failed over."""
-    engine = PaxosEngine(1, 1, EveryNode((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)
     operation = Operation(operations.INCR, b"k", 1, deadline=9.0)
@@ -68,7 +68,7 @@ def test_an_answer_of_a_type_that_the_operation_never_has_is_as_none() -> None:
 
 def test_who_gives_up_waiting_leaves_the_others_of_its_relay_their_own_results() -> None:
     """Results come in the order in which the operations were relayed, without their names."""
-    engine = PaxosEngine(1, 1, EveryNode((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)
     hasty, patient = (Operation(operations.INCR, b"k", 1, deadline=deadline) for deadline in (0.005, 9.0))
@@ -87,11 +87,11 @@ def test_who_gives_up_waiting_leaves_the_others_of_its_relay_their_own_results()
     assert engine.take_effects().answers == [(patient, Result(operations.OK, 2, 9))]
 
 
-class Holder:
+class ForwardReceiver:
     """Node 1 prepares a key for an operation of its own, and node 2 relays it another one."""
 
     def __init__(self, deadline: float) -> None:
-        placement = EveryNode((1, 2, 3))
+        placement = FullReplication((1, 2, 3))
         key = next(key for key in (b"%d" % number for number in range(20)) if placement.home(key) != 1)
         self.engine = PaxosEngine(1, 1, placement, random.Random(0), stored=0)
         for peer in (2, 3):
@@ -126,7 +126,7 @@ class Holder:
 @pytest.mark.parametrize("is_proposed", [False, True])
 def test_a_node_that_was_restarted_is_not_answered_what_it_had_relayed(is_proposed: bool) -> None:
     """It counts its relays anew, and would take that for the answer to another one."""
-    holder = Holder(deadline=9.0)
+    holder = ForwardReceiver(deadline=9.0)
     if is_proposed:
         holder.hold()
     holder.engine.peer_up(2, 2, 0.0)
@@ -137,7 +137,7 @@ def test_a_node_that_was_restarted_is_not_answered_what_it_had_relayed(is_propos
 
 
 def test_what_was_relayed_is_answered_though_the_own_operations_time_is_over() -> None:
-    holder = Holder(deadline=0.05)
+    holder = ForwardReceiver(deadline=0.05)
     holder.hold()
     holder.engine.tick(0.06)
     assert [operation for operation, _ in holder.engine.take_effects().answers] == [holder.own]
@@ -146,7 +146,7 @@ def test_what_was_relayed_is_answered_though_the_own_operations_time_is_over() -
 
 def test_a_prepare_is_sent_again_as_it_was_until_its_promise_is_known_to_be_lost() -> None:
     """But for what is known: the own record may have changed, and its register be taken for that of another version."""
-    engine = PaxosEngine(1, 1, EveryNode((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)
     version = ballots.make_ballot(3, 2) << ballots.STEP_BITS | 1

@@ -121,7 +121,7 @@ def test_a_lock_that_is_taken_again_and_again_stays_held() -> None:
 
 
 def test_what_no_agenda_has_room_for_is_swept_without_pauses() -> None:
-    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1, agenda_bytes=0))
+    cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1, timer_wheel_bytes=0))
     write(cluster, range(3000), ttl_s=0.1)
     while not counted(cluster, "swept_keys")[0]:
         assert cluster.now < 70

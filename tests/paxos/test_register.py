@@ -8,7 +8,7 @@ from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register
-from paxoskv.paxos.propose.key_state import Chain, enter
+from paxoskv.paxos.propose.key_state import KeyState, enter
 from paxoskv.paxos.register import Register
 
 ORIGIN = 2
@@ -64,7 +64,7 @@ def plain(draw: st.DrawFn) -> Register:
 def test_a_plain_put_on_the_bytes_is_the_one_on_the_register(
     before: Register, number: int, ballot: int, step: int, value: bytes, late_ms: int, expires: bool
 ) -> None:
-    chain = Chain(b"k", ReplicaSet((1, 2, 3), 2), None)
+    chain = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
     chain.ballot, chain.step, chain.tail = ballot, step, before
     wall_ms = min(max(before.expires_at + late_ms, 0), 2**62)
     operation = Operation(operations.PUT, b"k", value, expiry=wall_ms + 1 if expires else None)

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -15,7 +15,7 @@ from paxoskv.paxos.forward import sender as relaying
 from paxoskv.paxos.messages import Message, Proposals, Reads, Refusal, Refused, RelayAnswer, RelayAnswers, Relays
 from paxoskv.paxos.register import Register, encode
 
-PLACEMENT = EveryNode((1, 2, 3))
+PLACEMENT = FullReplication((1, 2, 3))
 HELD = ballots.make_ballot(3, 2)
 # Of others' homes, so that node 1 prepares them.
 KEYS = [key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) != 1]

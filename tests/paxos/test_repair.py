@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.context import Context, Timing
 from paxoskv.paxos.messages import Accepted, Proposals, Refusal
-from paxoskv.paxos.read.write_back import Directed
+from paxoskv.paxos.read.write_back import WriteBack
 
 TIMING = Timing()
 
@@ -127,19 +127,19 @@ class Waiter:
 
 
 @pytest.fixture
-def directed() -> Directed:
-    context = Context(1, 1, EveryNode((1, 2, 3)), random.Random(0), TIMING, 1000, Capacity())
-    return Directed(context, lambda message: None)
+def directed() -> WriteBack:
+    context = Context(1, 1, FullReplication((1, 2, 3)), random.Random(0), TIMING, 1000, Capacity())
+    return WriteBack(context, lambda message: None)
 
 
-def sent(directed: Directed, node: int, *keys: bytes, waiter: Waiter, register: bytes = b"") -> list[Proposals]:
+def sent(directed: WriteBack, node: int, *keys: bytes, waiter: Waiter, register: bytes = b"") -> list[Proposals]:
     for key in keys:
         directed.accept(node, key, 1, register, waiter)
     directed.flush()
     return directed._context.sends.pop(node)  # type: ignore[return-value]
 
 
-def test_who_waits_hears_of_each_key_once_and_from_the_replica_that_was_asked(directed: Directed) -> None:
+def test_who_waits_hears_of_each_key_once_and_from_the_replica_that_was_asked(directed: WriteBack) -> None:
     waiter = Waiter()
     [message] = sent(directed, 2, b"a", b"b", waiter=waiter)
     answer = Accepted(message.number, (Refusal(b"b", 9, False),))
@@ -151,7 +151,7 @@ def test_who_waits_hears_of_each_key_once_and_from_the_replica_that_was_asked(di
     assert not directed.waiting
 
 
-def test_what_is_never_answered_is_forgotten_and_nothing_sooner(directed: Directed) -> None:
+def test_what_is_never_answered_is_forgotten_and_nothing_sooner(directed: WriteBack) -> None:
     """A peer may be up and answer nothing, for as long as it likes."""
     waiter = Waiter()
     [first] = sent(directed, 2, b"first", waiter=waiter)
@@ -169,7 +169,7 @@ def test_what_is_never_answered_is_forgotten_and_nothing_sooner(directed: Direct
     assert not directed.waiting
 
 
-def test_of_a_peer_that_was_lost_nothing_is_waited_for(directed: Directed) -> None:
+def test_of_a_peer_that_was_lost_nothing_is_waited_for(directed: WriteBack) -> None:
     waiter = Waiter()
     [lost], [other] = sent(directed, 2, b"a", waiter=waiter), sent(directed, 3, b"a", waiter=waiter)
     directed.peer_lost(2)
@@ -178,7 +178,7 @@ def test_of_a_peer_that_was_lost_nothing_is_waited_for(directed: Directed) -> No
     assert waiter.heard == [("accepted", 3, b"a")]
 
 
-def test_accepts_for_one_replica_are_cut_so_that_each_batch_fits_a_frame(directed: Directed) -> None:
+def test_accepts_for_one_replica_are_cut_so_that_each_batch_fits_a_frame(directed: WriteBack) -> None:
     keys = [b"%d" % number for number in range(5)]
     messages = sent(directed, 2, *keys, waiter=Waiter(), register=bytes(300_000))
     assert [list(message.accept_keys) for message in messages] == [keys[:2], keys[2:4], keys[4:]]

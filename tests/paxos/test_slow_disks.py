@@ -6,13 +6,13 @@ Time is virtual, so how long something may take is said in seconds.
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 
 # The home gives its own disk up after 15 ms; the rest is the steps in which time passes here.
 _SOME_S = 0.05
-PLACEMENT = EveryNode((1, 2, 3))
+PLACEMENT = FullReplication((1, 2, 3))
 KEY = next(key for key in (b"k%d" % number for number in range(100)) if PLACEMENT.home(key) == 1)
 
 

@@ -71,7 +71,7 @@ class Links:
                 cluster.deliver(packet)
             elif packet.target in cluster.up and len(packet.frame) > _LONG_BYTES and link not in amid:
                 amid.add(link)
-                cluster.engine(packet.target).hears(packet.source, cluster.now)
+                cluster.engine(packet.target).record_peer_activity(packet.source, cluster.now)
                 cluster.turn(packet.target)
 
     def get_used_to_it(self) -> None:
@@ -159,7 +159,7 @@ def test_a_fetch_that_is_lost_is_not_waited_for_as_long_as_other_things_arrive()
     cluster.packets.clear()
     while not get.done:
         assert cluster.now < 4.0
-        cluster.engine(3).hears(2, cluster.now)
+        cluster.engine(3).record_peer_activity(2, cluster.now)
         cluster.tick(0.01)
         cluster.exchange(2, 3)
 
@@ -206,7 +206,7 @@ def test_a_large_value_that_is_lost_on_a_busy_link_goes_again() -> None:
     cluster.packets.clear()
     while not lost.done:
         assert cluster.now < began + 0.5
-        cluster.engine(1).hears(2, cluster.now)
+        cluster.engine(1).record_peer_activity(2, cluster.now)
         cluster.tick(_STEP_S)
         cluster.exchange(1, 2)
 

@@ -2,13 +2,13 @@
 
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import EveryNode
+from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.forward import result_cache as witness
 from paxoskv.paxos.messages import Evaluated, Evaluations
-from paxoskv.paxos.propose.key_state import Chain, RelayJob
+from paxoskv.paxos.propose.key_state import KeyState, RelayJob
 
 
 def told(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:
@@ -17,7 +17,7 @@ def told(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:
     for number, operation in enumerate(job.operations):
         operation.number = number
     job.results = [Result(operations.OK, value, 1) for value in values]
-    chain = Chain(b"k", EveryNode((1, 2, 3)).replicas(b"k"), None)
+    chain = KeyState(b"k", FullReplication((1, 2, 3)).replicas(b"k"), None)
     return [item.numbers for item in witness.evaluated(chain, [job])]
 
 

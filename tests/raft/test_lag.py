@@ -3,7 +3,7 @@
 import pytest
 from harness.raft import Cluster
 
-from paxoskv.core.context import ALONE
+from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.operations import APPEND, GET, OK, PUT, Operation
 from paxoskv.raft import messages
 from paxoskv.raft.lag import Lag
@@ -122,4 +122,4 @@ def test_who_reaches_the_leader_needs_nobody_else() -> None:
     assert cluster.run(5, Operation(PUT, b"k", b"v", deadline=1e9)).status == OK
     cluster.engine(5).peer_lost(1, cluster.now)
     cluster.submit(5, read := Operation(GET, b"k", deadline=1e9))
-    assert cluster.result(read) == ALONE
+    assert cluster.result(read) == NO_QUORUM

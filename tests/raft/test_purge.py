@@ -7,9 +7,9 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
-from harness.canaries import planted
+from harness.mutants import planted
 from harness.raft import Cluster
-from harness.raft_canaries import RAFT, RAFT_RARE
+from harness.raft_mutants import RAFT, RAFT_RARE
 
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
@@ -38,9 +38,9 @@ def get(key: bytes = KEY) -> Operation:
     return Operation(operations.GET, key, deadline=1e9)
 
 
-def purging(nodes: int = 3, log_bytes: int = 0, agenda_bytes: int = 1 << 20) -> Cluster:
+def purging(nodes: int = 3, log_bytes: int = 0, timer_wheel_bytes: int = 1 << 20) -> Cluster:
     """Node 1 leads, and who lags a little needs a snapshot."""
-    build = partial(RaftEngine, sweeps=True, capacity=Capacity(agenda_bytes=agenda_bytes))
+    build = partial(RaftEngine, sweeps=True, capacity=Capacity(timer_wheel_bytes=timer_wheel_bytes))
     cluster = Cluster(nodes, log_bytes=log_bytes, timing=Timing(purge_s=0.1), build=build)
     if nodes > 1:
         cluster.elect(1)
@@ -65,15 +65,15 @@ def stored(cluster: Cluster, number: int) -> set[bytes]:
 
 def without(rule: str, scenario: Callable[[], None]) -> None:
     """The scenario must fail when the engine lacks a rule."""
-    canary = next(canary for canary in RAFT + RAFT_RARE if canary.name == rule)
-    with planted(canary), pytest.raises(AssertionError):
+    mutant = next(mutant for mutant in RAFT + RAFT_RARE if mutant.name == rule)
+    with planted(mutant), pytest.raises(AssertionError):
         scenario()
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
-@pytest.mark.parametrize("agenda_bytes", [0, 300, 1 << 20])
-def test_an_idle_cluster_forgets_what_was_deleted(nodes: int, agenda_bytes: int) -> None:
-    cluster = purging(nodes, agenda_bytes=agenda_bytes)
+@pytest.mark.parametrize("timer_wheel_bytes", [0, 300, 1 << 20])
+def test_an_idle_cluster_forgets_what_was_deleted(nodes: int, timer_wheel_bytes: int) -> None:
+    cluster = purging(nodes, timer_wheel_bytes=timer_wheel_bytes)
     for number in range(10):
         cluster.run(1, put(b"v", key=b"%d" % number))
         if number % 3:
@@ -235,7 +235,7 @@ def test_a_page_of_storage_may_be_older_than_the_key() -> None:
     """It was read before the key was written anew, saved, and left memory."""
 
     def scenario() -> None:
-        cluster = purging(agenda_bytes=0)
+        cluster = purging(timer_wheel_bytes=0)
         cluster.run(1, put(b"v"))
         cluster.run(1, delete())
         cluster.settle(0.3)
@@ -289,11 +289,11 @@ def test_what_a_node_has_stored_deposes_no_leader() -> None:
     assert cluster.engine(1).election.term == term
 
 
-@pytest.mark.parametrize("agenda_bytes", [0, 1 << 20])
-def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch, agenda_bytes: int) -> None:
+@pytest.mark.parametrize("timer_wheel_bytes", [0, 1 << 20])
+def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch, timer_wheel_bytes: int) -> None:
     monkeypatch.setattr("paxoskv.raft.purge._PURGED_MAX", 4)
     monkeypatch.setattr("paxoskv.raft.purge._WAVE_MAX", 2)
-    cluster = purging(agenda_bytes=agenda_bytes)
+    cluster = purging(timer_wheel_bytes=timer_wheel_bytes)
     for number in range(20):
         cluster.run(1, put(b"v", key=b"%02d" % number))
         cluster.run(1, delete(key=b"%02d" % number))

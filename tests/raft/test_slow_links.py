@@ -84,7 +84,7 @@ def through_a_slow_link(
             message = packet.message
             count = len(message.keys) if type(message) is messages.Chunk else forwarded_bytes([packet]) // SIZE
             if busy_s < 5 * count:
-                cluster.engine(target).hears(source, cluster.now)
+                cluster.engine(target).record_peer_activity(source, cluster.now)
                 cluster.turn(target)
                 break
             values, busy_s = values + count, 0.0

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from harness.canaries import planted
-from harness.raft_canaries import RAFT, RAFT_RARE
+from harness.mutants import planted
+from harness.raft_mutants import RAFT, RAFT_RARE
 from raft.transcript import Transcript
 from scenarios import runner
 
@@ -39,10 +39,10 @@ def test_the_transcript_causes_what_it_says(path: Path) -> None:
     ("name", "rule"), [("figure-3-7", "by counting"), ("a-tombstone", "tombstones go without regard to the others")]
 )
 def test_the_transcript_is_there_for_an_engine_without_the_rule(name: str, rule: str) -> None:
-    canary = next(canary for canary in RAFT + RAFT_RARE if rule in canary.name)
+    mutant = next(mutant for mutant in RAFT + RAFT_RARE if rule in mutant.name)
     (path,) = [path for path in FILES if path.stem.startswith(name)]
     text = path.read_text(encoding="utf-8")
-    with planted(canary):
+    with planted(mutant):
         try:
             now = runner.play(text, lambda nodes: Transcript(nodes, **options(path)))
         except AssertionError:

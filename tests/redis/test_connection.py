@@ -16,8 +16,8 @@ from paxoskv.core import errors
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, Item, ScanOperation
-from paxoskv.net.output_backlog import Unread
-from paxoskv.net.partial_requests import Unfinished
+from paxoskv.net.output_backlog import OutputBacklog
+from paxoskv.net.partial_requests import PartialRequests
 from paxoskv.redis import connection as connections
 from paxoskv.redis.commands import keyspace
 from paxoskv.redis.commands.table import One, Plan
@@ -39,8 +39,8 @@ class Host:
     stopping = False
 
     def __init__(self) -> None:
-        self.unread: set[Unread] = set()
-        self.unfinished = Unfinished(lambda reason: None)
+        self.unread: set[OutputBacklog] = set()
+        self.unfinished = PartialRequests(lambda reason: None)
         self.values: dict[bytes, tuple[bytes | None, int, int]] = {}
         self.held: list[Operation] = []
         self.held_keys: set[bytes] = set()
@@ -172,7 +172,7 @@ SET_BEGUN = b"*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$450000\r\n"
 
 async def test_of_unfinished_commands_that_take_too_much_the_stalest_is_given_up(door: Door) -> None:
     """Eighteen connections that never finished an MSET took a gigabyte. What is left of a value is no command."""
-    unfinished = door.host.unfinished = Unfinished(lambda reason: None, 1024 * 1024)
+    unfinished = door.host.unfinished = PartialRequests(lambda reason: None, 1024 * 1024)
     door.host.held_keys.add(b"k")
     (slow_reader, slow), (stale_reader, stale), (last_reader, last) = [await door.connect() for _ in range(3)]
     for writer, data, total in [
@@ -198,7 +198,7 @@ async def test_of_unfinished_commands_that_take_too_much_the_stalest_is_given_up
 @pytest.mark.parametrize("end", [b"", b"?\r\n"], ids=["closed", "a protocol error"])
 async def test_an_unfinished_command_counts_with_its_elements_and_not_past_its_end(door: Door, end: bytes) -> None:
     """One alone may take more than all are allowed."""
-    unfinished = door.host.unfinished = Unfinished(lambda reason: None, 1024 * 1024)
+    unfinished = door.host.unfinished = PartialRequests(lambda reason: None, 1024 * 1024)
     _, writer = await door.connect()
     writer.write(b"*50000\r\n$3\r\nDEL\r\n" + b"$2\r\nab\r\n" * 40_000)
     await eventually(lambda: unfinished.bytes > 2_000_000)

@@ -6,7 +6,7 @@ from typing import cast
 import pytest
 
 from paxoskv.core import errors
-from paxoskv.core.context import ALONE
+from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.operations import OK, VALUE_TOO_LARGE
 from paxoskv.core.results import Result
 from paxoskv.redis.commands.counters import incrbyfloat
@@ -14,18 +14,18 @@ from paxoskv.redis.commands.keyspace import Cursors, _Flush
 from paxoskv.redis.commands.table import write_failure
 from paxoskv.redis.session import Session
 
-NO_QUORUM = Result(errors.Unavailable.status, b"no majority answered this scan in time", 0)
+QUORUM_TIMEOUT = Result(errors.Unavailable.status, b"no majority answered this scan in time", 0)
 
 
 def test_a_flush_that_has_deleted_some_keys_is_not_said_to_have_done_nothing() -> None:
     flush = _Flush(None)
-    assert (flush.failure(NO_QUORUM) or b"").startswith(b"-CLUSTERDOWN no majority")
+    assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-CLUSTERDOWN no majority")
     flush.deleted = 1
-    assert (flush.failure(NO_QUORUM) or b"").startswith(b"-UNKNOWN some of the keys were changed")
+    assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-UNKNOWN some of the keys were changed")
 
 
 def test_what_is_partly_done_is_not_said_to_have_changed_nothing() -> None:
-    assert write_failure([Result(OK, None, 1), ALONE]) == (
+    assert write_failure([Result(OK, None, 1), NO_QUORUM]) == (
         b"-UNKNOWN some of the keys were changed, and others not: this node is cut off from the majority\r\n"
     )
 

@@ -1,14 +1,14 @@
 """Every rule is guarded: break it, and some transcript causes something else than it says."""
 
 import pytest
-from harness.canaries import PAXOS, Canary, planted
+from harness.mutants import PAXOS, Mutant, planted
 
 from scenarios import runner
 
 
-@pytest.mark.parametrize("canary", PAXOS, ids=str)
-def test_a_transcript_notices_a_broken_rule(canary: Canary) -> None:
-    with planted(canary):
+@pytest.mark.parametrize("mutant", PAXOS, ids=str)
+def test_a_transcript_notices_a_broken_rule(mutant: Mutant) -> None:
+    with planted(mutant):
         assert any(_differs(path.read_text(encoding="utf-8")) for path in runner.files())
 
 

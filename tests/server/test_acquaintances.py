@@ -3,7 +3,7 @@
 import pytest
 
 from paxoskv.core.errors import ProtocolError
-from paxoskv.server.peer_registry import Acquaintances
+from paxoskv.server.peer_registry import PeerRegistry
 from paxoskv.wire.peer import PeerHello
 
 OWN = PeerHello("paxos", "c", 1, 1, 1, 100, "disk 1", 0, True, (1, 2, 3), 1024, 1 << 20)
@@ -13,7 +13,7 @@ def hello(node: int, **changes: object) -> PeerHello:
     return OWN._replace(node=node, life=100 * node, storage_uuid=f"disk {node}")._replace(**changes)
 
 
-def meet(known: Acquaintances, *others: PeerHello) -> None:
+def meet(known: PeerRegistry, *others: PeerHello) -> None:
     for other in others:
         known.check(other)
         known.heard_of(other)
@@ -21,11 +21,11 @@ def meet(known: Acquaintances, *others: PeerHello) -> None:
 
 
 @pytest.fixture
-def known() -> Acquaintances:
-    return Acquaintances(OWN, {}, ())
+def known() -> PeerRegistry:
+    return PeerRegistry(OWN, {}, ())
 
 
-def test_a_cluster_begins_when_all_have_met(known: Acquaintances) -> None:
+def test_a_cluster_begins_when_all_have_met(known: PeerRegistry) -> None:
     meet(known, hello(2))
     assert known.unmet == [3]
     # What was copied from a new cluster is nothing, and to wait is better: keys have homes then.
@@ -35,14 +35,14 @@ def test_a_cluster_begins_when_all_have_met(known: Acquaintances) -> None:
     assert known.may_vote(caught_up=False, uptime_s=9)
 
 
-def test_who_comes_into_a_cluster_that_changed_has_to_copy(known: Acquaintances) -> None:
+def test_who_comes_into_a_cluster_that_changed_has_to_copy(known: PeerRegistry) -> None:
     meet(known, hello(2, founding=False), hello(3))
     assert not known.is_new_cluster
     assert not known.may_vote(caught_up=False, uptime_s=1e9)
     assert known.may_vote(caught_up=True, uptime_s=0)
 
 
-def test_where_somebody_cannot_be_met_a_founder_vouches_for_the_disk(known: Acquaintances) -> None:
+def test_where_somebody_cannot_be_met_a_founder_vouches_for_the_disk(known: PeerRegistry) -> None:
     """Soon: a node that was killed when its cluster had just begun may be needed, if another one is down."""
     meet(known, hello(2))
     assert known.told(2, 5, votes=True, founder=False)
@@ -63,9 +63,7 @@ def test_where_somebody_cannot_be_met_a_founder_vouches_for_the_disk(known: Acqu
     ],
     ids=["restored", "started twice", "new"],
 )
-def test_another_disk_or_an_older_copy_is_refused(
-    known: Acquaintances, later: dict[str, object], sentence: str
-) -> None:
+def test_another_disk_or_an_older_copy_is_refused(known: PeerRegistry, later: dict[str, object], sentence: str) -> None:
     meet(known, hello(2))
     known.told(2, 5, votes=True, founder=True)
     known.check(hello(2))  # The same process connects again.
@@ -74,7 +72,7 @@ def test_another_disk_or_an_older_copy_is_refused(
         known.check(hello(2, **later))
 
 
-def test_a_process_that_a_copy_of_its_disk_has_overtaken_is_not_said_to_have_forgotten(known: Acquaintances) -> None:
+def test_a_process_that_a_copy_of_its_disk_has_overtaken_is_not_said_to_have_forgotten(known: PeerRegistry) -> None:
     meet(known, hello(2))
     known.told(2, 5, votes=True, founder=True)
     meet(known, hello(2, incarnation=2, life=7, kept=5))

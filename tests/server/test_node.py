@@ -18,7 +18,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.errors import StorageError
 from paxoskv.core.results import Result
 from paxoskv.local.launcher import free_base_port
-from paxoskv.net.output_backlog import Unread, make_room
+from paxoskv.net.output_backlog import OutputBacklog, make_room
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.context import NUMBERS
 from paxoskv.paxos.engine import PaxosEngine
@@ -500,7 +500,7 @@ async def test_the_engine_is_told_what_clients_have_not_taken_yet(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     told: list[int] = []
-    monkeypatch.setattr(PaxosEngine, "owes", lambda _, value_bytes: told.append(value_bytes))
+    monkeypatch.setattr(PaxosEngine, "set_output_backlog", lambda _, value_bytes: told.append(value_bytes))
     client = client_on(node, line)
     answer(client, 100_000)
     client.pause_writing()
@@ -573,11 +573,11 @@ async def test_a_frame_is_not_waited_for_without_end(
 
 
 async def test_where_room_is_short_it_is_taken_from_who_is_owed_most_and_does_not_read() -> None:
-    watched: set[Unread] = set()
+    watched: set[OutputBacklog] = set()
     with socket.socket() as connection:
         reading, most, little = lines = [Line(connection) for _ in range(3)]
     for line, size in zip(lines, (3000, 2000, 1000), strict=True):
-        unread = Unread(line, 1e9, line.abort, watched)
+        unread = OutputBacklog(line, 1e9, line.abort, watched)
         unread.written_bytes = line.unread_bytes = size
         unread.watch()
     reading.taken_at_each_look = 1
@@ -590,7 +590,7 @@ async def test_where_room_is_short_it_is_taken_from_who_is_owed_most_and_does_no
 
 async def test_one_client_that_leaves_others_too_little_room_is_given_up(node: Node, line: Line) -> None:
     """It was owed just less than the bound, and what others asked for was refused for a minute."""
-    unread = Unread(line, 1e9, line.abort, node.unread)
+    unread = OutputBacklog(line, 1e9, line.abort, node.unread)
     unread.written_bytes = line.unread_bytes = node.options.capacity.answer_bytes - 1
     unread.watch()
     engine = node._engine
@@ -599,7 +599,7 @@ async def test_one_client_that_leaves_others_too_little_room_is_given_up(node: N
         engine.context.overloaded += 1
         node._make_room()
     assert not line.is_aborted, "too many operations are not its doing"
-    engine.owes(line.unread_bytes)
+    engine.set_output_backlog(line.unread_bytes)
     for _ in range(2):
         engine.context.answer(operations.Operation(operations.GET, b"k"), Result(operations.OK, bytes(1 << 20), 1))
     node._make_room()
@@ -607,11 +607,11 @@ async def test_one_client_that_leaves_others_too_little_room_is_given_up(node: N
 
 
 async def test_who_pauses_and_is_owed_little_does_not_pay_for_those_who_read_slowly() -> None:
-    watched: set[Unread] = set()
+    watched: set[OutputBacklog] = set()
     with socket.socket() as connection:
         reading, pausing = Line(connection), Line(connection)
     for line, size in ((reading, 9000), (pausing, 300)):
-        unread = Unread(line, 1e9, line.abort, watched)
+        unread = OutputBacklog(line, 1e9, line.abort, watched)
         unread.written_bytes = line.unread_bytes = size
         unread.watch()
     reading.taken_at_each_look = 1
@@ -626,7 +626,7 @@ async def test_patience_ends_so_long_after_the_last_byte_was_taken(line: Line, m
     monkeypatch.setattr(
         asyncio.get_running_loop(), "call_later", lambda delay, *call: timers.append((delay, partial(*call)))
     )
-    unread = Unread(line, 30.0, line.abort, set())
+    unread = OutputBacklog(line, 30.0, line.abort, set())
     unread.written_bytes = line.unread_bytes = 100_000
     unread.watch()
     line.unread_bytes -= 1
@@ -648,7 +648,7 @@ async def test_who_reads_less_than_wakes_the_writer_is_not_taken_for_idle() -> N
         client.connect(server.getsockname())
         accepted, _ = server.accept()
         transport, _ = await asyncio.get_running_loop().connect_accepted_socket(asyncio.Protocol, accepted)
-        unread = Unread(transport, 1e9, transport.abort, set())
+        unread = OutputBacklog(transport, 1e9, transport.abort, set())
         unread.written_bytes = 16 << 20
         transport.write(bytes(unread.written_bytes))
         looks = []
@@ -665,7 +665,7 @@ async def test_who_reads_less_than_wakes_the_writer_is_not_taken_for_idle() -> N
 
 async def test_a_client_that_is_slow_is_put_up_with_for_as_long_as_it_reads_something(line: Line) -> None:
     given_up: list[bool] = []
-    unread = Unread(line, 0.0, lambda: given_up.append(True), set())
+    unread = OutputBacklog(line, 0.0, lambda: given_up.append(True), set())
     unread.written_bytes += 100_000
     line.write(bytes(100_000))
     line.taken_at_each_look = 1

@@ -113,7 +113,7 @@ async def test_every_node_tells_its_clients_who_leads_and_again_when_that_change
 
     async def all_say(number: int) -> None:
         async with asyncio.timeout(60):
-            while {connection.writes_to for connection in connections} != {number}:
+            while {connection.leader_hint for connection in connections} != {number}:
                 await changed.wait()
                 changed.clear()
 

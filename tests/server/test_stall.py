@@ -106,7 +106,7 @@ async def test_a_bulk_load_goes_no_faster_than_checkpoints(
     try:
         async with asyncio.timeout(60):
             written = 0
-            while not engine.is_crowded:
+            while not engine.is_under_memory_pressure:
                 await caller.ask(node, Operation(PUT, b"%d" % written, bytes(100_000)))
                 written += 1
             assert written < 40

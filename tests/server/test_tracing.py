@@ -118,7 +118,7 @@ def test_a_file_keeps_to_its_bound_and_what_is_new(tmp_path: Path) -> None:
     file = TraceFile(path, 2000, lambda: begun.append(path.read_text()))
     for number in range(1000):
         file.write(f'{{"number":{number}}}')
-        file.end_turn()
+        file.end_iteration()
     file.close()
     assert len(begun) > 5
     older, newer = path.with_name("trace.jsonl.1"), path
@@ -134,7 +134,7 @@ def test_a_line_that_a_killed_process_left_unfinished_is_cut_off(tmp_path: Path,
     path.write_text(whole + torn)
     file = TraceFile(path, 1 << 20, lambda: None)
     file.write('{"b":2}')
-    file.end_turn()
+    file.end_iteration()
     file.close()
     assert path.read_text() == whole + '{"b":2}\n'
     path.write_text(torn)
@@ -156,7 +156,7 @@ def test_a_full_disk_ends_the_trace_and_not_the_node(capfd: pytest.CaptureFixtur
     begin = {"mode": "paxos", "cluster": "c", "nodes": [1], "node": 1, "incarnation": 1}
     recorder = TraceRecorder(Path("/dev/full"), 1 << 20, log := NodeLog(1, "info"), begin)
     recorder.events.crashed(1)
-    recorder.end_turn()
+    recorder.end_iteration()
     recorder.close()
     assert log.flush(60)
     assert "the trace ends" in capfd.readouterr().err

@@ -1,4 +1,4 @@
-"""Exhaustive search: small bounds are seen whole, and canaries are found without any luck."""
+"""Exhaustive search: small bounds are seen whole, and mutants are found without any luck."""
 
 import dataclasses
 import pickle
@@ -7,8 +7,8 @@ import re
 from collections.abc import Callable
 
 import pytest
-from harness.canaries import PAXOS, planted
-from harness.raft_canaries import RAFT, RAFT_RARE
+from harness.mutants import PAXOS, planted
+from harness.raft_mutants import RAFT, RAFT_RARE
 
 from paxoskv.core import operations
 from paxoskv.core.results import Result
@@ -70,7 +70,7 @@ def test_no_state_within_the_bounds_violates_anything(bounds: Bounds) -> None:
     ],
 )
 def test_search_finds_an_initial_ballot_that_is_none(name: str, other: int) -> None:
-    with planted(next(canary for canary in PAXOS if canary.name == name)):
+    with planted(next(mutant for mutant in PAXOS if mutant.name == name)):
         found = explore(Bounds(((1, INCR_OF_1), (other, INCR_OF_1)), crashes=1, slow_disks=True))
     assert found.violation
 
@@ -101,7 +101,7 @@ def test_the_same_bounds_have_the_same_states() -> None:
     ],
 )
 def test_search_alone_finds_a_broken_cluster_and_the_way_there(name: str, bounds: Bounds) -> None:
-    with planted(next(canary for canary in PAXOS if canary.name == name)):
+    with planted(next(mutant for mutant in PAXOS if mutant.name == name)):
         found = explore(bounds)
     assert found.violation
     assert found.trace
@@ -346,7 +346,7 @@ def test_not_telling_nodes_apart_that_nobody_asks_hides_no_outcome(bounds: Bound
 def test_search_finds_it_whether_or_not_it_tells_nodes_apart_that_nobody_asks(
     name: str, bounds: Bounds, symmetric: bool
 ) -> None:
-    with planted(next(canary for canary in PAXOS if canary.name == name)):
+    with planted(next(mutant for mutant in PAXOS if mutant.name == name)):
         found = explore(dataclasses.replace(bounds, symmetric=symmetric))
     assert found.violation
     assert found.trace
@@ -372,14 +372,14 @@ def test_search_finds_it_whether_or_not_it_tells_nodes_apart_that_nobody_asks(
     ],
 )
 def test_search_alone_finds_a_broken_log_cluster_and_the_way_there(name: str, bounds: Bounds, reduced: bool) -> None:
-    with planted(next(canary for canary in (*RAFT, *RAFT_RARE) if canary.name == name)):
+    with planted(next(mutant for mutant in (*RAFT, *RAFT_RARE) if mutant.name == name)):
         found = explore(dataclasses.replace(bounds, reduced=reduced))
     assert found.violation
     assert found.trace
 
 
 def test_a_beginning_that_is_a_violation_is_said_to_be_one() -> None:
-    with planted(next(canary for canary in RAFT if canary.name == "entry acknowledged before its commit")):
+    with planted(next(mutant for mutant in RAFT if mutant.name == "entry acknowledged before its commit")):
         found = explore(Bounds((), mode="raft"))
     assert "(D1)" in found.violation
     assert found.trace == ["on the way to where the search begins"]

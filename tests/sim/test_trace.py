@@ -2,7 +2,7 @@
 
 import json
 
-from harness.canaries import PAXOS, planted
+from harness.mutants import PAXOS, planted
 
 from paxoskv.sim import run
 from paxoskv.sim.configuration import draw
@@ -13,8 +13,8 @@ SEEDS_MAX = 100
 
 
 def test_a_violation_names_the_calls_that_prove_it() -> None:
-    (canary,) = [each for each in PAXOS if each.name == "quorum of one"]
-    with planted(canary):
+    (mutant,) = [each for each in PAXOS if each.name == "quorum of one"]
+    with planted(mutant):
         for seed in range(SEEDS_MAX):
             lines: list[str] = []
             report = run.simulate(draw(seed, operations=100), Trace(lines.append))

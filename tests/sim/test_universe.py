@@ -6,12 +6,12 @@ import sys
 from dataclasses import replace
 
 import pytest
-from harness.canaries import Canary, planted
 from harness.digests import digest
+from harness.mutants import Mutant, planted
 
 from paxoskv.sim import run
 from paxoskv.sim.configuration import CRASH, REPLACE, Fault, draw, fault_kinds
-from paxoskv.sim.simulation import Universe
+from paxoskv.sim.simulation import Simulation
 from paxoskv.sim.trace import Trace
 
 MODES = ("paxos", "raft")
@@ -21,7 +21,7 @@ REGRESSIONS = (8, 92, 94, 183, 305, 318, 380, 512, 710, 1484, 2140, 2293)
 
 # What once was wrong, and the universes that find it still.
 UNMENDED = {
-    Canary(
+    Mutant(
         "a read is retried after its record has been evicted",
         "section 4",
         "paxoskv.paxos.read.reader:Reader.again",
@@ -61,8 +61,8 @@ def test_the_same_seed_is_the_same_universe_in_another_process_too(seed: int, mo
 
 def test_a_trace_is_of_what_happened_and_does_not_change_it() -> None:
     lines: list[str] = []
-    traced = Universe(draw(3, operations=60), Trace(lines.append)).run()
-    plain = Universe(draw(3, operations=60)).run()
+    traced = Simulation(draw(3, operations=60), Trace(lines.append)).run()
+    plain = Simulation(draw(3, operations=60)).run()
     assert lines
     assert (traced.steps, traced.frames, traced.seconds) == (plain.steps, plain.frames, plain.seconds)
 
@@ -85,14 +85,14 @@ def test_where_nothing_fails_every_outcome_is_known_however_many_fight_for_a_key
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("first", range(0, 100, 20))
 def test_nothing_goes_wrong_in_any_universe(first: int, mode: str) -> None:
-    for report in run.simulate_all(run.Universes(mode, None, 200), range(first, first + 20)):
+    for report in run.simulate_all(run.Simulations(mode, None, 200), range(first, first + 20)):
         assert report.failure is None, f"paxoskv simulate --mode {mode} --seeds {report.seed} --ops 200"
 
 
 @pytest.mark.parametrize("mode", MODES)
 def test_nor_in_a_swarm(mode: str) -> None:
     parts = 0
-    for report in run.simulate_all(run.Universes(mode, None, 120, swarm=True), range(30)):
+    for report in run.simulate_all(run.Simulations(mode, None, 120, swarm=True), range(30)):
         assert report.failure is None, f"paxoskv simulate --mode {mode} --seeds {report.seed} --ops 120 --swarm"
         parts += report.marks.get("parts_of_frames", 0)
     assert parts, "no frame was a long one"
@@ -106,12 +106,12 @@ def test_former_failures_stay_mended(mode: str, seed: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("canary", "seed"), [(canary, seed) for canary, seeds in UNMENDED.items() for seed in seeds], ids=str
+    ("mutant", "seed"), [(mutant, seed) for mutant, seeds in UNMENDED.items() for seed in seeds], ids=str
 )
-def test_what_found_a_failure_finds_it_still(canary: Canary, seed: int) -> None:
+def test_what_found_a_failure_finds_it_still(mutant: Mutant, seed: int) -> None:
     """A seed outlives what it found: the engine changes, and it is a universe like any other."""
     assert seed in REGRESSIONS
-    with planted(canary):
+    with planted(mutant):
         assert run.simulate(draw(seed)).failure is not None
 
 
@@ -182,7 +182,7 @@ def test_faults_that_overlap_leave_a_whole_cluster_behind() -> None:
 def test_a_fault_does_not_start_a_new_node_that_has_no_configuration_yet() -> None:
     """It ran in the first epoch, as a cluster of its own."""
     faults = (Fault(REPLACE, 0, 0.0, 100.0, 2, 1, 0.0), Fault(CRASH, 5, 0.0, 0.001, 2, 2, 0.0))
-    universe = Universe(replace(draw(2, "raft", 3, 60), faults=faults))
+    universe = Simulation(replace(draw(2, "raft", 3, 60), faults=faults))
     assert universe.run().failure is None
     assert universe._members.everybody[4].disk.incarnation == 1
 
@@ -190,6 +190,6 @@ def test_a_fault_does_not_start_a_new_node_that_has_no_configuration_yet() -> No
 def test_universes_leave_the_collector_of_their_process_as_it_was() -> None:
     """What later tests left behind was hardly ever collected."""
     before = gc.get_threshold(), gc.get_freeze_count()
-    list(run.simulate_all(run.Universes("paxos", None, 10), range(1)))
+    list(run.simulate_all(run.Simulations("paxos", None, 10), range(1)))
     assert gc.get_threshold() == before[0]
     assert gc.get_freeze_count() <= before[1]

@@ -101,7 +101,7 @@ def test_the_wal_of_a_killed_process_is_synced_before_an_index_is_made_of_it(shi
 
 @pytest.mark.parametrize("unsynced", ["changes", "commits"])
 async def test_what_is_not_synced_is_found_out(shim: Path, tmp_path: Path, unsynced: str) -> None:
-    """The canaries: `synchronous = NORMAL`, and no O_DSYNC."""
+    """The mutants: `synchronous = NORMAL`, and no O_DSYNC."""
     disk = Disk(tmp_path / "disk")
     live(disk, shim, 0, 60, "killed", f"unsynced {unsynced}")
     cuts = random.Random(3).sample(range(len(disk.log)), 100)

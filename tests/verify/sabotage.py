@@ -12,20 +12,20 @@ import time
 from pathlib import Path
 
 HERE = Path(__file__).parent
-CANARIES = (
+MUTANTS = (
     "acceptance acknowledged before its commit",
     "promise check skipped on accept",
     "read answered from the local copy",
 )
 
 
-def verdict(canary: str, seed: int, out: Path) -> tuple[str, float]:
-    """The verdict of one round on nodes with a canary, and the seconds it took."""
+def verdict(mutant: str, seed: int, out: Path) -> tuple[str, float]:
+    """The verdict of one round on nodes with a mutant, and the seconds it took."""
     began = time.monotonic()
     path = os.pathsep.join([str(HERE / "sabotaged"), os.environ.get("PYTHONPATH", "")])
     subprocess.run(
         [sys.executable, "-m", "paxoskv", "verify", "--duration", "15", "--seed", str(seed), "--out", str(out)],
-        env={**os.environ, "PYTHONPATH": path, "PAXOSKV_TEST_CANARY": canary},
+        env={**os.environ, "PYTHONPATH": path, "PAXOSKV_TEST_MUTANT": mutant},
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
         check=False,
@@ -36,19 +36,19 @@ def verdict(canary: str, seed: int, out: Path) -> tuple[str, float]:
 
 
 def main() -> None:
-    """Print, for each canary, the seed that caught it."""
+    """Print, for each mutant, the seed that caught it."""
     seeds = int(sys.argv[1]) if len(sys.argv) > 1 else 5
-    for canary in CANARIES:
+    for mutant in MUTANTS:
         total = 0.0
         for seed in range(1, seeds + 1):
             with tempfile.TemporaryDirectory() as folder:
-                found, seconds = verdict(canary, seed, Path(folder) / "out")
+                found, seconds = verdict(mutant, seed, Path(folder) / "out")
             total += seconds
             if found == "illegal":
-                print(f"{canary}: caught by seed {seed} after {total:.0f} s", flush=True)
+                print(f"{mutant}: caught by seed {seed} after {total:.0f} s", flush=True)
                 break
         else:
-            print(f"{canary}: not caught by {seeds} seeds in {total:.0f} s, the last verdict was {found!r}", flush=True)
+            print(f"{mutant}: not caught by {seeds} seeds in {total:.0f} s, the last verdict was {found!r}", flush=True)
 
 
 if __name__ == "__main__":

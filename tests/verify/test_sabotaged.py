@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from verify.sabotage import CANARIES
+from verify.sabotage import MUTANTS
 
 SABOTAGED = Path(__file__).parent / "sabotaged"
 PLACES = (
@@ -22,14 +22,14 @@ print(getattr(getattr(importlib.import_module(module), owner), name).__code__.co
 """
 
 
-@pytest.mark.parametrize(("canary", "place"), list(zip(CANARIES, PLACES, strict=True)))
+@pytest.mark.parametrize(("mutant", "place"), list(zip(MUTANTS, PLACES, strict=True)))
 @pytest.mark.parametrize("command", ["serve", "status"])
-def test_a_node_is_broken_and_nothing_else(canary: str, place: str, command: str) -> None:
+def test_a_node_is_broken_and_nothing_else(mutant: str, place: str, command: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", LOOK, command, place],
-        env={**os.environ, "PYTHONPATH": str(SABOTAGED), "PAXOSKV_TEST_CANARY": canary},
+        env={**os.environ, "PYTHONPATH": str(SABOTAGED), "PAXOSKV_TEST_MUTANT": mutant},
         capture_output=True,
         text=True,
         check=True,
     )
-    assert (done.stdout.strip() == f"<canary {canary}>") is (command == "serve")
+    assert (done.stdout.strip() == f"<mutant {mutant}>") is (command == "serve")

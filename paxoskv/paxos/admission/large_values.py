@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.core import errors
-from paxoskv.core.context import ALONE
+from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.operations import OFFSET_BYTES, SETRANGE, Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
@@ -73,14 +73,14 @@ class Window:
         """Refuse what has waited too long, or would in vain."""
         context = self._context
         self._forget_answered()
-        is_alone = context.is_alone
-        if self._earliest > context.now and not is_alone:
+        has_lost_quorum = context.has_lost_quorum
+        if self._earliest > context.now and not has_lost_quorum:
             return
         self._earliest = _NEVER
         for key, queue in list(self.waiting.items()):
             for operation, _, until in queue:
-                if is_alone:
-                    context.answer(operation, ALONE)
+                if has_lost_quorum:
+                    context.answer(operation, NO_QUORUM)
                 elif until <= context.now:
                     context.overloaded += 1
                     context.answer(operation, _CROWDED_OUT)

@@ -34,7 +34,7 @@ class Parked:
         """Of `Reads`: what was found so far."""
 
 
-class Parking:
+class PendingLoads:
     """All of them, on one node."""
 
     def __init__(self, acceptor: Acceptor, capacity: Capacity, load: Callable[[Iterable[bytes]], None]) -> None:

@@ -18,7 +18,7 @@ OPERATION_BYTES: Final = 48
 """What a relayed operation takes besides key and values, about."""
 
 
-class RelayMail:
+class ForwardOutbox:
     """This turn's relays, and answers to those of others, by peer."""
 
     def __init__(self, context: Context) -> None:

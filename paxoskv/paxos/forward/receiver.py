@@ -9,9 +9,9 @@ from typing import Protocol
 
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.forward.outbox import RelayMail
+from paxoskv.paxos.forward.outbox import ForwardOutbox
 from paxoskv.paxos.messages import RelayItem
-from paxoskv.paxos.propose.key_state import HOLDING, PREPARING, Chain, RelayJob
+from paxoskv.paxos.propose.key_state import HOLDING, PREPARING, KeyState, RelayJob
 from paxoskv.paxos.records import Record, Records
 
 
@@ -21,20 +21,20 @@ class Chains(Protocol):
     counters: dict[str, int]
 
     @property
-    def chains(self) -> Mapping[bytes, Chain]:
+    def chains(self) -> Mapping[bytes, KeyState]:
         """By key."""
 
-    def open(self, key: bytes, record: Record | None) -> Chain:
+    def open(self, key: bytes, record: Record | None) -> KeyState:
         """Begin a chain, which goes on from the record if that is held."""
 
-    def touch(self, chain: Chain) -> None:
+    def touch(self, chain: KeyState) -> None:
         """Look at it at the end of the turn."""
 
 
-class Holder:
+class ForwardReceiver:
     """Of one node."""
 
-    def __init__(self, records: Records, mail: RelayMail, chains: Chains) -> None:
+    def __init__(self, records: Records, mail: ForwardOutbox, chains: Chains) -> None:
         self._records = records
         self._mail = mail
         self._chains = chains
@@ -53,7 +53,7 @@ class Holder:
             else:
                 self.take(chain, item.ballot, RelayJob(sender, item.number, _operations_of(item)))
 
-    def take(self, chain: Chain, ballot: int, job: RelayJob) -> None:
+    def take(self, chain: KeyState, ballot: int, job: RelayJob) -> None:
         """Have the chain see to what was relayed to that ballot, if it is the chain's."""
         if chain.ballot != ballot or chain.phase not in (PREPARING, HOLDING):
             self._refuse(job.origin, job.number, chain.key, max(ballot, chain.ballot))
@@ -70,7 +70,7 @@ class Holder:
         record = self._records.resident.get(key)
         self._mail.answer(origin, number, max(ballot, record.promised if record else 0), ())
 
-    def give_back(self, chain: Chain, promised: int) -> None:
+    def give_back(self, chain: KeyState, promised: int) -> None:
         """The chain's ballot is held no more: drop what was relayed to it, and tell its origins what came of it."""
         jobs = chain.relayed
         chain.relayed = []

@@ -17,7 +17,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import cut
 from paxoskv.paxos.messages import Evaluated, Evaluations
 from paxoskv.paxos.propose.evaluations import remember
-from paxoskv.paxos.propose.key_state import Chain, RelayJob, is_plain_put
+from paxoskv.paxos.propose.key_state import KeyState, RelayJob, is_plain_put
 
 VALUE_BYTES_MAX: Final = 64 * 1024
 """Of the values in the results of one relay, so much is told."""
@@ -27,7 +27,7 @@ _ITEM_BYTES: Final = 512
 _RESULT_BYTES: Final = 160
 
 
-def evaluated(chain: Chain, jobs: Iterable[RelayJob]) -> list[Evaluated]:
+def evaluated(chain: KeyState, jobs: Iterable[RelayJob]) -> list[Evaluated]:
     """What is to be told of relays that have just gone through the chain's tail."""
     items = []
     for job in jobs:
@@ -47,10 +47,10 @@ def evaluated(chain: Chain, jobs: Iterable[RelayJob]) -> list[Evaluated]:
     return items
 
 
-class Witness:
+class ResultCache:
     """One node's share, as a holder, as an origin of operations in `chains`, and as neither."""
 
-    def __init__(self, context: Context, chains: Mapping[bytes, Chain]) -> None:
+    def __init__(self, context: Context, chains: Mapping[bytes, KeyState]) -> None:
         self._context = context
         self._chains = chains
         self.kept: OrderedDict[bytes, dict[int, Evaluated]] = OrderedDict()

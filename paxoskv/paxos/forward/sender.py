@@ -10,11 +10,11 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward import outbox as relays
-from paxoskv.paxos.forward.outbox import RelayMail
+from paxoskv.paxos.forward.outbox import ForwardOutbox
 from paxoskv.paxos.messages import RelayAnswer
 from paxoskv.paxos.propose.batch import LARGE_BYTES
 from paxoskv.paxos.propose.evaluations import remember
-from paxoskv.paxos.propose.key_state import BACKING_OFF, IDLE, RELAYING, Chain, RelayJob
+from paxoskv.paxos.propose.key_state import BACKING_OFF, IDLE, RELAYING, KeyState, RelayJob
 
 _HINTS_MAX: Final = 10_000
 # Among equals a relay takes two rounds, or three.
@@ -41,25 +41,27 @@ class Chains(Protocol):
     def finish(self, answers: list[tuple[Operation, Result]], jobs: list[RelayJob]) -> None:
         """These are the results."""
 
-    def go_on(self, chain: Chain) -> None:
+    def go_on(self, chain: KeyState) -> None:
         """Propose what waits, or close the chain."""
 
-    def close(self, chain: Chain) -> None:
+    def close(self, chain: KeyState) -> None:
         """Nothing is left to do."""
 
-    def back_off(self, chain: Chain) -> None:
+    def back_off(self, chain: KeyState) -> None:
         """Take the key, perhaps after a pause."""
 
 
-class Relaying:
+class ForwardSender:
     """The chains whose operations were relayed, and what is known of relays that were given up."""
 
-    def __init__(self, context: Context, mail: RelayMail, chains: Chains, read: Callable[[Operation], None]) -> None:
+    def __init__(
+        self, context: Context, mail: ForwardOutbox, chains: Chains, read: Callable[[Operation], None]
+    ) -> None:
         self._context = context
         self._mail = mail
         self._chains = chains
         self._read = read
-        self._relays: dict[int, Chain] = {}
+        self._relays: dict[int, KeyState] = {}
         self._given_up: dict[int, tuple[int, list[Operation]]] = {}
         """Relays that are waited for no more, as far as their operations are unanswered: the ballot and the list."""
         self.hints: dict[bytes, float] = {}
@@ -71,7 +73,7 @@ class Relaying:
         """Of all relays whose answers still mean something."""
         return [*self._relays, *self._given_up]
 
-    def hinted_ballot(self, chain: Chain) -> int:
+    def hinted_ballot(self, chain: KeyState) -> int:
         """The ballot to relay to, since that was right a moment ago; 0 for none. A hint serves once."""
         hint = self.hints.pop(chain.key, 0.0) if self.hints else 0.0
         record = chain.record
@@ -80,7 +82,7 @@ class Relaying:
             return 0
         return 0 if self._is_silent(ballots.node_of(record.promised), chain, chain.waiting) else record.promised
 
-    def relay(self, chain: Chain, ballot: int) -> None:
+    def relay(self, chain: KeyState, ballot: int) -> None:
         """Send all unresolved operations on the key, ascending (B1), to the node that holds it at `ballot`."""
         context = self._context
         peer = ballots.node_of(ballot)
@@ -113,7 +115,7 @@ class Relaying:
         self._chains.counters["relays_sent"] += 1
         self._mail.relay(peer, number, chain.key, ballot, chain.unresolved)
 
-    def wait(self, chain: Chain, ballot: int, number: int, sent_at: float) -> None:
+    def wait(self, chain: KeyState, ballot: int, number: int, sent_at: float) -> None:
         """For the answer to the relay of the chain's unresolved operations."""
         context = self._context
         chain.phase = RELAYING
@@ -124,7 +126,7 @@ class Relaying:
         chain.wake = sent_at + context.patience(context.timing.question_s)
         self._relays[number] = chain
 
-    def _take_turns(self, chain: Chain, ballot: int) -> None:
+    def _take_turns(self, chain: KeyState, ballot: int) -> None:
         """A duel, then, with the node of `ballot`. It is left the two rounds that it needs: a refusal waits for no
         disk, and a promise does, so who took the key back at once would always be in time to undo the other's Accept.
         How long its rounds take nobody knows here, so it is left twice as long after each time that was too short."""
@@ -142,7 +144,7 @@ class Relaying:
             self._duels.pop(next(iter(self._duels)))
         self._duels[chain.key] = _Duel(ballot, ceiling, chain.wake + timing.patience_s_max)
 
-    def _has_undone(self, chain: Chain, ballot: int) -> bool:
+    def _has_undone(self, chain: KeyState, ballot: int) -> bool:
         """This node has written the key since it lost it to that ballot, on which nothing was done."""
         if chain.record is None:
             return False
@@ -164,7 +166,7 @@ class Relaying:
             else:
                 self._answered(chain, answer)
 
-    def _answered(self, chain: Chain, answer: RelayAnswer) -> None:
+    def _answered(self, chain: KeyState, answer: RelayAnswer) -> None:
         answers = _pair(chain.unresolved, answer)
         self._chains.finish(answers, [])
         if answer.start + len(answers) < len(chain.unresolved):
@@ -182,7 +184,7 @@ class Relaying:
             self.hints[chain.key] = self._context.now + self._context.patience(self._context.timing.hint_s)
         self._chains.go_on(chain)
 
-    def _was_slow(self, chain: Chain) -> bool:
+    def _was_slow(self, chain: KeyState) -> bool:
         """The holder took many times as long as this node would have. Then the key had better be here: else a slow or
         distant node would keep it, and set the pace of all who want it."""
         context = self._context
@@ -197,7 +199,7 @@ class Relaying:
         context = self._context
         return context.now - sent_at > max(context.timing.silence_s, _SLOW_ROUNDS * context.round_s)
 
-    def _refused(self, chain: Chain, promised: int) -> None:
+    def _refused(self, chain: KeyState, promised: int) -> None:
         """No answer, or NotHolder: not definite, so the operations stay in doubt."""
         self._relays.pop(chain.relay_number, None)
         self._given_up[chain.relay_number] = (chain.relay_ballot, chain.unresolved[:])
@@ -223,7 +225,7 @@ class Relaying:
         if end >= len(operations_) or not answer.results:
             del self._given_up[answer.number]
 
-    def overdue(self, chain: Chain) -> None:
+    def overdue(self, chain: KeyState) -> None:
         """A tick, and no answer yet. A holder that is alive is given time: to take its key would begin a duel."""
         context = self._context
         holder = ballots.node_of(chain.relay_ballot)
@@ -251,18 +253,18 @@ class Relaying:
             elif not is_large:
                 self.take_over(chain)  # It stands behind what is none of its business, and other links may be free.
 
-    def _may_be_copying(self, chain: Chain, holder: int, size: int) -> bool:
+    def _may_be_copying(self, chain: KeyState, holder: int, size: int) -> bool:
         """It has said nothing for no longer than so many bytes can keep it from that."""
         context = self._context
         last = max(chain.relayed_at, context.heard.get(holder, 0.0), context.busy_at.get(holder, 0.0))
         return holder in context.up and context.now - last < size * context.timing.copy_byte_s
 
-    def _is_silent(self, peer: int, chain: Chain, relayed: list[Operation]) -> bool:
+    def _is_silent(self, peer: int, chain: KeyState, relayed: list[Operation]) -> bool:
         """Too silent to be sent these."""
         context = self._context
         return context.is_silent(peer, peer in context.busy_at and _handled_bytes(chain, relayed) > LARGE_BYTES)
 
-    def take_over(self, chain: Chain) -> None:
+    def take_over(self, chain: KeyState) -> None:
         """Give up its relay, and take the key."""
         chain.attempt = -1  # Nobody there to duel with, so there is no need to back off.
         self._refused(chain, 0)
@@ -273,7 +275,7 @@ class Relaying:
             if ballots.node_of(chain.relay_ballot) == peer:
                 self._refused(chain, 0)
 
-    def drop(self, chain: Chain) -> None:
+    def drop(self, chain: KeyState) -> None:
         """Nobody waits for the chain's relay any more."""
         self._relays.pop(chain.relay_number, None)
 
@@ -284,7 +286,7 @@ class Relaying:
                 del self._given_up[number]
 
 
-def _handled_bytes(chain: Chain, relayed: list[Operation]) -> int:
+def _handled_bytes(chain: KeyState, relayed: list[Operation]) -> int:
     return relays.handled_bytes(relayed, chain.record.register if chain.record else b"")
 
 

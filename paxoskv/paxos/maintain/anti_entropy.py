@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.maintain.hinted_handoff import Repair
+from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.messages import Page, Pages
 from paxoskv.paxos.register import is_tombstone
 
@@ -33,14 +33,14 @@ Found = Callable[[dict[bytes, int], dict[bytes, bytes], bytes | None], None]
 """Takes versions and registers of a page, and the key to go on from."""
 
 
-class Audit:
+class AntiEntropy:
     """One node's. Bounded: a page at a time."""
 
     def __init__(
         self,
         context: Context,
         read: Callable[[bytes, bytes | None, int | None, bool, Found], None],
-        repair: Repair,
+        repair: HintedHandoff,
         pace: float,
     ) -> None:
         """`read` brings a page of the own acceptor, as `Scanner.read` does. All pauses are `pace` times as long."""

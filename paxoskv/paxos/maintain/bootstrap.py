@@ -30,7 +30,7 @@ class _Source:
         self.wake = 0.0
 
 
-class Joining:
+class Bootstrap:
     """Both sides of it: what a node lacks, and what others ask of it."""
 
     def __init__(

@@ -13,13 +13,13 @@ from paxoskv.core.scan import LocalPages
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.maintain.orphan_promises import Promises
-from paxoskv.paxos.maintain.tombstone_gc import Forgetting
+from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
+from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.records import Record, head, promise
 from paxoskv.paxos.register import expiry, is_tombstone
-from paxoskv.records.expiry import Reaper
+from paxoskv.records.expiry import ExpiryScheduler
 from paxoskv.records.sweep import Findings, Sweep
-from paxoskv.records.timer_wheel import Agenda
+from paxoskv.records.timer_wheel import TimerWheel
 
 # So long past its time, a value is seen to by whoever finds it: if its author cannot be reached, and if it can. That
 # one may have much to do, and nodes that saw to the same keys would take them from each other.
@@ -33,7 +33,7 @@ _SLOT_S: Final = 0.1
 _TOMBSTONES_AT_ONCE: Final = 1024
 
 
-class Reclaiming:
+class GcScheduler:
     """One node's."""
 
     def __init__(
@@ -41,8 +41,8 @@ class Reclaiming:
         context: Context,
         acceptor: Acceptor,
         pages: LocalPages,
-        forgetting: Forgetting,
-        promises: Promises,
+        forgetting: TombstoneCollector,
+        promises: OrphanPromises,
         get: Callable[[Operation], None],
         pace: float,
     ) -> None:
@@ -52,8 +52,8 @@ class Reclaiming:
         self._resident = acceptor.records.resident
         self._forgetting = forgetting
         self._pace = pace
-        self._reaper = Reaper(context, acceptor.records, self._expiry_of, get, pace)
-        self._tombstones = Agenda(_SLOT_S * pace, context.capacity.agenda_bytes)
+        self._reaper = ExpiryScheduler(context, acceptor.records, self._expiry_of, get, pace)
+        self._tombstones = TimerWheel(_SLOT_S * pace, context.capacity.timer_wheel_bytes)
         self._promises = promises
         self._sweep = Sweep(pages, self.look, pace)
 

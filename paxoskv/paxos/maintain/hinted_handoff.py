@@ -8,21 +8,21 @@ from typing import Any, Final
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Refusal
-from paxoskv.paxos.read.write_back import Directed
+from paxoskv.paxos.read.write_back import WriteBack
 
 _SLICE_KEYS: Final = 512
 _SLICE_BYTES_MAX: Final = 256 * 1024
 _REFUSED_S: Final = 10.0
 
 
-class Repair:
+class HintedHandoff:
     """What each peer is known to lack. What no hint tells of any more, `audit` finds, or the next reader."""
 
     def __init__(
         self,
         context: Context,
         acceptor: Acceptor,
-        directed: Directed,
+        directed: WriteBack,
         load: Callable[[Sequence[bytes]], None],
         renew: Callable[[bytes, int, int], None],
     ) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.records import Records
-from paxoskv.records.timer_wheel import Agenda
+from paxoskv.records.timer_wheel import TimerWheel
 
 # So long after the sweep has found one its write has ended. Other nodes' are left to those for a while.
 _OWN_S: Final = 5.0
@@ -23,7 +23,7 @@ _WAVE_S: Final = 0.1
 _FLOOR_SHARE: Final = 64
 
 
-class Promises:
+class OrphanPromises:
     """One node's."""
 
     def __init__(
@@ -40,7 +40,7 @@ class Promises:
         self._load = load
         self._take = take
         self._pace = pace
-        self._agenda = Agenda(_WAVE_S * pace, context.capacity.agenda_bytes)
+        self._agenda = TimerWheel(_WAVE_S * pace, context.capacity.timer_wheel_bytes)
         self._sweep = 0
         self._found = 0
         """In that sweep."""

@@ -54,7 +54,7 @@ class _Round:
         return tuple([asked.keys[index] for index in left]), tuple([asked.versions[index] for index in left])
 
 
-class Forgetting:
+class TombstoneCollector:
     """What this node has the cluster forget. One question at a time, while what was agreed on waits for its turn."""
 
     def __init__(

@@ -6,7 +6,7 @@ from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.messages import Evaluated, Proposals
-from paxoskv.paxos.propose.key_state import PREPARING, Chain, Flight
+from paxoskv.paxos.propose.key_state import PREPARING, Flight, KeyState
 from paxoskv.paxos.records import Record
 
 # How a batch and the own acceptor go together.
@@ -25,7 +25,7 @@ ROW_BYTES: Final = 24
 
 _NEVER: Final = float("inf")
 
-Asked = dict[int, tuple[Chain, int]]
+Asked = dict[int, tuple[KeyState, int]]
 """The Prepares of a batch that are chains', with their ballots, by where they stand."""
 
 
@@ -111,7 +111,7 @@ class Outbox:
     def __init__(self, group: ReplicaSet, kind: int) -> None:
         self.group = group
         self.kind = kind
-        self.preparing: list[tuple[Chain, int, int]] = []
+        self.preparing: list[tuple[KeyState, int, int]] = []
         """With the ballot, and the version that is known here."""
         self.solo_prepares: SoloPrepares | None = None
         self.flights: list[Flight] = []
@@ -246,13 +246,13 @@ class Batch:
             known.update({flight.key: flight for flight in self.flights[len(known) :]})
         return known.get(key)
 
-    def prepared(self, key: bytes) -> tuple[Chain, int] | None:
+    def prepared(self, key: bytes) -> tuple[KeyState, int] | None:
         """The chain that asked for promises on this key, and the ballot."""
         if self._preparing_by_key is None:
             self._preparing_by_key = {each: index for index, each in enumerate(self.prepare_keys)}
         return self.preparing.get(self._preparing_by_key.get(key, -1))
 
-    def asked_between(self, start: int, end: int) -> list[tuple[int, tuple[Chain, int]]]:
+    def asked_between(self, start: int, end: int) -> list[tuple[int, tuple[KeyState, int]]]:
         """The chains' Prepares from `start` on and before `end`. An answer can have hundreds of parts."""
         preparing = self.preparing
         if len(preparing) <= end - start:

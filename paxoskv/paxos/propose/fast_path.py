@@ -23,8 +23,8 @@ from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.forward.receiver import Holder
-from paxoskv.paxos.forward.sender import Relaying
+from paxoskv.paxos.forward.receiver import ForwardReceiver
+from paxoskv.paxos.forward.sender import ForwardSender
 from paxoskv.paxos.messages import Promised, PutAnswers, PutRelays, RelayItem, put_relay
 from paxoskv.paxos.propose.batch import (
     AT_ONCE,
@@ -40,7 +40,7 @@ from paxoskv.paxos.propose.batch import (
     SoloSteps,
 )
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
-from paxoskv.paxos.propose.key_state import HOLDING, PREPARING, Chain, Flight, RelayJob, enter, lapse
+from paxoskv.paxos.propose.key_state import HOLDING, PREPARING, Flight, KeyState, RelayJob, enter, lapse
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.solo_relays import SoloRelaying
 
@@ -58,13 +58,13 @@ class Turn(Protocol):
     def outbox(self, group: ReplicaSet, kind: int) -> Outbox:
         """Where to put what these replicas are proposed. One that is full leaves, and anything may come of that."""
 
-    def open(self, key: bytes, record: Record | None) -> Chain:
+    def open(self, key: bytes, record: Record | None) -> KeyState:
         """Begin a chain, which takes the solo operation on its key."""
 
-    def touch(self, chain: Chain) -> None:
+    def touch(self, chain: KeyState) -> None:
         """Look at the chain at the end of the turn."""
 
-    def hold(self, chain: Chain) -> None:
+    def hold(self, chain: KeyState) -> None:
         """A quorum has promised."""
 
     def last_round(self, record: Record | None) -> int:
@@ -79,8 +79,8 @@ class SoloOperations:
         context: Context,
         turn: Turn,
         batches: dict[int, Batch],
-        relaying: Relaying,
-        holder: Holder,
+        relaying: ForwardSender,
+        holder: ForwardReceiver,
     ) -> None:
         """`batches` are those on their way."""
         self.arrived: list[Record] = []
@@ -309,7 +309,7 @@ class SoloOperations:
                 if origin != node:
                     self._open(key, record)
                     continue
-                version, register, result = _evaluate(Chain(key, group, record), before, base, operation, context)
+                version, register, result = _evaluate(KeyState(key, group, record), before, base, operation, context)
             record.held = False
             record.solos = solos
             solos.rows[record] = (operation, version, register, result)
@@ -356,7 +356,7 @@ class SoloOperations:
             if record.solo is not None:
                 self._open(record.key, record)
 
-    def hand_over(self, record: Record, chain: Chain) -> None:
+    def hand_over(self, record: Record, chain: KeyState) -> None:
         """Something else has happened to the key: give the operation that was alone on it to its chain."""
         operation, record.solo = record.solo, None
         solos, record.solos = record.solos, None
@@ -378,7 +378,7 @@ class SoloOperations:
         if follower is not None:
             self._enqueue(chain, follower)
 
-    def _enqueue(self, chain: Chain, operation: Operation) -> None:
+    def _enqueue(self, chain: KeyState, operation: Operation) -> None:
         """As if it came just now."""
         if operation.origin:
             self._holder.take(chain, operation.exposed, _job(operation))
@@ -388,7 +388,7 @@ class SoloOperations:
         if not chain.touched:
             self._turn.touch(chain)
 
-    def _hand_over_prepare(self, solos: SoloPrepares, record: Record, chain: Chain) -> None:
+    def _hand_over_prepare(self, solos: SoloPrepares, record: Record, chain: KeyState) -> None:
         index, _, chain.known_register = solos.rows[record.key]
         chain.phase = PREPARING
         chain.ballot = solos.ballots[index]
@@ -402,11 +402,11 @@ class SoloOperations:
 
     def tick(self) -> None:
         """Have chains for what is overdue, which see to the rest."""
-        now, is_alone = self._context.now, self._context.is_alone
+        now, has_lost_quorum = self._context.now, self._context.has_lost_quorum
         self.relays.tick()
         for batch in self._on_their_way.values():
             asking = batch.solo_prepares
-            if asking is not None and (asking.wake <= now or asking.deadline <= now or is_alone):
+            if asking is not None and (asking.wake <= now or asking.deadline <= now or has_lost_quorum):
                 self.give_up_prepares(batch)
             solos = batch.solo_steps
             if solos is None or solos.deadline > now:
@@ -444,7 +444,7 @@ def _job(operation: Operation) -> RelayJob:
     return RelayJob(operation.origin, operation.reply, [operation])
 
 
-def _hand_over_step(solos: SoloSteps, record: Record, chain: Chain) -> None:
+def _hand_over_step(solos: SoloSteps, record: Record, chain: KeyState) -> None:
     operation, version, chain.base_register, result = solos.rows[record]
     chain.phase = HOLDING
     chain.own_first = solos.own_first
@@ -462,7 +462,7 @@ def _hand_over_step(solos: SoloSteps, record: Record, chain: Chain) -> None:
 
 
 def _evaluate(
-    chain: Chain, version: int, base: bytes, operation: Operation, context: Context
+    chain: KeyState, version: int, base: bytes, operation: Operation, context: Context
 ) -> tuple[int, bytes, Result]:
     """Have a chain that stands at that version and ends with this operation; its version and its register then, and the
     operation's result."""

@@ -39,13 +39,13 @@ class Flight:
 
     def __init__(
         self,
-        chain: "Chain",
+        chain: "KeyState",
         version: int,
         register: bytes,
         answers: list[tuple[Operation, Result]],
         jobs: list[RelayJob],
     ) -> None:
-        self.chain: Chain | None = chain
+        self.chain: KeyState | None = chain
         """None once the step is chosen, or the chain was lost."""
         self.key = chain.key
         self.version = version
@@ -54,7 +54,7 @@ class Flight:
         self.jobs = jobs
 
 
-class Chain:
+class KeyState:
     """One key in the hands of this proposer, from its first operation until nothing is in flight any more.
 
     Operations are in one of three places: `flights` (in an Accept that is not chosen yet), `unresolved` (exposed, in
@@ -152,7 +152,7 @@ class Chain:
         return flights
 
 
-def lapse(chain: Chain, wall_ms: int) -> None:
+def lapse(chain: KeyState, wall_ms: int) -> None:
     """Let the tail's value cease to exist if its time has passed: a change like any other, at a step of its own.
 
     It is judged on the tail and nowhere else. A tombstone for what some reader saw could fall on a later write (B8).
@@ -167,7 +167,7 @@ def lapse(chain: Chain, wall_ms: int) -> None:
         tail.expires_at = 0
 
 
-def enter(chain: Chain, origin: int, operation: Operation, value_bytes_max: int, wall_ms: int) -> Result:
+def enter(chain: KeyState, origin: int, operation: Operation, value_bytes_max: int, wall_ms: int) -> Result:
     """Evaluate one operation on the chain's tail, recording it in the lineage at a step of its own.
 
     Every operation that is recorded gets its own step, also when it changes nothing; so `modified` equals the

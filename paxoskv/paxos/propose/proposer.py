@@ -10,16 +10,16 @@ from typing import Any, Final
 
 from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import errors, operations
-from paxoskv.core.context import ALONE
+from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.forward.outbox import RelayMail
-from paxoskv.paxos.forward.receiver import Holder
-from paxoskv.paxos.forward.result_cache import Witness, evaluated
-from paxoskv.paxos.forward.sender import Relaying
+from paxoskv.paxos.forward.outbox import ForwardOutbox
+from paxoskv.paxos.forward.receiver import ForwardReceiver
+from paxoskv.paxos.forward.result_cache import ResultCache, evaluated
+from paxoskv.paxos.forward.sender import ForwardSender
 from paxoskv.paxos.messages import (
     Accepted,
     Missed,
@@ -53,8 +53,8 @@ from paxoskv.paxos.propose.key_state import (
     PREPARING,
     RELAYING,
     UNKNOWN,
-    Chain,
     Flight,
+    KeyState,
     RelayJob,
     enter,
     lapse,
@@ -89,18 +89,18 @@ class Proposer:
         self._behind = behind
         self.voting = True
         """False while the own acceptor takes nothing, because its disk hangs."""
-        self.chains: dict[bytes, Chain] = {}
-        self.touched: list[Chain] = []
-        self._postponed: list[Chain] = []
+        self.chains: dict[bytes, KeyState] = {}
+        self.touched: list[KeyState] = []
+        self._postponed: list[KeyState] = []
         """Touched in this turn, and left to the next."""
         self.outboxes: dict[tuple[ReplicaSet, int], Outbox] = {}
         self._outbox_used: Outbox | None = None
         """The one that the last chain went into; the next one mostly does, too."""
         self._batches: dict[int, Batch] = {}
-        self.mail = RelayMail(context)
-        self.relaying = Relaying(context, self.mail, self, read)
-        self._holder = Holder(records, self.mail, self)
-        self.witness = Witness(context, self.chains)
+        self.mail = ForwardOutbox(context)
+        self.relaying = ForwardSender(context, self.mail, self, read)
+        self._holder = ForwardReceiver(records, self.mail, self)
+        self.witness = ResultCache(context, self.chains)
         self.initial = InitialBallots(context)
         self._full_at = float("-inf")
         """When promises were last waited for on as many large records as may be."""
@@ -286,10 +286,10 @@ class Proposer:
 
     # The life of a chain.
 
-    def open(self, key: bytes, record: Record | None) -> Chain:
+    def open(self, key: bytes, record: Record | None) -> KeyState:
         """Begin a chain, which goes on from the record if that is held, and takes the solo operation on its key."""
         group = self._context.placement.replicas(key)
-        chain = Chain(key, group, record)
+        chain = KeyState(key, group, record)
         self.chains[key] = chain
         if record is not None:
             record.busy = True
@@ -304,19 +304,19 @@ class Proposer:
                 self.solos.hand_over(record, chain)
         return chain
 
-    def touch(self, chain: Chain) -> None:
+    def touch(self, chain: KeyState) -> None:
         """Look at it at the end of the turn."""
         chain.touched = True
         self.touched.append(chain)
 
-    def go_on(self, chain: Chain) -> None:
+    def go_on(self, chain: KeyState) -> None:
         """Nothing is in flight: propose what waits, or close the chain."""
         if chain.is_quiet():
             self.close(chain)
         elif not chain.touched:
             self.touch(chain)
 
-    def close(self, chain: Chain) -> None:
+    def close(self, chain: KeyState) -> None:
         """Nothing is in flight any more. Remember that the key is held if the own record can stand for the chain."""
         del self.chains[chain.key]
         record = chain.record
@@ -331,7 +331,7 @@ class Proposer:
                 return
         self._abandon(chain)
 
-    def _abandon(self, chain: Chain) -> None:
+    def _abandon(self, chain: KeyState) -> None:
         """The chain's ballot is given up; see that no later chain uses it again."""
         round_ = ballots.round_of(chain.ballot)
         chain.round_seen = max(chain.round_seen, round_)
@@ -343,7 +343,7 @@ class Proposer:
         """`advance` has something to do."""
         return bool(self.touched or self.solos.arrived or self.solos.promised or self.outboxes)
 
-    def end_turn(self) -> None:
+    def end_iteration(self) -> None:
         """What follows is the next turn."""
         self._context.turn_bytes = 0
         if self._postponed:
@@ -372,7 +372,7 @@ class Proposer:
                     self._want(chain)
             self._flush()
 
-    def _want(self, chain: Chain) -> None:
+    def _want(self, chain: KeyState) -> None:
         """An idle chain with operations: relay them where that was right a moment ago, else take the key."""
         if chain.is_quiet():
             self.close(chain)
@@ -384,12 +384,12 @@ class Proposer:
         else:
             self._prepare(chain)
 
-    def _may_begin(self, chain: Chain) -> bool:
+    def _may_begin(self, chain: KeyState) -> bool:
         if not self.voting or chain.identity_wanted or chain.ballot or chain.round_seen or chain.record is None:
             return False
         return self.initial.is_own(chain.record) and self.initial.may_begin(chain.group)
 
-    def _begin(self, chain: Chain) -> None:
+    def _begin(self, chain: KeyState) -> None:
         """Hold the key at its initial ballot."""
         self.counters["initial_ballots"] += 1
         chain.phase = HOLDING
@@ -457,14 +457,14 @@ class Proposer:
         self._outbox_used = outbox
         return outbox
 
-    def _outbox_of(self, chain: Chain) -> Outbox:
+    def _outbox_of(self, chain: KeyState) -> Outbox:
         kind = OWN_FIRST if chain.own_first else UNREAD if chain.record is None else AT_ONCE
         used = self._outbox_used
         if used is not None and used.group is chain.group and used.kind == kind and used.bytes <= BATCH_BYTES_MAX:
             return used
         return self.outbox(chain.group, kind)
 
-    def _prepare(self, chain: Chain) -> None:
+    def _prepare(self, chain: KeyState) -> None:
         context = self._context
         if chain.record is None and (record := self._records.resident.get(chain.key)) is not None:
             # The own disk was too slow for the first attempt.
@@ -515,14 +515,14 @@ class Proposer:
         round_ = ballot >> ballots.NODE_BITS
         return round_ if round_ > self._round_min else self._round_min
 
-    def _ask_again(self, chain: Chain) -> None:
+    def _ask_again(self, chain: KeyState) -> None:
         """The same Prepare once more. Whoever has never heard of it promises now; whoever has says so once its promise
         is on disk. A higher ballot would forbid what the first one may still get, and disks can be slow for long."""
         self.counters["prepare_retries"] += 1
         # With nothing known: the own record may be another by now than the one that promises are held against.
         self._ask_for_promises(chain, 0, len(chain.key) + ROW_BYTES)
 
-    def _ask_for_promises(self, chain: Chain, known: int, size: int) -> None:
+    def _ask_for_promises(self, chain: KeyState, known: int, size: int) -> None:
         context = self._context
         chain.wake = context.now + context.patience(context.timing.resend_s, chain.attempt)
         chain.attempt += 1
@@ -536,13 +536,13 @@ class Proposer:
         waiting = [batch.bytes for batch in self._batches.values() if batch.bytes > LARGE_BYTES and batch.is_preparing]
         return self._context.turn_bytes + sum(waiting)
 
-    def _renew(self, chain: Chain) -> None:
+    def _renew(self, chain: KeyState) -> None:
         """Take a higher round. A lost promise cannot be asked for again, and a ballot's steps can run out."""
         self._abandon(chain)
         self._prepare(chain)
         self._holder.give_back(chain, chain.ballot)
 
-    def hold(self, chain: Chain) -> None:
+    def hold(self, chain: KeyState) -> None:
         """A quorum has promised: the base is what it has accepted highest; promises that come later do not count."""
         if not chain.base_version and ballots.ballot_of(chain.floor) >= chain.ballot:
             # Acceptors with a record have promised what their floor forbids. But the floor is the horizon of what
@@ -559,7 +559,7 @@ class Proposer:
         if not chain.touched:
             self.touch(chain)
 
-    def _fold(self, chain: Chain) -> None:
+    def _fold(self, chain: KeyState) -> None:
         """Put everything that waits through the tail, in order, and propose the last of it as one Accept."""
         record = chain.record
         if chain.is_quiet():
@@ -591,7 +591,7 @@ class Proposer:
             chain.step += 1
         self._propose(chain, registers.encode(tail), answers, jobs)
 
-    def _takes_a_fold(self, chain: Chain) -> bool:
+    def _takes_a_fold(self, chain: KeyState) -> bool:
         """Whether the ballot may have another batch now. If not, one on its way, or a new ballot, goes on with it."""
         if chain.own_first and chain.flights:
             # A second batch would wait for a commit of its own, and be given up on its own.
@@ -611,7 +611,7 @@ class Proposer:
         return True
 
     def _evaluate(
-        self, chain: Chain, tail: registers.Register, jobs: list[RelayJob]
+        self, chain: KeyState, tail: registers.Register, jobs: list[RelayJob]
     ) -> tuple[list[tuple[Operation, Result]], list[Operation]]:
         """Put what was relayed, what is in doubt and what waits through the tail; the own operations with what came of
         each, and the gets among them."""
@@ -647,7 +647,7 @@ class Proposer:
         return answers, gets
 
     def _records_nothing(
-        self, chain: Chain, answers: list[tuple[Operation, Result]], jobs: list[RelayJob], gets: list[Operation]
+        self, chain: KeyState, answers: list[tuple[Operation, Result]], jobs: list[RelayJob], gets: list[Operation]
     ) -> bool:
         """See to a fold that left the register as it was; False if that takes a step all the same.
 
@@ -669,7 +669,7 @@ class Proposer:
         return True
 
     def _propose(
-        self, chain: Chain, register: bytes, answers: list[tuple[Operation, Result]], jobs: list[RelayJob]
+        self, chain: KeyState, register: bytes, answers: list[tuple[Operation, Result]], jobs: list[RelayJob]
     ) -> None:
         """Put the chain's next Accept into the turn's batch."""
         chain.identity_wanted = False
@@ -716,7 +716,7 @@ class Proposer:
             if self.voting and context.node in outbox.group.nodes:
                 self._vote(message)
 
-    def _chosen(self, chain: Chain, flight: Flight) -> None:
+    def _chosen(self, chain: KeyState, flight: Flight) -> None:
         """A quorum has accepted the flight's step, and with it every earlier step of the chain."""
         flights = chain.flights
         while flights:
@@ -773,14 +773,14 @@ class Proposer:
                 # It had promised this very ballot before, and that promise was lost.
                 self._renew(chain)
 
-    def _preempted(self, chain: Chain, promised: int, by_floor: bool) -> None:
+    def _preempted(self, chain: KeyState, promised: int, by_floor: bool) -> None:
         """The key is another's."""
         self.counters["preemptions"] += 1
         if by_floor:
             self._context.note_floor(promised)
         self._lose(chain, promised, by_floor)
 
-    def _lose(self, chain: Chain, promised: int, by_floor: bool) -> None:
+    def _lose(self, chain: KeyState, promised: int, by_floor: bool) -> None:
         """The ballot is not held any more. What was in unchosen steps is in doubt: relay it, or take the key back."""
         self._abandon(chain)
         chain.round_seen = max(chain.round_seen, ballots.round_of(promised))
@@ -808,7 +808,7 @@ class Proposer:
         else:
             self.back_off(chain)
 
-    def back_off(self, chain: Chain) -> None:
+    def back_off(self, chain: KeyState) -> None:
         """Take the key, after a jittered pause that grows with every attempt, so that no two nodes duel for ever."""
         if chain.is_quiet():
             self.close(chain)
@@ -829,10 +829,10 @@ class Proposer:
     def tick(self) -> None:
         """Look for what has waited too long."""
         now = self._context.now
-        is_alone = self._context.is_alone
+        has_lost_quorum = self._context.has_lost_quorum
         self.solos.tick()
         for chain in list(self.chains.values()):
-            if chain.deadline <= now or (is_alone and chain.waiting):
+            if chain.deadline <= now or (has_lost_quorum and chain.waiting):
                 self._expire(chain)
             if chain.phase in (HOLDING, IDLE):
                 continue  # Nearly all, under load.
@@ -848,11 +848,11 @@ class Proposer:
         self.relaying.tick()
         self._resend()
 
-    def _expire(self, chain: Chain) -> None:
+    def _expire(self, chain: KeyState) -> None:
         """Answer what is past its deadline: definite if it was never exposed, unknown otherwise. And what need not wait
         for that, since another node can take it."""
         now = self._context.now
-        is_alone = self._context.is_alone
+        has_lost_quorum = self._context.has_lost_quorum
         earliest = float("inf")
         live = False
         for flight in chain.flights:
@@ -860,8 +860,8 @@ class Proposer:
         for operation in chain.own_operations():
             if operation.done:
                 continue
-            if is_alone and not operation.number:
-                self._context.answer(operation, ALONE)
+            if has_lost_quorum and not operation.number:
+                self._context.answer(operation, NO_QUORUM)
                 continue
             if operation.deadline > now:
                 earliest = min(earliest, operation.deadline)

@@ -17,7 +17,7 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import cut
 from paxoskv.paxos.messages import Fetch, Fetches, Reads, Refusal, Registers, Versions
-from paxoskv.paxos.read.write_back import Directed
+from paxoskv.paxos.read.write_back import WriteBack
 
 # After so many reads of one key whose unfinished write could not be finished, the key is taken instead.
 _ATTEMPTS_MAX = 3
@@ -151,7 +151,7 @@ class Reader:
         self,
         context: Context,
         acceptor: Acceptor,
-        directed: Directed,
+        directed: WriteBack,
         settle: Callable[[Operation], None],
         load: Callable[[Sequence[bytes]], None],
     ) -> None:

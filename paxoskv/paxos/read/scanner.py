@@ -12,7 +12,7 @@ from typing import Any
 from paxoskv.core import errors
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import FEW_KEYS, Assembly, LocalPages, ScanOperation
+from paxoskv.core.scan import FEW_KEYS, LocalPages, PageBuilder, ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
@@ -200,7 +200,7 @@ class Scanner:
                 self.counters["scan_reads"] += 1
             found.append((key, known))
         self.counters["scan_keys"] += len(found)
-        Assembly(operation, found, following, context.capacity.page_bytes, self._get, context.answer).advance()
+        PageBuilder(operation, found, following, context.capacity.page_bytes, self._get, context.answer).advance()
 
     def tick(self) -> None:
         """Ask again who did not answer, and give up what is past its deadline."""

@@ -31,7 +31,7 @@ class _Queue:
         self.bytes = 0
 
 
-class Directed:
+class WriteBack:
     """This turn's Accepts by replica, and those that wait for an answer."""
 
     def __init__(self, context: Context, vote: Callable[[Proposals], None]) -> None:

@@ -4,11 +4,11 @@ import os
 import sys
 from pathlib import Path
 
-if (name := os.environ.get("PAXOSKV_TEST_CANARY")) and "serve" in sys.argv:
+if (name := os.environ.get("PAXOSKV_TEST_MUTANT")) and "serve" in sys.argv:
     sys.path.append(str(Path(__file__).parents[2]))
-    from harness.canaries import PAXOS, Canary, planted
+    from harness.mutants import PAXOS, Mutant, planted
 
-    LOCAL_READ = Canary(
+    LOCAL_READ = Mutant(
         "read answered from the local copy",
         "section 4",
         "paxoskv.paxos.read.reader:Reader._answered",
@@ -16,5 +16,5 @@ if (name := os.environ.get("PAXOSKV_TEST_CANARY")) and "serve" in sys.argv:
         "quorum = 1",
     )
     # Held for as long as the process lives: a generator that nobody holds ends, and mends the engine again.
-    BROKEN = planted(next(canary for canary in (*PAXOS, LOCAL_READ) if canary.name == name))
+    BROKEN = planted(next(mutant for mutant in (*PAXOS, LOCAL_READ) if mutant.name == name))
     BROKEN.__enter__()

@@ -1,6 +1,6 @@
-"""Log engines broken on purpose, as `harness.canaries` has leaderless ones. Sections are the dissertation's."""
+"""Log engines broken on purpose, as `harness.mutants` has leaderless ones. Sections are the dissertation's."""
 
-from harness.canaries import SCANS_OF_BOTH, Canary
+from harness.mutants import SCANS_OF_BOTH, Mutant
 
 _ELECTION = "paxoskv.raft.election:Election."
 _ENGINE = "paxoskv.raft.engine:RaftEngine."
@@ -14,14 +14,14 @@ _SENDER = "paxoskv.raft.snapshot:Sender."
 
 RAFT = (
     # Who may vote.
-    Canary(
+    Mutant(
         "a joining node votes",
         "4.1",
         _ELECTION + "on_vote_request",
         "if self.joining:",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "a joining node votes as soon as it runs",
         "4.1",
         _ENGINE + "caught_up",
@@ -29,70 +29,70 @@ RAFT = (
         "True or 0 < election.term",
     ),
     # Votes and terms.
-    Canary(
+    Mutant(
         "vote not persisted",
         "3.8",
         _ELECTION + "take_state",
         "return HardState(self.term, self.vote)",
         "return HardState(self.term, 0)",
     ),
-    Canary(
+    Mutant(
         "term not persisted",
         "3.8",
         _ELECTION + "take_state",
         "return HardState(self.term, self.vote)",
         "return None",
     ),
-    Canary(
+    Mutant(
         "vote given before its commit",
         "3.8",
         _ELECTION + "on_vote_request",
         "if self.is_durable:",
         "if True:",
     ),
-    Canary(
+    Mutant(
         "own vote counted before its commit",
         "3.8",
         _ELECTION + "_campaign",
         "self._ask(self.term, is_trial=False, by_transfer=by_transfer)",
         "self._ask(self.term, is_trial=False, by_transfer=by_transfer)\n    self._count(self._context.node)",
     ),
-    Canary(
+    Mutant(
         "two votes in a term",
         "3.4",
         _ELECTION + "on_vote_request",
         "self.vote in (0, sender)",
         "True",
     ),
-    Canary(
+    Mutant(
         "votes of past terms counted",
         "3.4",
         _ELECTION + "on_vote",
         "message.granted and self.role == CANDIDATE and message.term == self.term",
         "message.granted and self.role == CANDIDATE",
     ),
-    Canary(
+    Mutant(
         "election restriction left out",
         "3.6.1",
         _ELECTION + "on_vote_request",
         "(message.last_term, message.last_index) >= (log.last_term, log.last_index)",
         "True",
     ),
-    Canary(
+    Mutant(
         "the longer log wins, whatever its terms",
         "3.6.1",
         _ELECTION + "on_vote_request",
         "(message.last_term, message.last_index) >= (log.last_term, log.last_index)",
         "message.last_index >= log.last_index",
     ),
-    Canary(
+    Mutant(
         "pre-vote ignored",
         "9.6",
         _ELECTION + "_stand",
         "if self._context.quorum == 1:",
         "if True:",
     ),
-    Canary(
+    Mutant(
         "a deposed leader goes on",
         "3.3",
         _ELECTION + "on_vote_request",
@@ -100,56 +100,56 @@ RAFT = (
         "self.term, self.vote, self._changed = message.term, 0, True",
     ),
     # Replication and commitment.
-    Canary(
+    Mutant(
         "entry acknowledged before its commit",
         "10.2.1",
         _FOLLOWER + "follow",
         "min(self._journal.durable_index, self._verified)",
         "self._verified",
     ),
-    Canary(
+    Mutant(
         "leader counts itself before its commit",
         "10.2.1",
         _ENGINE + "take_effects",
         "leader.durable = self.journal.durable_index",
         "leader.durable = self.log.last_index",
     ),
-    Canary(
+    Mutant(
         "answered before a majority has the entry",
         "3.5",
         _LEADER + "commit",
         "matches[self._context.quorum - 1]",
         "matches[0]",
     ),
-    Canary(
+    Mutant(
         "truncation of a committed entry",
         "3.5",
         _LOG + "merge",
         "    return 0\n",
         "    if entries:\n        del self._entries[previous_index + len(entries) - self.base_index :]\n    return 0\n",
     ),
-    Canary(
+    Mutant(
         "the entry before is not compared",
         "3.5",
         _LOG + "fits",
         "return self.term_at(previous_index) == previous_term",
         "return previous_index <= self.last_index",
     ),
-    Canary(
+    Mutant(
         "commits what was not verified",
         "3.5",
         _FOLLOWER + "_commit",
         "min(committed, self._verified)",
         "min(committed, self._log.last_index)",
     ),
-    Canary(
+    Mutant(
         "acknowledges in a later term what an earlier leader sent",
         "3.5",
         _FOLLOWER + "leader_changed",
         "self._verified = self._leader_committed",
         "self._leader_committed",
     ),
-    Canary(
+    Mutant(
         "conflicting entries stay",
         "3.5",
         _LOG + "merge",
@@ -157,28 +157,28 @@ RAFT = (
         "if term is not None:",
     ),
     # At most once.
-    Canary(
+    Mutant(
         "forwarded twice, applied twice",
         "6.3",
         _LEADER + "on_forward",
         "if batch.number == number:",
         "if batch.number < number:\n            self._incoming.append(batch)\n        if batch.number == number:",
     ),
-    Canary(
+    Mutant(
         "a gap in the batches",
         "6.3",
         _LEADER + "on_forward",
         "if batch.number == number:",
         "if batch.number >= number > 0:",
     ),
-    Canary(
+    Mutant(
         "snapshot that loses the dedup table",
         "5.2, 6.3",
         _MACHINE + "base",
         "tuple(sessions)",
         "()",
     ),
-    Canary(
+    Mutant(
         "failure claimed for what may have been appended",
         "6.3",
         _ORIGIN + "leader_changed",
@@ -189,21 +189,21 @@ RAFT = (
         "            self._context.answer(operation, _UNAVAILABLE)",
     ),
     # Reads.
-    Canary(
+    Mutant(
         "stale leader answers reads",
         "6.4",
         _LEADER + "_is_confirmed",
         "return heard >= self._context.quorum",
         "return True",
     ),
-    Canary(
+    Mutant(
         "reads before the term's first entry is committed",
         "6.4",
         _LEADER + "read",
         "if committed < self.first:",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "reads before the index is applied",
         "6.4",
         _ORIGIN + "on_read_index",
@@ -211,35 +211,35 @@ RAFT = (
         "self._ready.append((min(index, self._machine.applied), request.operations))",
     ),
     # Recovery, checkpoints, snapshots.
-    Canary(
+    Mutant(
         "journal replay that skips the last frame",
         "3.8",
         "paxoskv.sim.replica:Replica.start",
         "for row in [(), *rows]:",
         "for row in [(), *rows[:-1]]:",
     ),
-    Canary(
+    Mutant(
         "entries applied again to newer records",
         "5",
         "paxoskv.raft.machine:StateMachine._evaluate",
         "if record.version >= version:",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "a checkpoint forgets the entries after it",
         "5",
         _ENGINE + "begin_checkpoint",
         "self.election.term, self.election.vote, tail",
         "self.election.term, self.election.vote, []",
     ),
-    Canary(
+    Mutant(
         "a checkpoint forgets the vote",
         "5",
         _ENGINE + "begin_checkpoint",
         "self.election.term, self.election.vote, tail",
         "0, 0, tail",
     ),
-    Canary(
+    Mutant(
         "a snapshot of storage alone",
         "5",
         _SENDER + "_next_chunk",
@@ -247,7 +247,7 @@ RAFT = (
         "if False:",
     ),
     # Tombstones.
-    Canary(
+    Mutant(
         "tombstones go without regard to the others",
         "T1",
         _PURGE + "tick",
@@ -255,21 +255,21 @@ RAFT = (
         "self.base",
     ),
     # Liveness.
-    Canary(
+    Mutant(
         "a vote that waits for its commit is never sent",
         "liveness",
         _ELECTION + "committed",
         "self._context.send(peer, vote)",
         "pass",
     ),
-    Canary(
+    Mutant(
         "reads that were on their way to a lost leader are forgotten",
         "liveness",
         _ORIGIN + "leader_changed",
         "self._reads += request.operations",
         "pass",
     ),
-    Canary(
+    Mutant(
         "a scan does not ask who leads",
         "6.4",
         _ENGINE + "scan",
@@ -277,7 +277,7 @@ RAFT = (
         "self.context.advance(now)\n    self.context.in_flight += 1\n    self.scanner.take(operation)",
     ),
     *SCANS_OF_BOTH,
-    Canary(
+    Mutant(
         "an old answer of storage takes the place of what a snapshot has brought",
         "M1",
         "paxoskv.raft.loads:Loads.overtake",
@@ -289,56 +289,56 @@ RAFT = (
 # Universes come to them too seldom: not within several hundred seeds. Of the first a transcript takes notice, of the
 # second schedules that keep messages back as long as they like (tests/raft), of those about tombstones `test_purge`.
 RAFT_RARE = (
-    Canary(
+    Mutant(
         "commit of an earlier term's entry by counting",
         "3.6.2, figure 3.7",
         _LEADER + "commit",
         "or log.term_at(index) != self.term",
         "",
     ),
-    Canary(
+    Mutant(
         "an answer to an earlier round confirms a read",
         "6.4",
         _LEADER + "_is_confirmed",
         "follower.round >= round_",
         "follower.round >= round_ - 1",
     ),
-    Canary(
+    Mutant(
         "a snapshot since an index that was not reached",
         "5",
         _FOLLOWER + "on_install",
         "if machine.applied < message.since:",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "tombstones go as soon as all have applied them",
         "T1",
         _PURGE + "tell",
         "Checkpointed(term, self.base)",
         "Checkpointed(term, self._machine.applied)",
     ),
-    Canary(
+    Mutant(
         "tombstones go before the own base is past them",
         "T1",
         _PURGE + "tick",
         "min([self.base, *self._bases.values()])",
         "min([self._machine.applied, *self._bases.values()])",
     ),
-    Canary(
+    Mutant(
         "a base counts before it is stored",
         "T1",
         _ENGINE + "begin_checkpoint",
         "self._base_index = base.index",
         "self.purge.base = self._base_index = base.index",
     ),
-    Canary(
+    Mutant(
         "a page of storage is believed after its keys have changed",
         "T1",
         _PURGE + "_purge",
         "records.resident.get(key)",
         "records.admit(key, (1 << 20).to_bytes(8, 'big') + bytes(1))",
     ),
-    Canary(
+    Mutant(
         "parts of a snapshot that the base is past are taken again",
         "T1",
         _ENGINE + "_replay",

@@ -1,6 +1,6 @@
 """Engines broken on purpose: what cannot catch them proves nothing.
 
-A canary replaces a piece of source text in one function, for as long as its context lasts. When the text is not there
+A mutant replaces a piece of source text in one function, for as long as its context lasts. When the text is not there
 any more, planting it fails loudly, so that a change of the engine cannot disarm it in silence.
 """
 
@@ -14,7 +14,7 @@ from typing import Any
 
 
 @dataclass(frozen=True, slots=True)
-class Canary:
+class Mutant:
     """`where` is "module:function" or "module:Class.method"; `old` becomes `new` in its source."""
 
     name: str
@@ -31,9 +31,9 @@ class Canary:
 
 
 @contextmanager
-def planted(canary: Canary) -> Iterator[None]:
+def planted(mutant: Mutant) -> Iterator[None]:
     """The engine is broken inside."""
-    module_name, _, path = canary.where.partition(":")
+    module_name, _, path = mutant.where.partition(":")
     module = importlib.import_module(module_name)
     owner: Any = module
     *parents, name = path.split(".")
@@ -42,11 +42,11 @@ def planted(canary: Canary) -> Iterator[None]:
     original = inspect.getattr_static(owner, name)
     function = original.fget if isinstance(original, property) else original
     source = textwrap.dedent(inspect.getsource(function)).replace("@property\n", "")
-    assert source.count(canary.old) >= 1, f"{canary.name}: {canary.where} has no {canary.old!r} any more"
+    assert source.count(mutant.old) >= 1, f"{mutant.name}: {mutant.where} has no {mutant.old!r} any more"
     names = dict(module.__dict__)
-    exec(compile(source.replace(canary.old, canary.new), f"<canary {canary.name}>", "exec"), names)
+    exec(compile(source.replace(mutant.old, mutant.new), f"<mutant {mutant.name}>", "exec"), names)
     broken = property(names[name]) if isinstance(original, property) else names[name]
-    owners = [owner, *[importlib.import_module(other) for other in canary.also]]
+    owners = [owner, *[importlib.import_module(other) for other in mutant.also]]
     for each in owners:
         setattr(each, name, broken)
     try:
@@ -59,117 +59,117 @@ def planted(canary: Canary) -> Iterator[None]:
 _ACCEPTOR = "paxoskv.paxos.acceptor:Acceptor."
 _ENGINE = "paxoskv.paxos.engine:PaxosEngine."
 _PROPOSER = "paxoskv.paxos.propose.proposer:Proposer."
-_RELAYING = "paxoskv.paxos.forward.sender:Relaying."
+_RELAYING = "paxoskv.paxos.forward.sender:ForwardSender."
 _INITIAL = "paxoskv.paxos.propose.initial_ballots:InitialBallots."
 _READER = "paxoskv.paxos.read.reader:Reader."
 _CHAIN = "paxoskv.paxos.propose.key_state:"
 _SOLOS = "paxoskv.paxos.propose.fast_path:SoloOperations."
-_FORGETTING = "paxoskv.paxos.maintain.tombstone_gc:Forgetting."
+_FORGETTING = "paxoskv.paxos.maintain.tombstone_gc:TombstoneCollector."
 _SCANNER = "paxoskv.paxos.read.scanner:Scanner."
 _PAGES = "paxoskv.core.scan:LocalPages."
 
 # What both engines' scans are made of.
 SCANS_OF_BOTH = (
-    Canary(
+    Mutant(
         "a scan is blind for what storage does not have",
         "section 4",
         _PAGES + "_begin",
         "records.order = KeyOrder(records.unsaved())",
         "records.order = KeyOrder(())",
     ),
-    Canary(
+    Mutant(
         "a scan is blind for what is new since it began",
         "section 4",
         "paxoskv.core.scan:KeyOrder.add",
         "self._fresh.append(key)",
         "pass",
     ),
-    Canary(
+    Mutant(
         "a scan takes from storage what has changed since it asked",
         "section 4",
         _PAGES + "advance",
         "blobs.pop(key, None)",
         "pass",
     ),
-    Canary(
+    Mutant(
         "a page that was never answered is waited for",
         "liveness",
-        "paxoskv.core.scan:Assembly._answered",
+        "paxoskv.core.scan:PageBuilder._answered",
         "self._answer(self._operation, Result(result.status, result.value, 0))",
         "pass",
     ),
 )
 
 PAXOS = (
-    Canary(
+    Mutant(
         "quorum of one",
         "section 1",
-        "paxoskv.cluster.placement:EveryNode.__init__",
+        "paxoskv.cluster.placement:FullReplication.__init__",
         "len(nodes) // 2 + 1",
         "1",
     ),
-    Canary(
+    Mutant(
         "promise not persisted",
         "A1",
         _ENGINE + "_replay_next",
         "acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)",
         "pass",
     ),
-    Canary(
+    Mutant(
         "acceptance acknowledged before its commit",
         "D1",
         _ENGINE + "_apply",
         "if wait <= acceptor.durable:",
         "if wait <= acceptor.durable or not message.prepare_keys:",
     ),
-    Canary(
+    Mutant(
         "everything revealed before its commit", "D1", _ENGINE + "_apply", "if wait <= acceptor.durable:", "if True:"
     ),
-    Canary(
+    Mutant(
         "own vote counted before its commit",
         "B10",
         _ENGINE + "_apply",
         "if wait <= acceptor.durable:",
         "if wait <= acceptor.durable or sender == self.node:",
     ),
-    Canary(
+    Mutant(
         "duplicate acknowledged before the commit of the first",
         "B10",
         _ACCEPTOR + "accept",
         "if record.sequence > wait:",
         "if False:",
     ),
-    Canary("reads see what is not on disk", "D1", _ACCEPTOR + "read", "if state is None:", "if True:"),
-    Canary("promise check skipped on accept", "A1", _ACCEPTOR + "accept", "if ballot < record.promised:", "if False:"),
-    Canary(
+    Mutant("reads see what is not on disk", "D1", _ACCEPTOR + "read", "if state is None:", "if True:"),
+    Mutant("promise check skipped on accept", "A1", _ACCEPTOR + "accept", "if ballot < record.promised:", "if False:"),
+    Mutant(
         "equal ballot promised",
         "B9",
         _ACCEPTOR + "prepare",
         "if ballot <= record.promised:",
         "if ballot < record.promised:",
     ),
-    Canary(
+    Mutant(
         "accepted value ignored",
         "section 3",
         _PROPOSER + "on_promised",
         "if accepted > chain.base_version:",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "first accepted value instead of the highest",
         "section 3",
         _PROPOSER + "on_promised",
         "if accepted > chain.base_version:",
         "if accepted and not chain.base_version:",
     ),
-    Canary(
+    Mutant(
         "read without finishing the write it saw",
         "section 4",
         _READER + "proceed",
         "if key_read.holders.bit_count() >= group.quorum:",
         "if True:",
     ),
-    Canary(
+    Mutant(
         "read answered from the holder's memory",
         "section 4",
         "paxoskv.paxos.admission.intake:Intake.submit",
@@ -180,42 +180,42 @@ PAXOS = (
         "                self._context.answer(operation, Result(0, *user_view(record.register)))\n"
         "            elif record is not None and not record.busy:",
     ),
-    Canary(
+    Mutant(
         "a solo operation keeps a key that is another's by now",
         "section 3",
         _SOLOS + "chosen",
         "record.held = record.accepted == version and record.promised == version >> ballots.STEP_BITS",
         "record.held = True",
     ),
-    Canary(
+    Mutant(
         "no lineage for puts that are relayed without a chain",
         "section 5",
         "paxoskv.paxos.register:successor",
         "if last >= number:\n        return None\n    return whole",
         "return whole",
     ),
-    Canary(
+    Mutant(
         "a relay that has waited goes on from a key that is held no more",
         "section 3",
         _SOLOS + "chosen",
         "if operation.origin:",
         "record.held = record.held or record.solo is not None\n        if operation.origin:",
     ),
-    Canary(
+    Mutant(
         "journal replay that skips the last frame",
         "A1",
         _ENGINE + "recover",
         "while self._replayed < len(journal):",
         "while self._replayed < len(journal) - 1:",
     ),
-    Canary(
+    Mutant(
         "failed condition answered without a quorum",
         "B2",
         _SOLOS + "_step",
         "record.solos = solos",
         "record.solos = solos\n        if result.status:\n            context.answer(operation, result)",
     ),
-    Canary(
+    Mutant(
         "failed condition leaves no trace",
         "B2",
         _CHAIN + "enter",
@@ -226,7 +226,7 @@ PAXOS = (
         "    if evaluation.effect:",
         also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
     ),
-    Canary(
+    Mutant(
         "no lineage",
         "section 5",
         _CHAIN + "enter",
@@ -234,7 +234,7 @@ PAXOS = (
         "if False:",
         also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
     ),
-    Canary(
+    Mutant(
         "no lineage for relayed operations",
         "section 5",
         _CHAIN + "enter",
@@ -242,7 +242,7 @@ PAXOS = (
         "if last is not None and number <= last[0] and origin == ballots.node_of(chain.ballot):",
         also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
     ),
-    Canary(
+    Mutant(
         "no lineage in a takeover",
         "section 5",
         _CHAIN + "enter",
@@ -250,14 +250,14 @@ PAXOS = (
         "if last is not None and number <= last[0] and origin != ballots.node_of(chain.ballot):",
         also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
     ),
-    Canary(
+    Mutant(
         "relays carry the last operation alone",
         "B1",
         _RELAYING + "relay",
         "self._mail.relay(peer, number, chain.key, ballot, chain.unresolved)",
         "self._mail.relay(peer, number, chain.key, ballot, chain.unresolved[-1:])",
     ),
-    Canary(
+    Mutant(
         "settled by promises",
         "B3",
         _PROPOSER + "_evaluate",
@@ -268,7 +268,7 @@ PAXOS = (
         "            if chain.step == step:\n"
         "                self.finish(answers[-1:], [])",
     ),
-    Canary(
+    Mutant(
         "relay answered from an unchosen tail",
         "B4",
         _PROPOSER + "_evaluate",
@@ -277,14 +277,14 @@ PAXOS = (
         "        for job in jobs:\n"
         "            self.mail.answer(job.origin, job.number, 0, job.results)",
     ),
-    Canary(
+    Mutant(
         "a relay's late answer counts after a takeover",
         "B15",
         _RELAYING + "_refused",
         "self._relays.pop(chain.relay_number, None)",
         "pass",
     ),
-    Canary(
+    Mutant(
         "results remembered from any ballot",
         "B5",
         "paxoskv.paxos.propose.evaluations:recall",
@@ -292,7 +292,7 @@ PAXOS = (
         "next((each for each in evaluations.values() if each.status != UNKNOWN), None)",
         also=("paxoskv.paxos.propose.proposer",),
     ),
-    Canary(
+    Mutant(
         "what was passed has the result of its last evaluation",
         "B5",
         "paxoskv.paxos.propose.evaluations:remember",
@@ -302,7 +302,7 @@ PAXOS = (
         "        result = operation.evaluations[max(operation.evaluations)]",
         also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.forward.sender", "paxoskv.paxos.forward.result_cache"),
     ),
-    Canary(
+    Mutant(
         "a relay's late results are taken for those of any later ballot",
         "B5",
         _RELAYING + "_remember_late",
@@ -311,14 +311,14 @@ PAXOS = (
         "        for chain in [self._chains.chains.get(operation.key)]:\n"
         "            remember(operation, chain.ballot if chain else 1, result)",
     ),
-    Canary(
+    Mutant(
         "results are answered as soon as a holder tells them",
         "B4",
-        "paxoskv.paxos.forward.result_cache:Witness.on_evaluations",
+        "paxoskv.paxos.forward.result_cache:ResultCache.on_evaluations",
         "remember(operation, item.ballot, result)",
         "self._context.answer(operation, result)",
     ),
-    Canary(
+    Mutant(
         "folds share a version",
         "B7",
         _PROPOSER + "_evaluate",
@@ -327,63 +327,63 @@ PAXOS = (
         "        if answers and answers[-1][1].version == chain.ballot << ballots.STEP_BITS | chain.step:\n"
         "            chain.step -= 1",
     ),
-    Canary(
+    Mutant(
         "acknowledgement counted twice from one node",
         "section 3",
         _PROPOSER + "on_accepted",
         "if batch.acks & bit:",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "exceptions of a batch ignored",
         "section 3",
         _PROPOSER + "on_accepted",
         "self._refused(batch, refusal)",
         "pass",
     ),
-    Canary(
+    Mutant(
         "steps of a chain reordered",
         "section 2",
         _ACCEPTOR + "accept",
         "if version <= record.accepted:",
         "if version == record.accepted:",
     ),
-    Canary(
+    Mutant(
         "nobody wakes the chain that a promise completed",
         "liveness",
         _PROPOSER + "hold",
         "if not chain.touched:",
         "if False:",
     ),
-    Canary(
+    Mutant(
         "a first Accept leaves before the own commit",
         "B16",
         _PROPOSER + "_flush",
         "own_first = outbox.kind == OWN_FIRST",
         "own_first = False",
     ),
-    Canary(
+    Mutant(
         "initial ballots are anybody's",
         "section 3",
         _INITIAL + "is_own",
         " and context.placement.home(record.key) == context.node",
         "",
     ),
-    Canary(
+    Mutant(
         "an initial ballot begins twice",
         "section 3",
         _INITIAL + "is_own",
         "not record.promised and ",
         "",
     ),
-    Canary(
+    Mutant(
         "what was read as expired is deleted whatever stands",
         "B8",
         _READER + "_settle_expired",
         "self._settle(operation)",
         "operation.kind = operations.DELETE\n            self._settle(operation)",
     ),
-    Canary(
+    Mutant(
         "expired by the reader's clock alone",
         "B8",
         _READER + "_answer",
@@ -392,7 +392,7 @@ PAXOS = (
         "        value, version, expires_at = None, 0, 0\n"
         "    if False:",
     ),
-    Canary(
+    Mutant(
         "answers for a former incarnation reach the new one",
         "B9",
         _ENGINE + "peer_up",
@@ -403,28 +403,28 @@ PAXOS = (
 
 # Universes notice them; no transcript scans.
 PAXOS_SCANS = (
-    Canary(
+    Mutant(
         "a scan asks nobody",
         "section 4",
         _SCANNER + "_proceed",
         "len(scan.answers) < group.quorum",
         "len(scan.answers) < 1",
     ),
-    Canary(
+    Mutant(
         "a scan shows what a minority has",
         "section 4",
         _SCANNER + "_proceed",
         "all([page.get(key, 0) == version for page in pages])",
         "True",
     ),
-    Canary(
+    Mutant(
         "a scan goes on where the longest page ended",
         "section 4",
         _SCANNER + "_proceed",
         "min(ends, default=None)",
         "max(ends, default=None)",
     ),
-    Canary(
+    Mutant(
         "a scan shows what is not on disk",
         "D1",
         _SCANNER + "read",
@@ -436,14 +436,14 @@ PAXOS_SCANS = (
 
 # Universes notice them; the rest of what can go wrong with tombstones takes more luck, and has tests of its own.
 PAXOS_FORGETTING = (
-    Canary(
+    Mutant(
         "a majority forgets for all",
         "section 6",
         _FORGETTING + "on_forgotten",
         "elif not current.missing:",
         "elif len(current.missing) <= len(current.group.nodes) - current.group.quorum:",
     ),
-    Canary(
+    Mutant(
         "tombstones leave no floor",
         "section 6",
         _ACCEPTOR + "raise_floor",
@@ -452,38 +452,38 @@ PAXOS_FORGETTING = (
     ),
 )
 
-_JOINING = "paxoskv.paxos.maintain.bootstrap:Joining."
+_JOINING = "paxoskv.paxos.maintain.bootstrap:Bootstrap."
 
 PAXOS_JOINING = (
-    Canary(
+    Mutant(
         "a joining node promises",
         "section 7",
         _ENGINE + "_apply",
         "if not self.context.joining:",
         "if True:",
     ),
-    Canary(
+    Mutant(
         "a joining node answers reads",
         "section 7",
         _ENGINE + "_on_reads",
         "not self.context.joining and ",
         "",
     ),
-    Canary(
+    Mutant(
         "a joining node copies from one replica alone",
         "section 7",
         _JOINING + "on_copied",
         "self._context.quorum",
         "1",
     ),
-    Canary(
+    Mutant(
         "a copied promise forbids what was accepted below it",
         "section 7",
         _ACCEPTOR + "adopt",
         "if version > record.accepted:",
         "if version > record.accepted and ballots.ballot_of(version) >= record.promised:",
     ),
-    Canary(
+    Mutant(
         "new homes begin keys without asking",
         "section 7",
         "paxoskv.paxos.propose.initial_ballots:InitialBallots.may_begin",
@@ -496,10 +496,10 @@ PAXOS_JOINING = (
 # first fold, which breaks nothing,
 _HAS_STEPS = "if chain.step + wanted > ballots.STEP_MAX:"
 _LEAP = "if 0 < chain.step < 1000:\n        chain.step = ballots.STEP_MAX - 63\n    "
-LEAP = Canary("steps are left out", "none", _PROPOSER + "_takes_a_fold", _HAS_STEPS, _LEAP + _HAS_STEPS)
+LEAP = Mutant("steps are left out", "none", _PROPOSER + "_takes_a_fold", _HAS_STEPS, _LEAP + _HAS_STEPS)
 # as long as it is given up in time. No transcript does so, since each would cause something else.
 PAXOS_STEPS = (
-    Canary(
+    Mutant(
         "a fold takes more steps than its ballot has left",
         "A3",
         _PROPOSER + "_takes_a_fold",
@@ -510,21 +510,21 @@ PAXOS_STEPS = (
 
 # Found by the simulator, and by tests/paxos/test_parking.py and test_key_list.py.
 PAXOS_MEMORY = (
-    Canary(
+    Mutant(
         "a key that a checkpoint has written is taken for absent when it has left memory",
         "(A1)",
         "paxoskv.records.bloom:StoredKeys.saving",
         "self._known.add(keys)",
         "pass",
     ),
-    Canary(
+    Mutant(
         "a key is taken for absent while storage looks for it",
         "(A1)",
         "paxoskv.paxos.records:Records._has_none",
         "key not in self.loading and ",
         "",
     ),
-    Canary(
+    Mutant(
         "what a page for a node that joins has asked of storage is asked for again",
         "(A1)",
         _JOINING + "on_copies",

@@ -1,6 +1,6 @@
 """Clusters broken on purpose: the simulator finds each of them, within a number of seeds.
 
-A canary that is not found is a hole in the simulator. A change of an engine's timing moves the seed that finds one,
+A mutant that is not found is a hole in the simulator. A change of an engine's timing moves the seed that finds one,
 some by hundreds, and a search that went on silently would add minutes to every run of the tests. So it is short, and
 REWRITE=1 searches on and writes down where it ended.
 """
@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 
 import pytest
-from harness.canaries import (
+from harness.mutants import (
     LEAP,
     PAXOS,
     PAXOS_FORGETTING,
@@ -18,16 +18,16 @@ from harness.canaries import (
     PAXOS_MEMORY,
     PAXOS_SCANS,
     PAXOS_STEPS,
-    Canary,
+    Mutant,
     planted,
 )
-from harness.raft_canaries import RAFT
+from harness.raft_mutants import RAFT
 
 from paxoskv.sim import run
 from paxoskv.sim.configuration import draw
 
-# By mode and canary, the seed at which the search begins; 0 for those that are not named.
-SEEDS = Path(__file__).with_name("canary_seeds.json")
+# By mode and mutant, the seed at which the search begins; 0 for those that are not named.
+SEEDS = Path(__file__).with_name("mutant_seeds.json")
 SEEDS_MAX = 20
 SEEDS_MAX_TO_REWRITE = 2000
 # No universe within thousands shows it; a transcript does (tests/scenarios).
@@ -39,34 +39,34 @@ TOO_RARE = {
 
 
 @pytest.mark.parametrize(
-    "canary",
+    "mutant",
     [
-        canary
-        for canary in PAXOS + PAXOS_SCANS + PAXOS_STEPS + PAXOS_FORGETTING + PAXOS_JOINING + PAXOS_MEMORY
-        if canary.name not in TOO_RARE
+        mutant
+        for mutant in PAXOS + PAXOS_SCANS + PAXOS_STEPS + PAXOS_FORGETTING + PAXOS_JOINING + PAXOS_MEMORY
+        if mutant.name not in TOO_RARE
     ],
     ids=str,
 )
-def test_the_simulator_finds_a_broken_cluster(canary: Canary) -> None:
-    _find(canary, "paxos")
+def test_the_simulator_finds_a_broken_cluster(mutant: Mutant) -> None:
+    _find(mutant, "paxos")
 
 
-@pytest.mark.parametrize("canary", RAFT, ids=str)
-def test_the_simulator_finds_a_broken_log_cluster(canary: Canary) -> None:
-    _find(canary, "raft")
+@pytest.mark.parametrize("mutant", RAFT, ids=str)
+def test_the_simulator_finds_a_broken_log_cluster(mutant: Mutant) -> None:
+    _find(mutant, "raft")
 
 
-def _find(canary: Canary, mode: str) -> None:
+def _find(mutant: Mutant, mode: str) -> None:
     begins: dict[str, dict[str, int]] = json.loads(SEEDS.read_text())
-    begin = begins[mode].get(canary.name, 0)
+    begin = begins[mode].get(mutant.name, 0)
     rewrites = bool(os.environ.get("REWRITE"))
     seeds = range(begin, begin + (SEEDS_MAX_TO_REWRITE if rewrites else SEEDS_MAX))
-    with planted(canary):
+    with planted(mutant):
         found = next((seed for seed in seeds if run.simulate(draw(seed, mode)).failure is not None), None)
     advice = "the simulator has a hole" if rewrites else "run this test with REWRITE=1, which searches on"
     assert found is not None, f"no seed from {seeds[0]} to {seeds[-1]} shows it: {advice}"
     if rewrites and found != begin:
-        begins[mode][canary.name] = found
+        begins[mode][mutant.name] = found
         SEEDS.write_text(json.dumps(begins, indent=2, sort_keys=True) + "\n")
 
 
@@ -78,8 +78,8 @@ def test_a_ballot_whose_steps_run_out_in_good_order_harms_nobody() -> None:
 
 
 def test_a_failing_universe_is_made_smaller_and_still_fails() -> None:
-    canary = next(canary for canary in PAXOS if canary.name == "no lineage")
-    with planted(canary):
+    mutant = next(mutant for mutant in PAXOS if mutant.name == "no lineage")
+    with planted(mutant):
         configuration = draw(1)
         failure = run.simulate(configuration).failure
         assert failure is not None
