@@ -35,6 +35,8 @@ class Storage(Protocol):
     """How many keys have a record on disk."""
     peers: Mapping[int, str]
     """The uuid of every peer's storage, as far as remembered."""
+    metadata: Mapping[str, str]
+    """Everything stored with `save_metadata`. Empty on a new disk."""
     membership: "Membership"
     """The cluster's nodes, and whether this one votes."""
 
@@ -114,6 +116,9 @@ class Storage(Protocol):
 
     async def remember(self, change: "Callable[[Membership], Membership]") -> None:
         """Durably note what has changed about the nodes."""
+
+    async def save_metadata(self, values: Mapping[str, str]) -> None:
+        """Merge `values` into `metadata`, atomically. They become visible only once they are durable."""
 
     def stall(self, stalled: bool) -> None:
         """Fault injection: what begins from now on hangs, until told otherwise."""

@@ -34,6 +34,7 @@ class MemoryDisk:
         """How many rows were trimmed before those."""
         self.records: dict[bytes, bytes] = {}
         self.peers: dict[int, str] = {}
+        self.metadata: dict[str, str] = {}
         self.user: MemoryStorage | None = None
 
     def crash(self, surviving: int = 0) -> None:
@@ -91,6 +92,7 @@ class MemoryStorage:
         self.journal_bytes = sum(map(len, disk.journal))
         self.record_count = len(disk.records)
         self.peers: Mapping[int, str] = dict(disk.peers)
+        self.metadata: Mapping[str, str] = dict(disk.metadata)
         assert disk.membership is not None
         self.membership = disk.membership
 
@@ -203,6 +205,11 @@ class MemoryStorage:
         disk = await self._writable()
         disk.peers[node] = uuid
         self.peers = dict(disk.peers)
+
+    async def save_metadata(self, values: Mapping[str, str]) -> None:
+        disk = await self._writable()
+        disk.metadata.update(values)
+        self.metadata = dict(disk.metadata)
 
     async def remember(self, change: Callable[[Membership], Membership]) -> None:
         disk = await self._writable()

@@ -109,6 +109,7 @@ class SqliteStorage:
         self.incarnation = 0
         self.record_count = 0
         self.peers: Mapping[int, str] = {}
+        self.metadata: Mapping[str, str] = {}
         self.membership = Membership.of_new_disk(identity)
         self.writer: Writer
         self.changes: Changes
@@ -192,6 +193,7 @@ class SqliteStorage:
         self.peers = {
             int(name.removeprefix("peer/")): str(value) for name, value in meta.items() if name.startswith("peer/")
         }
+        self.metadata = {name.removeprefix("app/"): value for name, value in meta.items() if name.startswith("app/")}
         [(self.record_count,)] = await self._reader.run("SELECT count(*) FROM records")
 
         # Nothing else is running yet, so what a crash left in the WAL goes over in one piece.
@@ -550,6 +552,14 @@ class SqliteStorage:
             self.peers = {**self.peers, node: uuid}
 
         await self._in_turn(step)
+
+    async def save_metadata(self, values: Mapping[str, str]) -> None:
+        async def step() -> None:
+            await self.changes.change(*datafile.facts({f"app/{name}": values[name] for name in values}), pages=1)
+            self.metadata = {**self.metadata, **values}
+
+        if values:
+            await self._in_turn(step)
 
     async def remember(self, change: Callable[[Membership], Membership]) -> None:
         async def step() -> None:
