@@ -104,7 +104,7 @@ class LinkProxy:
                 for carrying in ended:
                     carrying.cancel()
         except* OSError:
-            pass  # The target is not there, which whoever connected sees as a connection that breaks.
+            pass  # The target is down or one side was reset. The other side sees a broken connection.
         finally:
             self._tasks.discard(task)
             for end in (writer, upstream):
@@ -117,6 +117,13 @@ class LinkProxy:
         loop = asyncio.get_running_loop()
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_HELD_BYTES_MAX // _CHUNK_BYTES)
 
+        async def read() -> None:
+            while True:
+                data = await reader.read(_CHUNK_BYTES)
+                await queue.put((loop.time() + self._delay_s, data))
+                if not data:
+                    return
+
         async def write() -> None:
             while True:
                 due, data = await queue.get()
@@ -127,20 +134,10 @@ class LinkProxy:
                 writer.write(data)
                 await writer.drain()
 
-        writing = loop.create_task(write())
-        try:
-            while not writing.done():
-                data = await reader.read(_CHUNK_BYTES)
-                putting = loop.create_task(queue.put((loop.time() + self._delay_s, data)))
-                await asyncio.wait({putting, writing}, return_when=asyncio.FIRST_COMPLETED)
-                if not data:
-                    await writing
-        except ConnectionError:
-            pass
-        finally:
-            writing.cancel()
-            with contextlib.suppress(asyncio.CancelledError, ConnectionError):
-                await writing
+        async with asyncio.TaskGroup() as group:
+            reading = group.create_task(read())
+            await write()
+            reading.cancel()
 
 
 Links = dict[tuple[int, int], LinkProxy]

@@ -142,3 +142,21 @@ async def test_a_target_that_is_not_there_ends_the_connection_and_not_the_proxy(
     reader, _ = await connect(proxy)
     assert await ends(reader)
     await proxy.stop()
+
+
+async def test_stopping_a_proxy_with_a_full_queue_leaves_no_task_behind() -> None:
+    """asyncio reports a leaked task as "Task was destroyed but it is pending"."""
+    tasks_before = asyncio.all_tasks()
+    target = await asyncio.get_running_loop().create_server(asyncio.Protocol, "127.0.0.1", 0)
+    async with target:
+        proxy = LinkProxy("127.0.0.1", target.sockets[0].getsockname()[1], random.Random(1))
+        await proxy.start()
+        proxy.stall()
+        proxy.lose(1.0)
+        _, writer = await asyncio.open_connection("127.0.0.1", proxy.port)
+        for _ in range(2000):
+            writer.write(bytes(1024))
+            await asyncio.sleep(0)
+        await proxy.stop()
+        writer.transport.abort()
+    assert asyncio.all_tasks() <= tasks_before
