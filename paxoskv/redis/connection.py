@@ -19,6 +19,7 @@ from paxoskv.net.output_backlog import OutputBacklog
 from paxoskv.net.partial_requests import SMALL_BYTES
 from paxoskv.redis import replies
 from paxoskv.redis.commands import find
+from paxoskv.redis.commands.client import NO_DATABASE
 from paxoskv.redis.commands.strings import answer_ok, answer_value
 from paxoskv.redis.commands.table import Call, Command, One, Plan, Refusal, failure, too_large, wrong_number
 from paxoskv.redis.commands.transactions import HEARD, NOT_CARRIED_OUT, abort
@@ -345,7 +346,11 @@ class RedisConnection(asyncio.Protocol):
     def _takes_plain(self, session: Session) -> bool:
         """Whether nothing is special about a GET or SET that comes now."""
         return session.replies == ON and not (
-            session.in_transaction or self._plans or self._host.stopping or self._sessions.serial
+            session.in_transaction
+            or session.select_failed
+            or self._plans
+            or self._host.stopping
+            or self._sessions.serial
         )
 
     def _take_plain(self, session: Session, command: list[bytes], now: float) -> bool:
@@ -389,6 +394,8 @@ class RedisConnection(asyncio.Protocol):
             found = find(command)
             if session.in_transaction and found.name not in HEARD:
                 raise Refusal(NOT_CARRIED_OUT)
+            if session.select_failed and found.accesses_data:
+                raise Refusal(NO_DATABASE)
             if (
                 self._alone is not None
                 or self._plans >= _PLANS_MAX
@@ -435,6 +442,8 @@ class RedisConnection(asyncio.Protocol):
             name = command[0].lower() if command else b""
             if name == b"exec" and len(command) > 1:
                 reason = abort(session, reason)
+            elif name == b"select" and command[1:] != [b"0"]:
+                session.select_failed = True
             elif name in _HTTP:
                 # A browser was talked into it: what comes next could be anything.
                 self._ended = True

@@ -38,6 +38,8 @@ class Session:
     """How many of its commands wait for their answers."""
     in_transaction: bool = False
     """MULTI was answered, and what would end it not yet."""
+    select_failed: bool = False
+    """The client asked for a database other than 0. Data commands are refused until SELECT 0 or RESET."""
     closing: bool = False
     """QUIT was answered."""
 
@@ -47,6 +49,7 @@ class Session:
         self.name = b""
         self.no_touch = False
         self.in_transaction = False
+        self.select_failed = False
         if self.replies != SKIP:
             self.replies = ON
 

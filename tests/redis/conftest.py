@@ -73,3 +73,9 @@ def port_of_7_0(real_port: int) -> int:
     if not version.startswith("7.0."):
         _go_without(f"answers are compared with those of Redis 7.0, as Debian 12 has it; this one is {version}")
     return real_port
+
+
+@pytest.fixture(scope="session")
+def redis_cli() -> str:
+    """The path of redis-cli."""
+    return shutil.which("redis-cli") or _go_without("redis-cli is missing; on Debian: apt-get install redis-tools")

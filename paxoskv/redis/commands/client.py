@@ -20,6 +20,7 @@ from paxoskv.redis.session import OFF, ON, SKIP_NEXT, Session
 
 REDIS_VERSION: Final = "7.0.15"
 """Whose answers these are."""
+NO_DATABASE: Final = "ERR no database is selected: the last SELECT failed; only database 0 exists, use SELECT 0"
 _ALWAYS: Final = "noscript loading stale fast no_auth allow_busy"
 _HELLO: Final = "[protover [AUTH (username password)] [SETNAME clientname]]"
 _BAD_NAME: Final = "ERR Client names cannot contain spaces, newlines or special characters."
@@ -46,6 +47,7 @@ def select(session: Session, arguments: Arguments) -> bytes:
         raise Refusal("ERR value is out of range, value must between -2147483648 and 2147483647")
     if index != 0:
         raise Refusal("ERR DB index is out of range")
+    session.select_failed = False
     return replies.OK
 
 

@@ -132,6 +132,11 @@ class Command:
         return count == self.arity if self.arity > 0 else count >= -self.arity
 
     @property
+    def accesses_data(self) -> bool:
+        """Whether the command reads or writes keys."""
+        return bool(self.first_key) or self.covers_all
+
+    @property
     def has_movable_keys(self) -> bool:
         """Redis takes any number of keys here, and says so; we take one."""
         return "movablekeys" in self.flags
