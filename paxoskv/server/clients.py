@@ -216,14 +216,10 @@ class ClientConnection(asyncio.Protocol):
         if kind == wire.SCAN:
             self._scan(body)
         elif kind == wire.HELLO:
-            if len(body) != 2 or body[1] != wire.WIRE_VERSION:
-                raise ProtocolError(
-                    f"this node speaks version {wire.WIRE_VERSION} of the client protocol, "
-                    f"not {framing.shown(body[1:])}"
-                )
+            version = wire.parse_hello(body).negotiate_version()
             limits = self._node.limits
             hello = wire.NodeHello(self._node.cluster, self._node.id, limits.key_bytes_max, limits.value_bytes_max)
-            self._write(wire.pack_node_hello(hello))
+            self._write(wire.pack_node_hello(hello, version))
             self._has_greeted = True
             if self._node.leader_hint:
                 self.write_route()

@@ -2,10 +2,10 @@
 
 Every frame is an array whose first element is its type:
 
-- client to node: ``[HELLO, wire_version]``, ``[REQUESTS, [request, ...]]``, ``[STATUS, id]``,
+- client to node: ``[HELLO, *ClientHello]``, ``[REQUESTS, [request, ...]]``, ``[STATUS, id]``,
   ``[FAULT, id, name, argument]``, ``[SCAN, id, start, end, cursor, keys_only, timeout_ms, limit]``,
   ``[COMMAND, id, name, argument]``
-- node to client: ``[HELLO, wire_version, cluster, node, key_bytes_max, value_bytes_max]``,
+- node to client: ``[HELLO, version, *NodeHello]``,
   ``[ANSWERS, [answer, ...]]``, ``[STATUS, id, json]``, ``[FAULT, id, error or ""]``, ``[GOODBYE, reason]``,
   ``[PAGE, id, status, reason, [[key, value, version, expires_at], ...], cursor]``, ``[COMMAND, id, error or ""]``,
   ``[WRITES_TO, node]``, ``[LEAVING]``
@@ -15,24 +15,38 @@ any order. WRITES_TO comes after HELLO, and again when it changes: the id of the
 detour, 0 when that is any, or not known. GOODBYE says why the node closes the connection. LEAVING says that the node is
 about to stop: the client sends nothing more, and closes the connection when it has all answers; so none is lost.
 
+Version 4 adds the version range, capabilities and the cluster id to HELLO. A node that has no cluster id yet reports an
+empty one, and sends HELLO again once it has one. A client may repeat its HELLO to pin an id on an open connection.
+
 A page is made of at most `limit` keys, if that is not nil. It may have fewer, even none, and a cursor all the same:
 those that were deleted count.
 """
 
 import hashlib
 from collections.abc import Sequence
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final
 
 from msgspec import Meta
 from msgspec.msgpack import Decoder
+from msgspec.structs import astuple
 
 from paxoskv.core import operations
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.message import Fields, Number
 from paxoskv.core.operations import Argument, Condition, Expiry
 from paxoskv.wire import framing
+from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
 
-WIRE_VERSION: Final = 3
+WIRE_VERSION: Final = 4
+LEGACY_VERSION: Final = 3
+"""The last version without negotiation. Its clients and nodes reject a HELLO with additional fields."""
+VERSIONS: Final = VersionRange(LEGACY_VERSION, WIRE_VERSION)
+LEGACY_REFUSAL: Final = "this node speaks version 3 of the client protocol"
+"""Part of the GOODBYE with which a version 3 node rejects a newer HELLO. Reconnect with `pack_legacy_hello`."""
+
+CLUSTER_ID: Final = "cluster-id"
+CAPABILITIES: Final = (CLUSTER_ID,)
+"""The features that this release's client can use."""
 
 HELLO: Final = 0
 REQUESTS: Final = 1
@@ -94,13 +108,37 @@ _REQUESTS: Final = Decoder(tuple[int, Annotated[list[Request], Meta(max_length=R
 _ANSWERS: Final = Decoder(tuple[int, list[Answer]])
 
 
-class NodeHello(NamedTuple):
-    """How a node introduces itself."""
+class ClientHello(Extensible, frozen=True):
+    """A client's handshake. A version 3 client sends only the first field."""
+
+    newest_version: Version
+    oldest_version: Version | None = None
+    capabilities: Capabilities = ()
+    cluster_id: Token = ""
+    """If set, the node executes requests from this connection only while it has the same cluster id."""
+
+    def negotiate_version(self) -> int:
+        """Return the version that this node uses with the client. Raises ProtocolError if there is none."""
+        offered = VersionRange(self.oldest_version or self.newest_version, self.newest_version)
+        version = VERSIONS.highest_common(offered)
+        if version is None:
+            raise ProtocolError(
+                f"this node speaks {VERSIONS} of the client protocol, not {offered}; upgrade the older side"
+            )
+        return version
+
+
+class NodeHello(Extensible, frozen=True):
+    """A node's reply to a client's handshake."""
 
     cluster: str
     node: int
     key_bytes_max: int
     value_bytes_max: int
+    cluster_id: Token | None = None
+    """Empty until the node learns the id. None in version 3, which has no cluster ids."""
+    capabilities: Capabilities = ()
+    """The features that the client offered and the cluster has enabled."""
 
 
 def make_cursor(cluster: str, mode: str, start: bytes, end: bytes | None, following: bytes) -> bytes:
@@ -153,14 +191,26 @@ def _shape(kind: type[Fields]) -> str:
     return f"[{', '.join(kind.__struct_fields__)}]"
 
 
-def pack_hello() -> bytes:
-    """A client's first frame."""
-    return framing.pack((HELLO, WIRE_VERSION))
+def pack_hello(cluster_id: str = "") -> bytes:
+    """Encode a client's handshake, with the cluster id that it has pinned, if any."""
+    return framing.pack((HELLO, *astuple(ClientHello(VERSIONS.newest, VERSIONS.oldest, CAPABILITIES, cluster_id))))
 
 
-def pack_node_hello(hello: NodeHello) -> bytes:
-    """A node's answer to it."""
-    return framing.pack((HELLO, WIRE_VERSION, *hello))
+def pack_legacy_hello() -> bytes:
+    """Encode the only handshake that a version 3 node accepts."""
+    return framing.pack((HELLO, LEGACY_VERSION))
+
+
+def parse_hello(body: tuple[Any, ...]) -> ClientHello:
+    """Decode a client's handshake. Raises ProtocolError."""
+    return validate(body[1:], ClientHello, "HELLO")
+
+
+def pack_node_hello(hello: NodeHello, version: int = WIRE_VERSION) -> bytes:
+    """Encode a node's handshake in the negotiated version."""
+    if version == LEGACY_VERSION:
+        return framing.pack((HELLO, version, hello.cluster, hello.node, hello.key_bytes_max, hello.value_bytes_max))
+    return framing.pack((HELLO, version, *astuple(hello)))
 
 
 def pack_requests(requests: Sequence[Request]) -> bytes:
@@ -175,11 +225,9 @@ def pack_answers(answers: Sequence[Answer]) -> bytes:
 
 def parse_node_hello(body: tuple[Any, ...]) -> NodeHello:
     """A node's HELLO. Raises ProtocolError when it speaks another version or is malformed."""
-    if len(body) < 2 or body[1] != WIRE_VERSION:
+    if len(body) < 2 or body[1] not in range(VERSIONS.oldest, VERSIONS.newest + 1):
         raise ProtocolError(f"the node speaks another version of the client protocol: {framing.shown(body[1:2])}")
-    if len(body) != 6 or [type(item) for item in body[2:]] != [str, int, int, int]:
-        raise ProtocolError("malformed HELLO")
-    return NodeHello(*body[2:])
+    return validate(body[2:], NodeHello, "HELLO")
 
 
 def parse_answers(body: bytes) -> list[Answer]:
