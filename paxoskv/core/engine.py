@@ -40,6 +40,19 @@ class Event(NamedTuple):
     fields: dict[str, int]
 
 
+class EngineHealth(NamedTuple):
+    """The part of an engine's state that its driver acts on."""
+
+    operations_in_flight: int
+    cached_bytes: int
+    refused_values: int
+    """Responses refused so far because the clients' output backlog was full."""
+    disk_hangs: bool
+    """Journal commits are not completing."""
+    disk_behind: bool
+    """Checkpoints are so far behind that the engine accepts no more writes."""
+
+
 class Effects(Generic[MessageT]):
     """What the driver has to do after a turn. Lists, in order; empty ones mean nothing to do."""
 
@@ -200,6 +213,9 @@ class Engine(Protocol[MessageT]):
     @property
     def is_under_memory_pressure(self) -> bool:
         """Checkpoints fall behind, and memory is well over its bound: clients' writes had better wait."""
+
+    def health(self) -> EngineHealth:
+        """Return the current load and disk state. Drivers act on this, never on `status`."""
 
     def status(self) -> dict[str, Any]:
         """Counters and gauges for people, JSON-compatible. `own_records` of those in storage are no key's."""

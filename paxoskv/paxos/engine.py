@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
-from paxoskv.core.engine import Effects, Scan
+from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -720,7 +720,17 @@ class PaxosEngine:
             self.reader.flush()
         self.proposer.end_iteration()
 
+    def health(self) -> EngineHealth:
+        return EngineHealth(
+            operations_in_flight=self.context.in_flight,
+            cached_bytes=self.records.bytes,
+            refused_values=self.context.refused_values,
+            disk_hangs=self.muted and not self._is_full,
+            disk_behind=self._is_full,
+        )
+
     def status(self) -> dict[str, Any]:
+        health = self.health()
         return {
             "engine": {
                 **self.counters,
@@ -734,8 +744,8 @@ class PaxosEngine:
                 **self.joining.counters,
                 **(self.reclaiming.status() if self.reclaiming is not None else {}),
                 **(self.audit.counters if self.audit is not None else {}),
-                "disk_hangs": self.muted and not self._is_full,
-                "disk_behind": self._is_full,
+                "disk_hangs": health.disk_hangs,
+                "disk_behind": health.disk_behind,
             },
             "operations_in_flight": self.context.in_flight,
             "own_records": int(self._floor_saved > 0),

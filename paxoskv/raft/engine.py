@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgpack
 
-from paxoskv.core.engine import Effects, Scan
+from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import LocalPages, ScanOperation
@@ -676,7 +676,17 @@ class RaftEngine:
         assert self.leader is not None
         self.leader.read(self.node, number)
 
+    def health(self) -> EngineHealth:
+        return EngineHealth(
+            operations_in_flight=self.context.in_flight,
+            cached_bytes=self.records.bytes,
+            refused_values=self.context.refused_values,
+            disk_hangs=(self.journal.is_muted and not self.journal.is_full) or self.journal.hangs,
+            disk_behind=self.journal.is_full,
+        )
+
     def status(self) -> dict[str, Any]:
+        health = self.health()
         election = self.election
         led = self.leader.counters if self.leader is not None else {}
         return {
@@ -692,8 +702,8 @@ class RaftEngine:
                 **self.purge.counters,
                 **{name: self._past.get(name, 0) + led.get(name, 0) for name in {**self._past, **led}},
                 "truncations": self.log.truncations,
-                "disk_hangs": (self.journal.is_muted and not self.journal.is_full) or self.journal.hangs,
-                "disk_behind": self.journal.is_full,
+                "disk_hangs": health.disk_hangs,
+                "disk_behind": health.disk_behind,
             },
             "raft": {
                 "role": election.role,

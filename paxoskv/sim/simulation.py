@@ -532,7 +532,7 @@ class Simulation:
         def settled() -> bool:
             return (
                 all(
-                    engine.status()["operations_in_flight"] == 0 and (not quiet or engine.deadline() is None)
+                    engine.health().operations_in_flight == 0 and (not quiet or engine.deadline() is None)
                     for engine in engines
                 )
                 and self._difference(self._mode.state) is None
