@@ -20,7 +20,6 @@ from bench import measuring
 from bench.measuring import BATCHES, Figures
 from paxoskv.cluster.placement import FullReplication, home_index
 from paxoskv.core import operations
-from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.wire import framing, paxos, peer
@@ -46,9 +45,7 @@ class Node:
     def __init__(self, number: int, packed: bool) -> None:
         placement = FullReplication(tuple(range(1, NODES + 1)))
         self.number = number
-        # Never crowded, so that an operation goes the same way in batches of any size.
-        capacity = Capacity(crowd=Capacity().operations)
-        self.engine = PaxosEngine(number, 1, placement, random.Random(number), capacity=capacity, stored=0)
+        self.engine = PaxosEngine(number, 1, placement, random.Random(number), stored=0)
         self.packed = packed
         self.operations: list[Operation] = []
         self.received: list[tuple[int, Any]] = []

@@ -35,8 +35,6 @@ class Capacity:
 
     operations: int = 65_536
     """Of clients, in flight; further ones are refused."""
-    crowd: int = 256
-    """Leaderless: with more than so many in flight, what operations cost counts for more than how soon each begins."""
     operation_bytes: int = 256 * 1024 * 1024
     """Of the values that come with them. Past it further ones are refused, too."""
     answer_bytes: int = 256 * 1024 * 1024

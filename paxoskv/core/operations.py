@@ -101,7 +101,6 @@ class Operation:
         "key",
         "kind",
         "number",
-        "origin",
         "reply",
     )
 
@@ -126,8 +125,6 @@ class Operation:
         # operation is first exposed; `exposed` is the first ballot at which it was.
         self.number = 0
         self.exposed = 0
-        self.origin = 0
-        """The node that has relayed it, where it is a solo operation here; `reply` is the number of that relay."""
         self.evaluations: dict[int, Result] | None = None
         self.done = False
 

@@ -16,8 +16,6 @@ Description = dict[str, Any]
 
 def message(said: Message) -> list[Description]:
     """What a message says, an entry for each key where it says it by key. `batch` pairs answers with requests."""
-    if isinstance(said, messages.PutRelays | messages.PutAnswers):
-        said = messages.spelled_out(said)
     if isinstance(said, messages.Proposals):
         prepares = zip(said.prepare_keys, said.prepare_ballots, strict=True)
         accepts = zip(said.accept_keys, said.accept_versions, said.accept_registers, strict=True)
@@ -145,7 +143,7 @@ def keys(said: Message) -> Iterator[bytes]:
     if isinstance(said, messages.Proposals):
         yield from said.prepare_keys
         yield from said.accept_keys
-    elif isinstance(said, messages.Reads | messages.Forgets | messages.PutRelays):
+    elif isinstance(said, messages.Reads | messages.Forgets):
         yield from said.keys
     elif isinstance(said, messages.Fetches | messages.Relays | messages.Evaluations):
         for item in said.items:

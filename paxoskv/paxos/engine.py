@@ -40,8 +40,6 @@ from paxoskv.paxos.messages import (
     Pages,
     Promised,
     Proposals,
-    PutAnswers,
-    PutRelays,
     Reads,
     Refusal,
     Refused,
@@ -149,8 +147,6 @@ class PaxosEngine:
             Registers: self._on_registers,
             Relays: self._on_relays,
             RelayAnswers: self._on_relay_answers,
-            PutRelays: self._on_put_relays,
-            PutAnswers: self._on_put_answers,
             Evaluations: self._on_evaluations,
             Pages: self._on_pages,
             Page: self._on_page,
@@ -303,7 +299,6 @@ class PaxosEngine:
         refusals: list[Refusal] = []
         if message.prepare_keys:
             self.proposer.witness.prepared(message.prepare_keys)
-            self.proposer.solos.relays.wants_keys(sender)
             accepted, registers, refusals, wait = acceptor.prepare(
                 message.prepare_keys, message.prepare_ballots, message.prepare_known
             )
@@ -386,12 +381,6 @@ class PaxosEngine:
 
     def _on_relay_answers(self, sender: int, message: Any) -> None:
         self.proposer.on_relay_answers(sender, message)
-
-    def _on_put_relays(self, sender: int, message: Any) -> None:
-        self.proposer.on_put_relays(sender, message)
-
-    def _on_put_answers(self, sender: int, message: Any) -> None:
-        self.proposer.on_put_answers(sender, message)
 
     def _on_evaluations(self, sender: int, message: Any) -> None:
         self.proposer.witness.on_evaluations(message)

@@ -9,7 +9,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from paxoskv.core.message import Fields, Key, Number
-from paxoskv.core.operations import GET, KIND_NAMES, OK, PUT, Argument, Condition, Expiry
+from paxoskv.core.operations import GET, KIND_NAMES, Argument, Condition, Expiry
 from paxoskv.core.results import Result
 from paxoskv.paxos.ballot import BALLOT_MAX, NODE_MAX, VERSION_MAX
 
@@ -165,44 +165,6 @@ class RelayAnswers(Fields, tag=9):
     items: tuple[RelayAnswer, ...]
 
 
-class PutRelays(Fields, tag=17):
-    """Relays of one plain put each, which is first exposed by this, as columns: a crowded node sends hundreds at once.
-
-    `operations` are the numbers of the puts, as `numbers` are those of the relays.
-    """
-
-    numbers: tuple[Number, ...]
-    keys: tuple[Key, ...]
-    ballots: tuple[Ballot, ...]
-    operations: tuple[Number, ...]
-    values: tuple[bytes, ...]
-
-
-def put_relay(number: int, key: bytes, ballot: int, operation: int, value: bytes) -> RelayItem:
-    """What a row of `PutRelays` is short for."""
-    return RelayItem(number, key, ballot, (RelayedOperation(operation, ballot, PUT, value, None),))
-
-
-class PutAnswers(Fields, tag=18):
-    """The puts of these relays are chosen, at these versions. Of all else that becomes of one, `RelayAnswers` tell."""
-
-    numbers: tuple[Number, ...]
-    versions: tuple[Version, ...]
-
-
-def put_answer(number: int, version: int) -> RelayAnswer:
-    """What a row of `PutAnswers` is short for."""
-    return RelayAnswer(number, 0, 0, (Result(OK, None, version),))
-
-
-def spelled_out(message: PutRelays | PutAnswers) -> Relays | RelayAnswers:
-    """The message that says the same, item by item."""
-    if isinstance(message, PutAnswers):
-        return RelayAnswers(tuple(map(put_answer, message.numbers, message.versions)))
-    columns = (message.numbers, message.keys, message.ballots, message.operations, message.values)
-    return Relays(tuple(map(put_relay, *columns)))
-
-
 class Evaluated(Fields):
     """What became of relayed operations, by their numbers, in the chain of `ballot`. Nothing of it need be chosen."""
 
@@ -292,6 +254,7 @@ class Listening(Fields, tag=20):
     """A long frame of the recipient's is arriving. Its questions stand behind that, so it is told unasked."""
 
 
+# Tags 17 and 18 belonged to removed messages and must not be reused.
 Message = (
     Proposals
     | Accepted
@@ -303,8 +266,6 @@ Message = (
     | Registers
     | Relays
     | RelayAnswers
-    | PutRelays
-    | PutAnswers
     | Evaluations
     | Pages
     | Page

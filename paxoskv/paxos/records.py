@@ -10,7 +10,7 @@ from paxoskv.paxos import register
 from paxoskv.records.cache import BLANK, CLEAN, RecordCache
 
 if TYPE_CHECKING:
-    from paxoskv.paxos.propose.batch import SoloPrepares, SoloRelays, SoloSteps
+    from paxoskv.paxos.propose.batch import SoloPrepares, SoloSteps
 
 _BLOB_HEAD: Final = Struct(">QQ")
 
@@ -35,7 +35,6 @@ class Record:
     __slots__ = (
         "accepted",
         "busy",
-        "follower",
         "held",
         "key",
         "promised",
@@ -63,10 +62,8 @@ class Record:
         """A chain stands on it, or a solo operation; it must not be evicted."""
         self.solo: Operation | None = None
         """An operation on its way without a chain (see `solo`),"""
-        self.solos: SoloPrepares | SoloSteps | SoloRelays | None = None
-        """with which others it is prepared, proposed or relayed, once it is,"""
-        self.follower: Operation | None = None
-        """and one that waits for its end."""
+        self.solos: SoloPrepares | SoloSteps | None = None
+        """with which others it is prepared or proposed, once it is."""
 
     @property
     def is_void(self) -> bool:

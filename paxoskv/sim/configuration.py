@@ -143,9 +143,7 @@ class Configuration:
     page_bytes: int
     """Of a page of a scan."""
     in_flight: int
-    """Operations that a node takes at a time,"""
-    crowd: int
-    """and with more than how many it is crowded."""
+    """Operations that a node takes at a time."""
     answer_bytes: int
     """Of the values that a node answers in one turn; past it reads are refused."""
     backlog_bytes: int
@@ -177,7 +175,6 @@ class Configuration:
         """Of every node's engine."""
         return Capacity(
             operations=self.in_flight,
-            crowd=self.crowd,
             answer_bytes=self.answer_bytes,
             backlog_bytes=self.backlog_bytes,
             excess_bytes=self.backlog_bytes // 16,
@@ -296,7 +293,9 @@ def draw_swarm(
     else:
         if rng.random() < _SWARM_SHARE:
             configuration = _draw_forgetting(rng, replace(configuration, homes=True))
-        configuration = perhaps(crowd=rng.choice((0, 1, 2)))
+        # Two unused draws, so that recorded seeds keep their configurations.
+        rng.randrange(3)
+        rng.random()
         configuration = perhaps(parked_messages=1)
         configuration = perhaps(repairs=1)
     if rng.random() < _SWARM_SHARE:
@@ -390,8 +389,9 @@ def _draw_capacity(seed: int, mode: str) -> dict[str, int]:
         "repairs": rng.choice((*[usual.repairs] * 5, 1)),
         "unapplied_bytes": rng.choice((*[usual.unapplied_bytes] * 5, 100)),
         "lag": rng.choice((*[usual.lag] * 5, 3)),
-        "crowd": rng.choice((usual.crowd, usual.crowd, 0, 1)) if mode == "paxos" else usual.crowd,
     }
+    if mode == "paxos":
+        rng.randrange(4)  # Unused, so that recorded seeds keep their configurations.
     if found["scanners"] and rng.random() < 0.5:
         # What is in memory, and what on the disk, changes while a page is made of both.
         found |= {"cache_bytes": 1500, "journal_bytes": 2_000}

@@ -18,7 +18,6 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from paxoskv.cluster.placement import FullReplication
-from paxoskv.core.operations import Operation
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.engine import PaxosEngine
@@ -36,31 +35,27 @@ from paxoskv.paxos.messages import (
     Missed,
     Promised,
     Proposals,
-    PutAnswers,
-    PutRelays,
     Reads,
     Refused,
     Registers,
     RelayAnswers,
     Relays,
     Versions,
-    spelled_out,
 )
-from paxoskv.paxos.propose.batch import Batch, SoloPrepares, SoloRelays
+from paxoskv.paxos.propose.batch import Batch, SoloPrepares
 from paxoskv.paxos.propose.key_state import KeyState, RelayJob
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.read.reader import KeyRead, ReadBatch, Reader
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Record
-from paxoskv.paxos.solo_relays import SoloRelaying
 from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
 from paxoskv.wire import paxos, peer
 
 if TYPE_CHECKING:
     from paxoskv.sim.world import World
 
-_REQUESTS: Final = (Proposals, Reads, Fetches, Relays, PutRelays, Forgets)
-_ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, RelayAnswers, PutAnswers, Forgotten)
+_REQUESTS: Final = (Proposals, Reads, Fetches, Relays, Forgets)
+_ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, RelayAnswers, Forgotten)
 
 # Attributes that nothing depends on which can still happen, and those by which the parts of an engine know each other.
 # Batches in flight know their set of replicas, and there is only one; effects are empty between turns; memory is large
@@ -84,7 +79,6 @@ _IGNORED: Final = frozenset(
         "_directed",
         "_dropped",
         "_effects",
-        "_ended",
         "_flights_by_key",
         "_folding",
         "_handlers",
@@ -100,7 +94,6 @@ _IGNORED: Final = frozenset(
         "_read",
         "_records",
         "_relayed",
-        "_relaying",
         "_renew",
         "_runs",
         "_settle",
@@ -260,8 +253,6 @@ class _Shape:
             return (_kind(message), _plain(message.items))
         if isinstance(message, Missed):
             return (_kind(message), message.keys)
-        if isinstance(message, PutRelays | PutAnswers):
-            return (_kind(message), self._part(spelled_out(message)))
         requester = self.source if isinstance(message, _REQUESTS) else self.target
         if isinstance(message, Fetches | Registers | Relays | RelayAnswers):
             self.numbers += [(requester, item.number) for item in message.items]
@@ -300,7 +291,6 @@ def _own_numbers(engine: PaxosEngine) -> Iterable[int]:
     proposer, reader = engine.proposer, engine.reader
     yield from proposer._batches
     yield from proposer.relaying.numbers
-    yield from proposer.solos.relays._records
     yield from reader._batches
     yield from reader._fetches
     yield from engine.directed._sent
@@ -403,15 +393,6 @@ def _kept(walk: _Walk, owner: Any, value: Any) -> Any:
     return tuple([_plain(item) for key in sorted(value) for _, item in sorted(value[key].items())])
 
 
-def _wanted_at(walk: _Walk, owner: Any, value: Any) -> Any:
-    # Only a crowded node looks at it.
-    return None if owner._context.capacity.crowd else walk.by_node(value)
-
-
-def _solo_relays(walk: _Walk, owner: Any, value: Any) -> Any:
-    return tuple([(walk.of(record), walk.batch(number)) for record, number in value.items()])
-
-
 def _round(walk: _Walk, owner: Any, value: Any) -> Any:
     if value is None:
         return None
@@ -434,14 +415,6 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (KeyRead, "fetch"): _batch,
     (KeyState, "relay_number"): _batch,
     (RelayJob, "number"): lambda walk, owner, value: walk.relay(owner.origin, value),
-    (Operation, "reply"): lambda walk, owner, value: (
-        walk.relay(owner.origin, value) if owner.origin else walk.of(value)
-    ),
-    (SoloRelaying, "_wanted_at"): _wanted_at,
-    (SoloRelaying, "_avoided_until"): _by_node,
-    (SoloRelaying, "on_their_way"): lambda walk, owner, value: walk.of([each for each in value if each.numbers]),
-    (SoloRelays, "numbers"): _solo_relays,
-    (SoloRelays, "peer"): _node,
     (TombstoneCollector, "_round"): _round,
     (Acceptor, "_floors"): lambda walk, owner, value: tuple([(walk.late(turn), floor) for turn, floor in value]),
     (Acceptor, "sequence"): _late,

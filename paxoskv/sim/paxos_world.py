@@ -1,7 +1,6 @@
 """States of the leaderless engine's exhaustive search."""
 
 from collections.abc import Collection, Iterator
-from itertools import permutations
 from typing import Any, ClassVar, Final
 
 from paxoskv.cluster.placement import FullReplication
@@ -24,15 +23,12 @@ class PaxosWorld(World):
     codec: ClassVar[peer.Codec[Any]] = paxos.CODEC
 
     def __init__(self, bounds: Bounds) -> None:
-        self._capacity = Capacity(tombstones=1, crowd=0) if bounds.crowded else Capacity(tombstones=1)
         super().__init__(bounds)
         if bounds.crowded:
             # Numbered backwards from -1, so that what is asked later has the numbers that it has without them.
             for index, key in enumerate(bounds.keys):
                 self.submit(1, ~index, (operations.PUT, key, HELD, None))
                 self.drain()
-            for number, other in permutations(self.nodes, 2):
-                self.nodes[number].engine.proposer.solos.relays.wants_keys(other)
 
     def build(self, number: int) -> PaxosEngine:
         placement = FullReplication(tuple(self.nodes))
@@ -42,7 +38,7 @@ class PaxosWorld(World):
             placement,
             FIRST,
             timing=Timing(forget_s=0.0),
-            capacity=self._capacity,
+            capacity=Capacity(tombstones=1),
             stored=0,
         )
         engine.counters = Ignored()

@@ -43,7 +43,7 @@ class Bounds:
     forgets: int = 0
     """Paxos: how often a key's home may begin to have its tombstone forgotten."""
     crowded: bool = False
-    """Paxos: every node does as it does under load, and the search begins where node 1 has put HELD into every key."""
+    """Paxos: start from a state in which node 1 has written HELD to every key and owns it."""
     slow_disks: bool = False
     """A commit is a step of its own. Otherwise a row is on the disk at the end of its turn."""
     states_max: int = 200_000

@@ -2,8 +2,6 @@
 
 from typing import Final
 
-from msgspec.structs import astuple
-
 from paxoskv.core import errors, operations
 from paxoskv.paxos import messages
 from paxoskv.paxos.ballot import VERSION_MAX
@@ -42,12 +40,6 @@ def _relays(message: messages.Relays) -> messages.Relays:
         for each in item.operations:
             if not operations.is_well_formed(each.kind, each.argument, each.condition, each.expiry):
                 raise ValueError(f"wrong argument, condition or expiry for {operations.KIND_NAMES[each.kind]}")
-    return message
-
-
-def _columns(message: messages.PutRelays | messages.PutAnswers) -> messages.PutRelays | messages.PutAnswers:
-    if len(set(map(len, astuple(message)))) > 1:
-        raise ValueError(_UNEQUAL)
     return message
 
 
@@ -90,8 +82,6 @@ CODEC: Final[Codec[messages.Message]] = make_codec(
         messages.Registers: _registers,
         messages.Relays: _relays,
         messages.RelayAnswers: _results,
-        messages.PutRelays: _columns,
-        messages.PutAnswers: _columns,
         messages.Evaluations: _results,
         messages.Page: _versions_of_keys,
         messages.Forgets: _versions_of_keys,

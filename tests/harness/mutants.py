@@ -188,20 +188,6 @@ PAXOS = (
         "record.held = True",
     ),
     Mutant(
-        "no lineage for puts that are relayed without a chain",
-        "section 5",
-        "paxoskv.paxos.register:successor",
-        "if last >= number:\n        return None\n    return whole",
-        "return whole",
-    ),
-    Mutant(
-        "a relay that has waited goes on from a key that is held no more",
-        "section 3",
-        _SOLOS + "chosen",
-        "if operation.origin:",
-        "record.held = record.held or record.solo is not None\n        if operation.origin:",
-    ),
-    Mutant(
         "journal replay that skips the last frame",
         "A1",
         _ENGINE + "recover",

@@ -14,14 +14,12 @@ Lines that begin with # are comments.
     restart 1, load 1, checkpoint 1
     forget 1 a                   the node, as the key's home, has its tombstone forgotten
     clock 1 2000                 the node's wall clock shows so many milliseconds; `clock * 2000` everybody's
-    crowd 0                      every node is crowded with more operations in flight than that
     pass 0.1                     so many seconds, for everybody
     settle                       everything works and time passes until nothing happens any more
     holds                        what every acceptor has on its disk of each key that was named
 """
 
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -103,7 +101,6 @@ class Transcript(Player):
             "forget": self._forget,
             "pass": lambda seconds: self.cluster.tick(float(seconds)),
             "clock": self._clock,
-            "crowd": self._crowd,
             "settle": self._settle,
             "holds": self._holds,
         }
@@ -148,11 +145,6 @@ class Transcript(Player):
 
     def _crash(self, node: str, _: str = "", rows: str = "0") -> None:
         self.cluster.crash(int(node), int(rows))
-
-    def _crowd(self, count: str) -> None:
-        for number in self.cluster.up:
-            context = self.cluster.engine(number).context
-            context.capacity = replace(context.capacity, crowd=int(count))
 
     def _forget(self, node: str, key: str) -> None:
         engine = self.cluster.engine(int(node))

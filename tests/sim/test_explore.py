@@ -39,7 +39,7 @@ READER_AND_CRASH = Bounds(((1, INCR_OF_1), (2, GET_OF_1)), crashes=1, slow_disks
         Bounds(((1, DELETE_OF_1),), forgets=1),
         Bounds(((1, INCR_OF_1), (2, GET_OF_1)), slow_disks=True),
         Bounds(((1, INCR_OF_1),), losses=1, ticks=1, slow_disks=True),
-        Bounds(((2, PUT), (3, (operations.PUT, b"b", b"y", None))), crowded=True),
+        Bounds(((2, PUT),), crowded=True),
         Bounds(((2, PUT),), crowded=True, crashes=1, slow_disks=True),
     ],
     ids=[
@@ -50,7 +50,7 @@ READER_AND_CRASH = Bounds(((1, INCR_OF_1), (2, GET_OF_1)), crashes=1, slow_disks
         "forgotten",
         "read by another",
         "the own disk is late",
-        "crowded: two relays meet",
+        "crowded: a takeover",
         "crowded: a crash",
     ],
 )
@@ -75,11 +75,11 @@ def test_search_finds_an_initial_ballot_that_is_none(name: str, other: int) -> N
     assert found.violation
 
 
-def test_a_crowded_node_relays_to_the_holder_without_asking_for_promises() -> None:
+def test_a_crowded_search_starts_with_node_1_owning_the_key() -> None:
     bounds = Bounds(((2, PUT),), crowded=True)
     world = begin(bounds)
-    world.submit(2, 0, PUT)
-    assert [step.text.split()[:4] for step in steps(world, bounds) if step.target] == [["2", "to", "1:", "Relay"]]
+    world.submit(1, 0, PUT)
+    assert {step.text.split()[3] for step in steps(world, bounds) if step.target} == {"Accept"}
 
 
 def test_the_same_bounds_have_the_same_states() -> None:
@@ -97,7 +97,6 @@ def test_the_same_bounds_have_the_same_states() -> None:
         ("promise check skipped on accept", DUEL),
         ("read without finishing the write it saw", READERS),
         ("everything revealed before its commit", READER_AND_CRASH),
-        ("no lineage for puts that are relayed without a chain", Bounds(((2, PUT),), crowded=True, duplicates=1)),
     ],
 )
 def test_search_alone_finds_a_broken_cluster_and_the_way_there(name: str, bounds: Bounds) -> None:

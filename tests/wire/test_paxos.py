@@ -99,10 +99,6 @@ any_message: st.SearchStrategy[Message] = st.one_of(
             max_size=2,
         ).map(tuple),
     ),
-    st.lists(st.tuples(numbers, keys, ballots, numbers, st.binary(max_size=8)), min_size=1, max_size=3).map(
-        lambda rows: messages.PutRelays(*zip(*rows, strict=True))
-    ),
-    st.builds(messages.PutAnswers, st.tuples(numbers, numbers), st.tuples(versions, versions)),
     st.builds(
         messages.Evaluations,
         st.tuples(
@@ -178,8 +174,6 @@ GAPS: dict[str, tuple[Callable[[object], object], object, list[object]]] = {
         [(1, 1, operations.PUT, b"v", None)],
         [[], [(1, 1, operations.GET, None, None)], [(1, 1, operations.PUT, 1, None)], [(1, 1, 99, None, None)]],
     ),
-    "relayed values": (lambda x: (17, [1], [b"k"], [1], [1], x), [b""], [[], [b"v", b"v"], [None], [1]]),
-    "versions of relayed puts": (lambda x: (18, [1], x), [1], [[], [1, 1], [0], [2**63]]),
     "a result": (
         lambda x: (9, [(1, 0, 0, [x])]),
         (0, None, 1, 0),

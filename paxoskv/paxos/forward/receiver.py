@@ -1,6 +1,6 @@
 """Operations that other nodes relay here, where their key is held; protocol.md section 3, "Relays, instead of duels".
 
-`relaying` and `solo_relays` are the other end. What is taken goes with the next step of its key; of all else its origin
+`sender` is the other end. What is taken goes with the next step of its key; of all else its origin
 hears at once, so that it need not wait for a time-out.
 """
 

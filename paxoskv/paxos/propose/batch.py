@@ -77,20 +77,6 @@ class SoloPrepares:
         return [record for _, record, _ in self.rows.values() if record.solos is self]
 
 
-class SoloRelays:
-    """The solo operations that one turn has relayed to one peer."""
-
-    __slots__ = ("deadline", "numbers", "peer", "sent_at")
-
-    def __init__(self, peer: int, now: float) -> None:
-        self.peer = peer
-        self.sent_at = now
-        self.numbers: dict[Record, int] = {}
-        """Of the relays that have neither an answer nor a chain."""
-        self.deadline = _NEVER
-        """The first of the operations'."""
-
-
 class Outbox:
     """What this turn proposes to one set of replicas."""
 

@@ -6,14 +6,9 @@ answer. So it needs no chain: it is a row of its batch, and promises and acknowl
 soon as anything else happens to its key (another operation, a refusal, another version, a time-out), the proposer gives
 it the chain that it would have had, and goes on with that.
 
-Between the two stands `Record.solo`: the operation, from its arrival until it is chosen or has a chain. It can be a
-plain put that another node has relayed to a key which is held here; `solo_relays` is the other end of that.
-
-In a crowded node operations meet on their keys by chance, and chains for them would make it more crowded still. There a
-second one waits for the first, as if it had come later (`Record.follower`). With a third the key is a hot one.
+Between the two stands `Record.solo`: the operation, from its arrival until it is chosen or has a chain.
 """
 
-from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final, Protocol
 
@@ -23,9 +18,8 @@ from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.forward.receiver import ForwardReceiver
 from paxoskv.paxos.forward.sender import ForwardSender
-from paxoskv.paxos.messages import Promised, PutAnswers, PutRelays, RelayItem, put_relay
+from paxoskv.paxos.messages import Promised
 from paxoskv.paxos.propose.batch import (
     AT_ONCE,
     BATCH_BYTES_MAX,
@@ -36,13 +30,11 @@ from paxoskv.paxos.propose.batch import (
     Batch,
     Outbox,
     SoloPrepares,
-    SoloRelays,
     SoloSteps,
 )
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
-from paxoskv.paxos.propose.key_state import HOLDING, PREPARING, Flight, KeyState, RelayJob, enter, lapse
+from paxoskv.paxos.propose.key_state import HOLDING, PREPARING, Flight, KeyState, enter, lapse
 from paxoskv.paxos.records import Record
-from paxoskv.paxos.solo_relays import SoloRelaying
 
 # An operation takes three steps at the most, with what expires before and after it.
 _STEPS_OF_ONE: Final = 3
@@ -80,7 +72,6 @@ class SoloOperations:
         turn: Turn,
         batches: dict[int, Batch],
         relaying: ForwardSender,
-        holder: ForwardReceiver,
     ) -> None:
         """`batches` are those on their way."""
         self.arrived: list[Record] = []
@@ -91,52 +82,7 @@ class SoloOperations:
         self._turn = turn
         self._on_their_way = batches
         self._hints = relaying.hints
-        self._holder = holder
         self._open = turn.open
-        self.relays = SoloRelaying(context, relaying, turn.counters, turn.open, self._ended)
-
-    def follows(self, operation: Operation, record: Record) -> bool:
-        """Let an operation wait for the solo operation on its key, if the node is crowded and no other one does."""
-        first, context = record.solo, self._context
-        if first is None or record.follower is not None or context.in_flight <= context.capacity.crowd:
-            return False
-        if operation.deadline < first.deadline and not operation.origin:
-            return False  # Only the first one's is looked at.
-        record.follower = operation
-        self._turn.counters["followers"] += 1
-        return True
-
-    def take_relays(self, sender: int, message: PutRelays, resident: dict[bytes, Record]) -> list[RelayItem]:
-        """Take those that need no chain, since their keys are held at their ballots and have none; the others."""
-        context = self._context
-        node, deadline = context.node, context.now + context.timing.patience_s_max
-        others: list[RelayItem] = []
-        for number, key, ballot, operation_number, value in zip(
-            message.numbers, message.keys, message.ballots, message.operations, message.values, strict=True
-        ):
-            record = resident.get(key)
-            if record is not None and ballot == record.promised and ballot & ballots.NODE_MAX == node:
-                operation = Operation(PUT, record.key, value, None, deadline, number)
-                operation.origin, operation.number, operation.exposed = sender, operation_number, ballot
-                if record.held and record.solo is None:
-                    record.solo = operation
-                    record.busy = True
-                    self.arrived.append(record)
-                    continue
-                if self.follows(operation, record):
-                    continue
-            others.append(put_relay(number, key, ballot, operation_number, value))
-        self._turn.counters["relays_taken"] += len(message.keys) - len(others)
-        return others
-
-    def _ended(self, record: Record) -> None:
-        """The solo operation is answered: on with its follower."""
-        record.solo, record.solos = record.follower, None
-        if record.solo is None:
-            record.busy = False
-        else:
-            record.follower = None
-            self.arrived.append(record)
 
     def propose(self) -> None:
         """Put into this turn's batches what a chain for each would, bytes and all."""
@@ -150,8 +96,6 @@ class SoloOperations:
             (held if record.held and record.accepted & ballots.STEP_MAX <= last_step else others).append(record)
         if held:
             self._step(held, AT_ONCE, 0)
-        if others and self._context.in_flight > self._context.capacity.crowd:
-            others = self.relays.relay(others)
         if others:
             self._take(others)
 
@@ -166,13 +110,7 @@ class SoloOperations:
         for record in records:
             if record.key in hints and hints[record.key] <= self._context.now:
                 del hints[record.key]
-            if (
-                record.held
-                or not turn.voting
-                or record.key in hints
-                or len(record.register) > LARGE_BYTES
-                or (record.solo is not None and record.solo.origin)
-            ):
+            if record.held or not turn.voting or record.key in hints or len(record.register) > LARGE_BYTES:
                 self.give_chains((record,))
             elif initial.is_own(record):
                 if (replicas := self._context.placement.replicas(record.key)) is not group:
@@ -276,18 +214,11 @@ class SoloOperations:
             operation = record.solo
             if operation is None or type(record.solos) is SoloSteps:
                 continue  # It has a chain by now; or its key was named twice.
-            origin, ballot = operation.origin, record.promised
-            if (
-                operation.done
-                or context.turn_bytes > TURN_BYTES_MAX
-                or (origin and not (record.held and operation.exposed == ballot))
-            ):
+            if operation.done or context.turn_bytes > TURN_BYTES_MAX:
                 self._open(key, record)
                 continue
-            if not origin:
-                origin = node
-                operation.number = context.next_operation()
-                operation.exposed = ballot or ballots.initial_ballot(node)
+            operation.number = context.next_operation()
+            operation.exposed = record.promised or ballots.initial_ballot(node)
             if record.held:
                 before, base = record.accepted, record.register
             else:
@@ -303,12 +234,9 @@ class SoloOperations:
                 # Most of what a cluster does is this.
                 argument = operation.argument
                 assert type(argument) is bytes
-                register = registers.successor(base, origin, operation.number, version, argument, expires_at, wall_ms)
+                register = registers.successor(base, node, operation.number, version, argument, expires_at, wall_ms)
                 result = Result(OK, None, version, expires_at)
             if register is None:
-                if origin != node:
-                    self._open(key, record)
-                    continue
                 version, register, result = _evaluate(KeyState(key, group, record), before, base, operation, context)
             record.held = False
             record.solos = solos
@@ -331,24 +259,14 @@ class SoloOperations:
         solos, batch.solo_steps = batch.solo_steps, None
         assert solos is not None
         context = self._context
-        relayed: defaultdict[int, dict[int, int]] = defaultdict(dict)
         for record, (operation, version, _, result) in solos.rows.items():
             if record.solo is not operation:
                 continue
-            if record.follower is None:
-                record.solo = record.solos = None
-                record.busy = False
-            else:
-                self._ended(record)
+            record.solo = record.solos = None
+            record.busy = False
             # Unless the own acceptor took nothing while its disk hung, or has promised the key to another node.
             record.held = record.accepted == version and record.promised == version >> ballots.STEP_BITS
-            if operation.origin:
-                assert type(operation.reply) is int
-                relayed[operation.origin][operation.reply] = version
-            else:
-                context.answer(operation, result)
-        for origin, versions in relayed.items():
-            context.send(origin, PutAnswers(tuple(versions), tuple(versions.values())))
+            context.answer(operation, result)
 
     def give_chains(self, records: Iterable[Record]) -> None:
         """To the solo operations on these keys, as far as there are any."""
@@ -360,33 +278,18 @@ class SoloOperations:
         """Something else has happened to the key: give the operation that was alone on it to its chain."""
         operation, record.solo = record.solo, None
         solos, record.solos = record.solos, None
-        follower, record.follower = record.follower, None
         assert operation is not None
         self._turn.counters["solos_given_chains"] += 1
-        if not operation.origin:
-            chain.deadline = operation.deadline
+        chain.deadline = operation.deadline
         if solos is None:
-            self._enqueue(chain, operation)
+            chain.waiting.append(operation)
+            if not chain.touched:
+                self._turn.touch(chain)
         elif isinstance(solos, SoloSteps):
             _hand_over_step(solos, record, chain)
-        elif isinstance(solos, SoloRelays):
-            chain.unresolved.append(operation)
-            self.relays.hand_over(solos, record, chain)
         else:
             chain.waiting.append(operation)
             self._hand_over_prepare(solos, record, chain)
-        if follower is not None:
-            self._enqueue(chain, follower)
-
-    def _enqueue(self, chain: KeyState, operation: Operation) -> None:
-        """As if it came just now."""
-        if operation.origin:
-            self._holder.take(chain, operation.exposed, _job(operation))
-        else:
-            chain.waiting.append(operation)
-            chain.deadline = min(chain.deadline, operation.deadline)
-        if not chain.touched:
-            self._turn.touch(chain)
 
     def _hand_over_prepare(self, solos: SoloPrepares, record: Record, chain: KeyState) -> None:
         index, _, chain.known_register = solos.rows[record.key]
@@ -403,7 +306,6 @@ class SoloOperations:
     def tick(self) -> None:
         """Have chains for what is overdue, which see to the rest."""
         now, has_lost_quorum = self._context.now, self._context.has_lost_quorum
-        self.relays.tick()
         for batch in self._on_their_way.values():
             asking = batch.solo_prepares
             if asking is not None and (asking.wake <= now or asking.deadline <= now or has_lost_quorum):
@@ -420,28 +322,11 @@ class SoloOperations:
                 elif operation.deadline < solos.deadline:
                     solos.deadline = operation.deadline
 
-    def peer_restarted(self, peer: int) -> None:
-        """Have chains for what it has relayed, which see that it is not answered."""
-        records = self.arrived + [record for sent in self.relays.on_their_way for record in sent.numbers]
-        for batch in self._on_their_way.values():
-            for solos in (batch.solo_prepares, batch.solo_steps):
-                records += solos.records() if solos is not None else ()
-        for solos in self.promised:
-            records += solos.records()
-        for record in records:
-            if any([each is not None and each.origin == peer for each in (record.solo, record.follower)]):
-                self._open(record.key, record)
-
     def give_up_prepares(self, batch: Batch) -> None:
         """Leave it to chains to get the promises that the batch's solo operations lack."""
         solos, batch.solo_prepares = batch.solo_prepares, None
         assert solos is not None
         self.give_chains(solos.records())
-
-
-def _job(operation: Operation) -> RelayJob:
-    assert type(operation.reply) is int
-    return RelayJob(operation.origin, operation.reply, [operation])
 
 
 def _hand_over_step(solos: SoloSteps, record: Record, chain: KeyState) -> None:
@@ -450,13 +335,8 @@ def _hand_over_step(solos: SoloSteps, record: Record, chain: KeyState) -> None:
     chain.own_first = solos.own_first
     chain.ballot = ballots.ballot_of(version)
     chain.step = version & ballots.STEP_MAX
-    flight = Flight(chain, version, chain.base_register, [], [])
-    if operation.origin:
-        flight.jobs.append(_job(operation))
-        flight.jobs[0].results.append(result)
-    else:
-        chain.attempt = int(operation.number <= solos.prepared)
-        flight.answers.append((operation, result))
+    flight = Flight(chain, version, chain.base_register, [(operation, result)], [])
+    chain.attempt = int(operation.number <= solos.prepared)
     chain.flights.append(flight)
     solos.flights.append(flight)
 

@@ -187,14 +187,6 @@ def enter(chain: KeyState, origin: int, operation: Operation, value_bytes_max: i
     chain.step += 1
     version = chain.ballot << ballots.STEP_BITS | chain.step
     tail.lineage[origin] = (number, version)
-    if operation.kind == operations.PUT and operation.condition is None and operation.expiry is None:
-        # As `evaluate` has it, without its two objects: most of what a cluster does is this.
-        argument = operation.argument
-        assert type(argument) is bytes
-        tail.value = argument
-        tail.modified = version
-        tail.expires_at = 0
-        return Result(operations.OK, None, version)
     value = tail.value
     expires_at = tail.expires_at
     evaluation = operations.evaluate(

@@ -25,8 +25,6 @@ from paxoskv.paxos.messages import (
     Missed,
     Promised,
     Proposals,
-    PutAnswers,
-    PutRelays,
     Refusal,
     Refused,
     RelayAnswers,
@@ -114,8 +112,6 @@ class Proposer:
                 "folded_operations",
                 "solo_operations",
                 "solos_given_chains",
-                "solo_relays",
-                "followers",
                 "prepares",
                 "prepare_retries",
                 "preemptions",
@@ -129,7 +125,7 @@ class Proposer:
             ),
             0,
         )
-        self.solos = SoloOperations(context, self, self._batches, self.relaying, self._holder)
+        self.solos = SoloOperations(context, self, self._batches, self.relaying)
 
     # What comes in.
 
@@ -139,7 +135,7 @@ class Proposer:
             record.solo = operation
             record.busy = True
             self.solos.arrived.append(record)
-        elif not self.solos.follows(operation, record):
+        else:
             self.submit(operation, record)
 
     def submit(self, operation: Operation, record: Record | None) -> None:
@@ -169,21 +165,11 @@ class Proposer:
 
     def on_relays(self, sender: int, message: Relays) -> None:
         """Operations of another node, for keys that it takes to be held here."""
-        self.solos.relays.wants_keys(sender)
         self._holder.on_relays(sender, message.items)
-
-    def on_put_relays(self, sender: int, message: PutRelays) -> None:
-        """The same of plain puts, which mostly need no chain."""
-        self.solos.relays.wants_keys(sender)
-        self._holder.on_relays(sender, self.solos.take_relays(sender, message, self._records.resident))
 
     def on_relay_answers(self, sender: int, message: RelayAnswers) -> None:
         """Results of what this node has relayed, or NotHolder."""
-        self.relaying.on_answers(sender, self.solos.relays.on_answers(sender, message.items))
-
-    def on_put_answers(self, sender: int, message: PutAnswers) -> None:
-        """Plain puts that this node has relayed are chosen."""
-        self.relaying.on_answers(sender, self.solos.relays.on_chosen(sender, message.numbers, message.versions))
+        self.relaying.on_answers(sender, message.items)
 
     def on_accepted(self, sender: int, message: Accepted) -> bool:
         """Count a replica's acknowledgement. False when the number is not one of ours."""
@@ -262,14 +248,12 @@ class Proposer:
 
     def peer_restarted(self, peer: int) -> None:
         """Its former incarnation's relays are nobody's any more, and those it had are lost."""
-        self.solos.peer_restarted(peer)
         self.mail.forget(peer)
         self._holder.peer_restarted(peer)
         self.peer_lost(peer)
 
     def peer_lost(self, peer: int) -> None:
         """Do not wait for what was relayed there."""
-        self.solos.relays.peer_lost(peer)
         self.relaying.peer_lost(peer)
 
     def peer_returned(self, peer: int) -> None:
@@ -968,12 +952,15 @@ class Proposer:
     @property
     def waiting(self) -> bool:
         """Something is on its way, or waits for that."""
-        return bool(self.chains or self._batches or self.solos.relays.on_their_way)
+        return bool(self.chains or self._batches)
 
     def status(self) -> dict[str, Any]:
         """Counters and gauges."""
         return {
             **self.counters,
+            # Always zero. Published status keys are never removed.
+            "solo_relays": 0,
+            "followers": 0,
             "active_keys": len(self.chains),
             "batches_in_flight": len(self._batches),
             "round_ms": round(self._context.round_s * 1000, 3),
