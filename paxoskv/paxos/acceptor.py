@@ -151,10 +151,9 @@ class Acceptor:
     def adopt(
         self, keys: Sequence[bytes], promised: Sequence[int], versions: Sequence[int], registers: Sequence[bytes]
     ) -> None:
-        """Be as if this acceptor had voted as another one did, too; only before it has answered anybody (7).
+        """Store the promises and chosen registers that a joining node has copied (N4). Version 0 means no register.
 
-        So what it has promised forbids no acceptance: nobody was told. The other one may have promised a key to who
-        never proposed for it, and missed what was accepted below that.
+        Neither a promise nor the floor forbids a chosen register: every higher ballot descends from it.
         """
         resident = self.records.resident
         for key, ballot, version, register in zip(keys, promised, versions, registers, strict=True):

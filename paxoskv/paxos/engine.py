@@ -104,7 +104,9 @@ class PaxosEngine:
         self.pages = LocalPages(self.records, self._ask)
         self.scanner = Scanner(self.context, self.acceptor, self.pages, self._get)
         self.forgetting = TombstoneCollector(self.context, self.acceptor, self._forget, self._renew)
-        self.joining = Bootstrap(self.context, self.acceptor, self.pages, self._load, self._journal)
+        self.joining = Bootstrap(
+            self.context, self.acceptor, self.pages, self._load, self._journal, self._install_page, self._settle
+        )
         self.unused_promises = OrphanPromises(self.context, self.records, self._load, self._take_promised, sweep_pace)
         self.reclaiming = (
             GcScheduler(
@@ -284,6 +286,8 @@ class PaxosEngine:
         if self.muted:
             self.counters["ignored_while_disk_hangs"] += 1
             return
+        if self.context.joining and not self.joining.has_promises_for(message.accept_keys):
+            return
         # Nearly all messages have one kind of keys, and then nothing is copied.
         if self.parking.has(sender, message, message.accept_keys + message.prepare_keys):
             self._apply(sender, message)
@@ -435,8 +439,14 @@ class PaxosEngine:
             self.joining.on_copies(sender, message)
 
     def _on_copied(self, sender: int, message: Any) -> None:
-        if self.context.joining and not self.muted and self.parking.has(sender, message, message.keys):
+        if sender == self.node:
+            self._install_page(message)  # It has waited for its records.
+        elif self.context.joining:
             self.joining.on_copied(sender, message)
+
+    def _install_page(self, page: Copied) -> None:
+        if self.context.joining and not self.muted and self.parking.has(self.node, page, page.keys):
+            self.joining.install(page)
 
     @property
     def caught_up(self) -> bool:

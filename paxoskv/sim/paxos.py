@@ -16,6 +16,7 @@ from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import is_tombstone
 from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.disk import Disk
+from paxoskv.sim.join_invariants import JoinInvariants
 from paxoskv.sim.mode import VALUE_BYTES_MAX, Mode
 from paxoskv.wire import paxos
 
@@ -59,11 +60,16 @@ class _Watch:
         self._registers: dict[tuple[bytes, int], bytes] = {}
         self._queued: dict[int, list[tuple[int, Sequence[Any]]]] = defaultdict(list)
         """By node: (turn, messages) on their way to its disk."""
+        self._joins = JoinInvariants()
 
     def started(self, node: int, engine: Engine[Any]) -> None:
+        assert isinstance(engine, PaxosEngine)
+        self._joins.record_start(engine)
         self._queued[node].clear()
 
     def turn(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
+        assert isinstance(engine, PaxosEngine)
+        self._joins.check(engine, effects.journal)
         for messages in effects.sends.values():
             self._see(messages)
 

@@ -32,6 +32,8 @@ class Disk:
     queued: list[tuple[int, list[bytes]]] = field(default_factory=list)
     records: dict[bytes, bytes] = field(default_factory=dict)
     incarnation: int = 0
+    founding: bool = True
+    joining: bool = False
     trimmed: int = 0
     """How many rows were forgotten."""
     committed: int = 0
@@ -135,6 +137,8 @@ class Cluster:
             stored=len(disk.records),
             sweeps=self.sweeps,
             capacity=self.capacity,
+            founding=disk.founding,
+            joining=disk.joining,
         )
         for row in [[], *disk.rows]:
             journal = [paxos.CODEC.decode(encoded) for encoded in row]
@@ -169,6 +173,18 @@ class Cluster:
             if other.engine is not None:
                 other.engine.peer_lost(number, self.now)
                 self.turn(other.number)
+
+    def replace(self, old: int, new: int) -> None:
+        """Restart the cluster with a joining node in place of `old`."""
+        for number in self.up:
+            self.crash(number)
+        self.packets.clear()
+        del self.nodes[old]
+        self.nodes[new] = Node(new)
+        self.nodes[new].disk.joining = True
+        for number, node in self.nodes.items():
+            node.disk.founding = False
+            self.restart(number)
 
     def cut(self, one: int, other: int) -> None:
         """The connection between two nodes breaks, and what was on it is lost. Both notice."""

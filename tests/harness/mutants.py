@@ -440,7 +440,27 @@ PAXOS_FORGETTING = (
 
 _JOINING = "paxoskv.paxos.maintain.bootstrap:Bootstrap."
 
+COPIES_UNCHOSEN = Mutant(
+    "a joining node copies the highest version",
+    "N4",
+    "paxoskv.paxos.maintain.bootstrap:merge_pages",
+    " if cast.count(cast[0]) == len(pages)",
+    "",
+)
+ACCEPTS_EARLY = Mutant(
+    "a joining node accepts before it has the promises",
+    "N5",
+    _JOINING + "has_promises_for",
+    "max(keys) < self._cursor",
+    "True",
+)
+SKIPS_DISPUTED = Mutant(
+    "a joining node skips disputed keys", "N4", _JOINING + "_propose_disputed", "for key in keys:", "for key in ():"
+)
+
+# ACCEPTS_EARLY and SKIPS_DISPUTED are caught in tests/paxos/test_replacement.py.
 PAXOS_JOINING = (
+    COPIES_UNCHOSEN,
     Mutant(
         "a joining node promises",
         "section 7",

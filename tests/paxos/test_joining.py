@@ -77,6 +77,11 @@ class Newcomer:
         self.engine.receive(peer, messages, 0.0)
         return self.turn(commits).get(peer, [])
 
+    def copy(self, page: Copied, commits: bool = True) -> None:
+        """Both peers report the same page."""
+        for peer in (1, 2):
+            self.hear(peer, page, commits=commits)
+
 
 @pytest.fixture
 def newcomer() -> Newcomer:
@@ -88,12 +93,14 @@ def copied(start: bytes, rows: Iterable[tuple[bytes, int, int, bytes]], followin
     return Copied(1, start, keys, promised, versions, values, following, 0)
 
 
-def test_it_accepts_and_answers_no_question(newcomer: Newcomer) -> None:
+def test_it_accepts_only_copied_keys_and_answers_no_question(newcomer: Newcomer) -> None:
     assert {peer: [type(message) for message in sent] for peer, sent in newcomer.asked.items()} == {
         1: [Copies],
         2: [Copies],
     }
     at = version(5, 1)
+    newcomer.copy(Copied(1, b"", (), (), (), (), b"m", 0))
+    assert newcomer.hear(1, Proposals(1, (), (), (), (b"k", b"m"), (at, at), (register(b"v"),) * 2)) == []
     [accepted] = newcomer.hear(1, Proposals(1, (), (), (), (b"k",), (at,), (register(b"v"),)))
     assert isinstance(accepted, Accepted)
     assert accepted.exceptions == ()
@@ -111,16 +118,15 @@ def test_it_accepts_and_answers_no_question(newcomer: Newcomer) -> None:
 def test_it_votes_when_it_has_what_a_majority_had(newcomer: Newcomer) -> None:
     """Node 3 had promised `b` to node 1, at a round that node 1 has forgotten, and accepted `a`. The others know."""
     promised = ballots.make_ballot(9, 1)
-    old, new = version(3, 2), version(4, 1)
-    newcomer.hear(1, copied(b"", [(b"a", ballots.ballot_of(new), new, register(None))], b"b"))
-    newcomer.hear(1, copied(b"b", [(b"b", promised, 0, b"")]))
-    assert not newcomer.engine.caught_up, "that is one node"
-    newcomer.hear(2, copied(b"", [(b"a", ballots.make_ballot(7, 2), old, register(b"old"))]), commits=False)
-    assert not newcomer.engine.caught_up, "it is not on the disk"
-    newcomer.restart(joining=True)
-    newcomer.hear(2, copied(b"", [(b"a", ballots.make_ballot(7, 2), old, register(b"old"))]))
-    newcomer.hear(1, copied(b"", [(b"a", ballots.ballot_of(new), new, register(None))]))
-    assert newcomer.engine.caught_up
+    new = version(4, 1)
+    for commits in (False, True):
+        newcomer.restart(joining=True)
+        newcomer.hear(1, copied(b"", [(b"a", ballots.ballot_of(new), new, register(None))], b"b"))
+        newcomer.hear(2, copied(b"", [(b"a", ballots.make_ballot(7, 2), new, register(None))]))
+        newcomer.hear(1, copied(b"b", [(b"b", promised, 0, b"")]))
+        assert not newcomer.engine.caught_up, "one node is not a quorum"
+        newcomer.hear(2, Copied(1, b"b", (), (), (), (), None, 0), commits=commits)
+        assert newcomer.engine.caught_up == commits
     newcomer.engine.joined(False, 0.0)
     [versions] = newcomer.hear(1, Reads(1, (b"a", b"b")))
     assert isinstance(versions, Versions)
@@ -149,10 +155,10 @@ def test_a_page_that_was_not_asked_for_is_dropped(newcomer: Newcomer) -> None:
 
 def test_a_key_that_others_have_promised_is_not_held_any_more(newcomer: Newcomer) -> None:
     """Its next step would be one of the ballot that was promised, which is somebody else's."""
-    newcomer.hear(1, Proposals(1, (), (), (), (b"k",), (version(5, 4),), (register(b"v"),)))
+    newcomer.hear(1, Proposals(1, (b"k",), (ballots.make_ballot(5, 4),), (0,), (), (), ()))
     record = newcomer.engine.records.resident[b"k"]
     record.held = True
-    newcomer.hear(1, copied(b"", [(b"k", ballots.make_ballot(9, 1), 0, b"")]))
+    newcomer.copy(copied(b"", [(b"k", ballots.make_ballot(9, 1), 0, b"")]))
     assert record.promised == ballots.make_ballot(9, 1)
     assert not record.held
 
@@ -161,12 +167,13 @@ def test_it_takes_the_floors_over_and_keeps_them(newcomer: Newcomer) -> None:
     """What the others have forgotten, it would take back from whoever still has a copy on its way."""
     floor = version(5, 1)
     newcomer.hear(1, Copied(1, b"", (), (), (), (), b"m", floor))
+    newcomer.hear(2, Copied(1, b"", (), (), (), (), None, 0))
     for _ in range(2):
         late = Proposals(1, (), (), (), (b"k",), (version(3, 2),), (register(b"old"),))
         [accepted] = newcomer.hear(2, late)
         assert isinstance(accepted, Accepted)
         assert accepted.exceptions == (Refusal(b"k", ballots.ballot_of(floor), True),)
-        newcomer.restart(joining=True)
+        newcomer.restart(joining=False)
 
 
 def test_what_it_copied_is_swept_though_it_was_never_saved(newcomer: Newcomer) -> None:
@@ -174,7 +181,7 @@ def test_what_it_copied_is_swept_though_it_was_never_saved(newcomer: Newcomer) -
     expiring = registers.Register()
     expiring.value, expiring.expires_at = b"v", 1
     rows = [(b"a", version(5, 1), registers.encode(expiring)), (b"b", version(5, 2), register(None))]
-    newcomer.hear(1, copied(b"", [(key, ballots.ballot_of(at), at, encoded) for key, at, encoded in rows]))
+    newcomer.copy(copied(b"", [(key, ballots.ballot_of(at), at, encoded) for key, at, encoded in rows]))
     assert newcomer.engine.acceptor.expiry_seen
     assert newcomer.engine.acceptor.tombstones == 1
 

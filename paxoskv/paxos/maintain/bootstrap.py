@@ -1,37 +1,73 @@
-"""How a node that is younger than its cluster comes to vote; protocol.md section 7.
+"""Bootstrap: how a node with a new disk becomes a voter (protocol.md section 7).
 
-It takes the place of one whose disk is gone, and with it that disk's votes: promises, and acceptances that others may
-have counted. So it asks the other replicas for all that they have promised and accepted. Until it has that of a quorum
-it accepts as anybody does, but what it has promised or accepted is no answer to a question (`Context.joining`).
+The node may replace a lost disk whose votes others have counted. It pages through the key space on a quorum of voters
+and handles each page as follows:
+
+1. It raises each key's promise, and its floor, to the highest reported.
+2. It stores a register only if the whole quorum reports the same version, which is therefore chosen (N4). A copy of any
+   other version would be a vote that the lost disk may have promised never to cast.
+3. For every other key it proposes the identity, and waits until that is chosen.
+
+It accepts nothing for a key before step 1 (N5), and answers no Prepare or Read until all pages are on disk.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from paxoskv.core.scan import LocalPages
+from paxoskv.core import operations
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import InternalReply, LocalPages
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Copied, Copies
 from paxoskv.paxos.records import Record
+from paxoskv.paxos.register import EMPTY
 
-_PATIENCE_S: Final = 1.0
+_RETRY_S: Final = 1.0
+_PROPOSAL_TIMEOUT_S: Final = 10.0
 
 
-class _Source:
-    """One replica whose records are copied, in the order of their keys."""
+def merge_pages(pages: Sequence[Copied]) -> tuple[Copied, list[bytes]]:
+    """Merge a quorum's pages up to the end of the shortest. Return what is safe to store, and the disputed keys."""
+    ends = [page.following for page in pages if page.following is not None]
+    end = min(ends) if ends else None
+    promises: dict[bytes, int] = {}
+    votes: dict[bytes, list[tuple[int, bytes]]] = {}
+    for page in pages:
+        for key, ballot, version, register in zip(page.keys, page.promised, page.versions, page.registers, strict=True):
+            if end is None or key < end:
+                promises[key] = max(promises.get(key, 0), ballot)
+                if version:
+                    votes.setdefault(key, []).append((version, register))
+    chosen = {key: max(cast) for key, cast in votes.items() if cast.count(cast[0]) == len(pages)}
+    stored = [chosen.get(key, (0, EMPTY)) for key in promises]
+    merged = Copied(
+        pages[0].number,
+        pages[0].start,
+        tuple(promises),
+        tuple(promises.values()),
+        tuple([version for version, _ in stored]),
+        tuple([register for _, register in stored]),
+        end,
+        max([page.floor for page in pages]),
+    )
+    return merged, [key for key in votes if key not in chosen]
 
-    __slots__ = ("attempt", "following", "wake")
 
-    def __init__(self) -> None:
-        self.following: bytes | None = b""
-        """The key to go on from; None: everything is here."""
-        self.attempt = 0
-        """How often this page was asked for."""
-        self.wake = 0.0
+class _Request:
+    """An unanswered page request. Each peer has at most one, so requests do not pile up at a slow peer."""
+
+    __slots__ = ("attempt", "retry_at", "start")
+
+    def __init__(self, start: bytes, attempt: int, now: float) -> None:
+        self.start = start
+        self.attempt = attempt
+        self.retry_at: float = now + _RETRY_S * 2.0 ** min(attempt, 6)
 
 
 class Bootstrap:
-    """Both sides of it: what a node lacks, and what others ask of it."""
+    """Copies pages while this node joins, and serves pages to other joining nodes."""
 
     def __init__(
         self,
@@ -40,47 +76,125 @@ class Bootstrap:
         pages: LocalPages,
         load: Callable[[Sequence[bytes]], None],
         journal: Callable[[Copied], None],
+        deliver: Callable[[Copied], None],
+        propose: Callable[[Operation], None],
     ) -> None:
-        """`load` asks for records that are not in memory. `journal` takes what the own acceptor was made to adopt."""
-        self.counters = {"copied_keys": 0}
+        """`deliver` passes a merged page to `install` once its records are in memory, or drops it under backpressure.
+        `propose` runs a get through the proposer."""
+        self.counters = {"copied_keys": 0, "disputed_keys": 0}
         self._context = context
         self._acceptor = acceptor
         self._pages = pages
         self._load = load
         self._journal = journal
-        self._sources: dict[int, _Source] = {}
-        self._complete = 0
-        """The turn with the last of what was lacking."""
+        self._deliver = deliver
+        self._propose = propose
+        self._cursor: bytes | None = b""
+        """Promises are installed for all keys before this one; None: for all keys."""
+        self._requests: dict[int, _Request] = {}
+        self._received: dict[int, Copied] = {}
+        """Pages that start at the cursor, by peer."""
+        self._merged: Copied | None = None
+        """The page that waits to be installed."""
+        self._disputed: list[bytes] = []
+        """Keys of the last merged page that still need a proposal."""
+        self._proposals_in_flight = 0
+        self._retry_at = 0.0
+        self._sequence = 0
+        """Journal sequence number of the last installed page."""
 
     @property
     def caught_up(self) -> bool:
-        """All that a quorum had is on the own disk."""
-        return 0 < self._complete <= self._acceptor.durable
+        """Every page is on disk and every disputed key is resolved."""
+        return self._cursor is None and not self._has_unfinished_page() and self._sequence <= self._acceptor.durable
+
+    def has_promises_for(self, keys: Sequence[bytes]) -> bool:
+        """Whether a joining node may accept these keys (N5).
+
+        Read repair, hinted handoff and anti-entropy resend old Accepts, which the lost disk may have had to refuse.
+        """
+        return self._cursor is None or not keys or max(keys) < self._cursor
+
+    def _has_unfinished_page(self) -> bool:
+        return self._merged is not None or bool(self._disputed) or self._proposals_in_flight > 0
 
     def tick(self) -> None:
-        """Ask everybody for the next records, again where no answer came."""
+        """Start copying, or retry the step that has timed out."""
         context = self._context
-        if not context.joining or self._complete:
+        if not context.joining:
             return
-        for node in context.placement.replicas(b"").nodes:
-            if node in context.up:
-                source = self._sources.setdefault(node, _Source())
-                if source.following is not None and source.wake <= context.now:
-                    self._ask(node, source)
-        context.wake_by(context.now + _PATIENCE_S)
+        if self._retry_at <= context.now:
+            self._retry_at = context.now + _RETRY_S
+            if self._merged is not None:
+                self._deliver(self._merged)
+            else:
+                self._propose_disputed()
+        self._request_pages()
+        context.wake_by(self._retry_at)
 
-    def _ask(self, node: int, source: _Source) -> None:
-        assert source.following is not None
-        source.wake = self._context.now + _PATIENCE_S * 2.0 ** min(source.attempt, 6)
-        source.attempt += 1
-        self._context.send(node, Copies(self._context.next_batch(), source.following))
+    def _request_pages(self) -> None:
+        context, start = self._context, self._cursor
+        if start is None or self._has_unfinished_page():
+            return
+        for node in context.placement.replicas(start).nodes:
+            last = self._requests.get(node)
+            if node in context.up and node not in self._received and (last is None or last.retry_at <= context.now):
+                self._requests[node] = _Request(start, 0 if last is None else last.attempt + 1, context.now)
+                context.send(node, Copies(context.next_batch(), start))
+
+    def on_copied(self, sender: int, page: Copied) -> None:
+        """Collect a peer's page, and merge the pages once a quorum has answered."""
+        request = self._requests.get(sender)
+        # Matched by start key: a previous incarnation of this node may have used the same request number.
+        if request is None or request.start != page.start:
+            return
+        del self._requests[sender]
+        if page.start == self._cursor and page.following != page.start and self._merged is None:
+            self._received[sender] = page
+            if len(self._received) >= self._context.quorum:
+                merged, self._disputed = merge_pages(list(self._received.values()))
+                self._merged = merged
+                self._received.clear()
+                self._deliver(merged)
+        self._request_pages()
+
+    def install(self, page: Copied) -> None:
+        """Store and journal the merged page. Its records must be in memory."""
+        if page is not self._merged:
+            return  # A retry has delivered it twice.
+        self._acceptor.adopt(page.keys, page.promised, page.versions, page.registers)
+        self._acceptor.raise_floor(page.floor)
+        self._journal(page)
+        self._sequence = self._acceptor.sequence
+        self._cursor, self._merged = page.following, None
+        self.counters["copied_keys"] += len(page.keys)
+        self.counters["disputed_keys"] += len(self._disputed)
+        self._propose_disputed()
+        self._request_pages()
+
+    def _propose_disputed(self) -> None:
+        context = self._context
+        keys, self._disputed = self._disputed, []
+        deadline = context.now + _PROPOSAL_TIMEOUT_S
+        for key in keys:
+            self._proposals_in_flight += 1
+            context.begin_internal_read()
+            context.background += 1
+            self._propose(Operation(operations.GET, key, deadline=deadline, reply=InternalReply(self._on_result)))
+
+    def _on_result(self, operation: Operation, result: Result) -> None:
+        self._context.background -= 1
+        self._proposals_in_flight -= 1
+        if result.status != operations.OK:
+            self._disputed.append(operation.key)
+        self._request_pages()
 
     def on_copies(self, sender: int, message: Copies) -> None:
-        """Another node joins."""
+        """Send a page of this node's records to a joining node."""
 
         def found(keys: Sequence[bytes], blobs: Mapping[bytes, bytes], following: bytes | None) -> None:
             resident = self._acceptor.records.resident
-            # These were saved and have left memory since it was last looked what is in which. They begin the next page.
+            # A record that was evicted during the scan ends this page, and is loaded for the next.
             self._load(self._acceptor.records.missing([key for key in keys if key not in blobs]))
             rows: list[tuple[bytes, int, int, bytes]] = []
             size = 0
@@ -111,21 +225,3 @@ class Bootstrap:
             self._context.send(sender, page)
 
         self._pages.page(message.start, None, found, self._context.now)
-
-    def on_copied(self, sender: int, message: Copied) -> None:
-        """Some records of another replica, whose keys are all in memory here."""
-        source = self._sources.get(sender)
-        # By where it begins, since a page that a former incarnation of this node asked for may have the same number.
-        if source is None or source.following != message.start or self._complete:
-            return
-        acceptor = self._acceptor
-        acceptor.adopt(message.keys, message.promised, message.versions, message.registers)
-        acceptor.raise_floor(message.floor)
-        self._journal(message)
-        self.counters["copied_keys"] += len(message.keys)
-        source.following = message.following
-        source.attempt = 0
-        if message.following is not None:
-            self._ask(sender, source)
-        elif sum([each.following is None for each in self._sources.values()]) >= self._context.quorum:
-            self._complete = acceptor.sequence

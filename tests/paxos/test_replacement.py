@@ -1,0 +1,112 @@
+"""Replacing a node preserves linearizability, on schedules that random search rarely finds."""
+
+import pytest
+from harness import mutants
+from harness.cluster import Cluster
+
+from paxoskv.core.operations import APPEND, GET, OK, PUT, Operation
+from paxoskv.paxos.messages import Proposals
+
+
+def run(cluster, nodes, drop=lambda message: False, seconds=0):
+    """Deliver messages among `nodes` only, except those that `drop` selects."""
+    end = cluster.now + seconds
+    while True:
+        while cluster.packets or any([cluster.commit(node) or cluster.load(node) for node in nodes]):
+            for packet in list(cluster.packets):
+                if {packet.source, packet.target} <= set(nodes) and not drop(packet.message):
+                    cluster.deliver(packet)
+                else:
+                    cluster.packets.remove(packet)
+        if cluster.now >= end:
+            return
+        cluster.tick(0.1, *nodes)
+
+
+def read(cluster, nodes):
+    operation = Operation(GET, b"k")
+    cluster.submit(nodes[0], operation)
+    run(cluster, nodes, seconds=1)
+    result = cluster.result(operation)
+    assert result.status == OK
+    return result.value
+
+
+def join(cluster, node, sources):
+    run(cluster, (node, *sources), seconds=4)
+    assert cluster.engine(node).caught_up
+    cluster.engine(node).joined(False, cluster.now)
+    cluster.turn(node)
+
+
+def is_accept(message):
+    return isinstance(message, Proposals) and bool(message.accept_keys)
+
+
+def replace_after_two_unchosen_writes():
+    """Nodes 1 and 2 accept 0x. Nodes 3, 4 and 5 promise a higher ballot, at which only node 4 accepts 0y."""
+    cluster = Cluster(5)
+    cluster.run(1, Operation(PUT, b"k", b"0"))
+    cluster.submit(1, Operation(APPEND, b"k", b"x"))
+    run(cluster, (1, 2))
+    cluster.submit(4, Operation(APPEND, b"k", b"y"))
+    run(cluster, (3, 4, 5), drop=is_accept)
+    cluster.replace(5, 6)
+    return cluster
+
+
+def replace_after_a_write_that_node_1_missed():
+    cluster = Cluster(3)
+    cluster.submit(2, Operation(PUT, b"k", b"v"))
+    run(cluster, (2, 3))
+    assert read(cluster, (2, 3)) == b"v"
+    cluster.replace(3, 4)
+    return cluster
+
+
+def reads_after_the_join():
+    cluster = replace_after_two_unchosen_writes()
+    join(cluster, 6, (1, 2, 3))
+    return read(cluster, (1, 2, 6)), read(cluster, (4, 3, 6))
+
+
+def read_repair_during_the_join():
+    cluster = replace_after_two_unchosen_writes()
+    operation = Operation(GET, b"k")
+    cluster.submit(1, operation)
+    # Node 3 answers the read and is then cut off, so the repair goes to node 6.
+    run(cluster, (1, 2, 3), drop=is_accept)
+    run(cluster, (1, 2, 6), seconds=1)
+    second = read(cluster, (4, 3, 2))
+    run(cluster, (1, 2, 3, 4), seconds=4)
+    return cluster.result(operation).value, second
+
+
+def read_without_the_last_old_copy():
+    cluster = replace_after_a_write_that_node_1_missed()
+    join(cluster, 4, (1, 2))
+    return b"v", read(cluster, (1, 4))
+
+
+@pytest.mark.parametrize(
+    ("schedule", "mutant"),
+    [
+        (reads_after_the_join, mutants.COPIES_UNCHOSEN),
+        (read_repair_during_the_join, mutants.ACCEPTS_EARLY),
+        (read_without_the_last_old_copy, mutants.SKIPS_DISPUTED),
+    ],
+)
+def test_a_value_that_was_read_is_lost_only_by_the_mutant(schedule, mutant):
+    first, second = schedule()
+    assert first == second
+    with mutants.planted(mutant):
+        first, second = schedule()
+    assert first != second
+
+
+def test_a_join_waits_for_disputed_keys_and_retries_them_after_a_timeout():
+    cluster = replace_after_a_write_that_node_1_missed()
+    run(cluster, (1, 2, 4), drop=is_accept, seconds=12)
+    assert not cluster.engine(4).caught_up
+    join(cluster, 4, (1, 2))
+    assert read(cluster, (1, 4)) == b"v"
