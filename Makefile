@@ -21,21 +21,27 @@ EDITABLE := --config-settings editable_mode=compat --editable
 # what is wrong; hundreds, as on a full disk, only push that out of a log.
 SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder --maxfail 10
 
-.PHONY: help bytecode install demo test lint types pytest sim verify agreement bench compare can-compile compiled test-compiled clean
+LOWEST_VENV := $(VENV)/lowest
+
+.PHONY: help bytecode install demo test test-all test-slow test-lowest lint types pytest fuzz sim verify agreement bench \
+	compare can-compile compiled test-compiled clean
 
 help:
-	@echo "make install       paxoskv and its tools, into $(VENV); the others do it by themselves"
-	@echo "make demo          three nodes on real disks, one killed under load, nothing lost; a report of every call"
-	@echo "make test          lint, types and tests, as CI runs them"
-	@echo "make sim           2,000 hostile universes in virtual time, on all cores"
-	@echo "make verify        a live cluster under all faults for a minute, its history checked"
-	@echo "make agreement     the checker against exhaustive search on 200,000 random histories"
-	@echo "make bench         micro-benchmarks: engine, wire, storage, checker; AGAINST=COMMIT for the change since then"
-	@echo "make compare       us beside etcd, ZooKeeper, Redis, Gryadka and PySyncObj on this machine (QUICK=1: 5 minutes)"
-	@echo "make compiled      the engines and the node's data path compiled by mypyc, in $(COMPILED_VENV); takes a C compiler"
-	@echo "make test-compiled the compiled build does, byte for byte, what the interpreted one does"
-	@echo "    MODE=raft      demo, sim and verify of the Raft baseline, not the leaderless engine"
-	@echo "make clean         remove the virtual environment and caches"
+	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
+	@echo "make demo          run three nodes under load, kill one, and check that nothing is lost"
+	@echo "make test          run lint, type checks and the quick tests"
+	@echo "make test-all      run make test, then the long searches and soaks (alone: make test-slow)"
+	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
+	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
+	@echo "make fuzz          fuzz each parser for ten minutes"
+	@echo "make sim           run 2,000 simulations with faults, on all cores"
+	@echo "make verify        inject faults into a live cluster for a minute and check its history"
+	@echo "make agreement     compare the checker with exhaustive search on 200,000 random histories"
+	@echo "make bench         run the micro-benchmarks; AGAINST=COMMIT compares with that commit"
+	@echo "make compare       compare with etcd, ZooKeeper, Redis, Gryadka and PySyncObj (QUICK=1: 5 minutes)"
+	@echo "make compiled      compile the hot modules with mypyc into $(COMPILED_VENV); needs a C compiler"
+	@echo "make clean         remove the virtual environments and caches"
+	@echo "Add MODE=raft to demo, sim or verify for the Raft baseline."
 
 $(INSTALLED): pyproject.toml
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "paxoskv needs Python 3.11 or later; say make PYTHON=python3.11")'
@@ -63,9 +69,17 @@ types: $(INSTALLED)
 	$(BIN)/mypy
 
 pytest: bytecode
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE)
+	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not slow"
 
-# By the compiled build, if there is one of these sources: the same universes, in half the time. `make compiled` makes one.
+test-slow: bytecode
+	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m slow
+
+test-all: test test-slow
+
+test-lowest: bytecode
+	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)
+
+# By the compiled build, if there is one of these sources: the same simulations, in half the time. `make compiled` makes one.
 sim: $(INSTALLED)
 	@if $(MAKE) --question --no-print-directory $(COMPILED) 2>/dev/null; then \
 		$(COMPILED_VENV)/bin/paxoskv simulate --mode $(MODE) --seeds 0:2000; \

@@ -11,7 +11,7 @@ import pytest
 
 from paxoskv.local import launcher
 
-_SLOW_FOLDERS = ("bench", "cli", "comparison", "server", "sim", "storage", "verify")
+_SLOW_FOLDERS = ("bench", "cli", "comparison", "compat", "server", "sim", "storage", "verify")
 
 # A shell has what it runs in the background ignore Ctrl-C, and that is inherited: `make test &` would find commands
 # that Ctrl-C does not end.

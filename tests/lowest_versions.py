@@ -1,0 +1,56 @@
+"""Smoke-test paxoskv with the lowest declared version of every dependency: python tests/lowest_versions.py VENV"""
+
+import subprocess
+import sys
+import tempfile
+import tomllib
+import venv
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+from paxoskv.local.launcher import free_base_port
+
+ROOT = Path(__file__).resolve().parents[1]
+
+
+def lowest_pins():
+    for line in tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]:
+        requirement = Requirement(line)
+        if requirement.marker is None or requirement.marker.evaluate():
+            [lowest] = [each.version for each in requirement.specifier if each.operator == ">="]
+            yield f"{requirement.name}=={lowest}"
+
+
+def check_clean_shutdown(command, folder):
+    port = free_base_port(1)
+    Path(folder, "cluster.toml").write_text(
+        f'cluster = "lowest"\n[[nodes]]\nid = 1\ndata = "node"\n'
+        f'client = "127.0.0.1:{port + 1}"\npeer = "127.0.0.1:{port + 101}"\n'
+    )
+    serve = [command, "serve", "--config", "cluster.toml", "--node", "1"]
+    with subprocess.Popen(serve, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as node:
+        try:
+            assert any("ready" in line for line in node.stdout), "the node did not start"
+            node.terminate()
+            output, _ = node.communicate(timeout=60)
+        finally:
+            node.kill()
+    assert node.returncode == 0, output
+
+
+def main(environment):
+    pins = list(lowest_pins())
+    print("testing with", *pins, flush=True)
+    venv.create(environment, clear=True)
+    pip = [sys.executable, "-m", "pip", "--python", environment / "bin/python", "--disable-pip-version-check"]
+    subprocess.run([*pip, "install", "--quiet", "--editable", ROOT, *pins], check=True)
+    command = environment / "bin/paxoskv"
+    with tempfile.TemporaryDirectory() as folder:
+        check_clean_shutdown(command, folder)
+        for mode in ("paxos", "raft"):
+            subprocess.run([command, "demo", "--mode", mode], cwd=folder, check=True, timeout=300)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]).resolve())
