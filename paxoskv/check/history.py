@@ -10,6 +10,7 @@ import operator
 import os
 import tempfile
 import weakref
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, BinaryIO, Final, cast
@@ -98,7 +99,7 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Something that was broken for a while, for the eye of the reader of a report: it has no say in the verdict."""
+    """An injected fault. Reports show it; it does not affect the verdict."""
 
     kind: str
     """For example "kill", "pause", "partition"."""
@@ -106,7 +107,7 @@ class Fault:
     finish: float | None
     """None: until the end of the history."""
     node: int | str | None = None
-    """Whom it befell; None: everybody, or the text says it."""
+    """The affected node. None if all were affected or `text` names them."""
     text: str = ""
 
 
@@ -221,7 +222,11 @@ class History:
         self.time_unit = "s"
         """"s" for seconds; "line" when the recording tool wrote no times and the order of its lines stands for them."""
         self.warnings: list[str] = []
-        """What may be wrong with the file that it was read from, in sentences. Nobody judged that."""
+        """Possible problems with the input file. They do not affect the verdict."""
+        self.ignored: Counter[str] = Counter()
+        """How many input entries were not checked, by reason."""
+        self.notation = "text"
+        """How the input wrote values: "text", "edn", or "edn-list" and "edn-string" for keys that are appended to."""
         self._columns: dict[bytes, Columns] = {}
         self._size = 0
         self._held = 0
@@ -247,9 +252,9 @@ class History:
         self._size += len(rows)
         self._held += len(rows)
         if self._held > self._rows_max:
-            self._put_aside()
+            self._spill()
 
-    def _put_aside(self) -> None:
+    def _spill(self) -> None:
         if self._file is None:
             self._file = cast(BinaryIO, tempfile.TemporaryFile(prefix="paxoskv-check-"))  # noqa: SIM115
             weakref.finalize(self, self._file.close)

@@ -171,7 +171,7 @@ WRITE = "{:process 0, :type :invoke, :f :write, :value 1}"
 CALL = '{"client": 1, "kind": "put", "key": "x", "value": "a", "start": 0, "finish": 1}'
 UNREADABLE = {
     "": "the history is empty",
-    "hello": "line 1: expected JSON Lines, a Jepsen history in EDN, or a log",
+    "hello": "line 1: expected JSON Lines, a Jepsen history in EDN or JSON, or a Jepsen log",
     '{"client": 1, "kind": "get", "start": 0, "finish": 1, "result": null}\n{"': "line 2: expected one JSON object",
     '{"client": 1, "kind": "putt", "start": 0, "finish": 1}': 'line 1: kind is "putt"',
     '{"kind": "get", "start": 0, "finish": 1}': 'line 1: "client" is missing',
@@ -191,36 +191,36 @@ UNREADABLE = {
     CALL + "\n" + '{"key": "x", "initial": null, "version": -1}': 'line 2: "version" must not be -1',
     # Which of two refusals it is depends on how deep this Python can go.
     CALL + "\n" + 5000 * '{"x":' + "1" + 5000 * "}": "line 2: expected ",
-    WRITE + "\n{:process 0, :type :ok, :f :read, :value 1}": "line 2: process 0 is answered for :read",
+    WRITE + "\n{:process 0, :type :ok, :f :read, :value 1}": "line 2: process 0 completes :read",
     WRITE + "\n{:process 0, :type :maybe, :f :write}": "line 2: :type is :maybe",
     WRITE.replace(":write", ":fly"): "line 1: :f is :fly",
     WRITE[:-1]: "line 1: ",
-    WRITE.replace(":invoke", ":ok"): "line 1: process 0 is answered",
+    WRITE.replace(":invoke", ":ok"): "line 1: process 0 completes :write without an invocation",
     WRITE + "\n" + WRITE: "line 2: process 0 invokes :write while its :write of line 1 is still open",
     WRITE.replace("}", ", :time 1e999}"): "line 1: :time is inf",
     WRITE.replace(":value 1", ":value " + 5000 * "9"): "line 1: a number of more than",
-    "[" + WRITE + "\n;\n{:type :ok}]": "line 3: the map has no :f",
-    WRITE.replace(":invoke", "{:a 1}"): "line 1: :type is {:a 1}",
+    "[" + WRITE + "\n;\n{:type :ok}]": "line 3: the entry has no :process",
+    WRITE.replace(":invoke", "{:a 1}"): 'line 1: :type is "{:a 1}"',
     WRITE.replace(":write", "[1]"): "line 1: :f is :[1]",
-    WRITE.replace("1}", r'"\ud800"}'): r'line 1: "\ud800" has half of a character',
-    WRITE.replace("1}", r"\udc00}"): r"line 1: \udc00 has half of a character",
-    WRITE.replace("1}", 5000 * "#a " + "1}"): "line 1: more than 100 tags",
-    WRITE.replace("1}", 5000 * "#_ " + "1}"): "line 1: more than 100 tags",
+    WRITE.replace("1}", r'"\ud800"}'): "line 1: the operation's key or value is not valid UTF-8",
+    WRITE.replace("1}", r"\udc00}"): "line 1: the operation's key or value is not valid UTF-8",
+    WRITE.replace("1}", 5000 * "#a " + "1}"): "line 1: nesting is deeper than the limit of 100",
+    WRITE.replace("1}", 5000 * "#_ " + "1}"): "line 1: nesting is deeper than the limit of 100",
     WRITE.replace("1}", "[7 1]}") + "\n{:process 0, :type :ok, :f :write, :value [8 1]}": (
-        "line 2: process 0 is answered for key 8, but line 1 called for key 7"
+        "line 2: process 0 completes an operation on key 8, but line 1 invoked it on key 7"
     ),
     WRITE.replace("1}", "[nil 1]}") + "\n{:process 1, :type :invoke, :f :read, :value [nil nil]}"
     "\n{:process 1, :type :ok, :f :read, :value 1}": "line 3: the :value is 1, expected [version value]",
     WRITE.replace(":write", ":add") + "\n{:process 1, :type :invoke, :f :read, :value nil}"
-    "\n{:process 1, :type :ok, :f :read, :value #{0 1}}": "line 3: the :value of :read is #{0 1}, expected a number",
-    "[]": "the history is empty: no client did anything in it",
-    '{"fault": "kill", "start": 0}': "the history is empty: no client did anything in it",
+    "\n{:process 1, :type :ok, :f :read, :value #{0 1}}": "line 3: :read returns #{0 1}, as in a set workload",
+    "[]": "the history is empty: it has no client operations",
+    '{"fault": "kill", "start": 0}': "the history is empty: it has no client operations",
     '[{"client": 1}]': "line 1: a JSON array, expected JSON Lines",
     "\x1f\x8b\b": "line 1: compressed",
     "\xff\xfe{\0\n\0": "line 1: UTF-16, expected UTF-8",
     "INFO  jepsen.util - 0\t:invoke\t:write\t4\nINFO  jepsen.util - 0\t:o": "line 2: ",
     "0\t:invoke\t:write\t4\n0\tok\t:write\t4": "line 2: ",
-    "1\t:invoke\t:read\tnil\n1\t:ok\t:read": "line 2: '1\\t:ok\\t:read' has no value",
+    "1\t:invoke\t:read\tnil\n1\t:ok\t:read": "line 2: the operation has no value",
     "1\t:invoke\t:read\tnil\n1\t:ok\t:read\t4": "line 2: no line break at the end",
 }
 
@@ -298,7 +298,7 @@ def test_a_field_that_looks_misspelled_is_warned_of_once() -> None:
     stale = CALL.replace('"put"', '"get"').replace('"value": "a"', '"result": null, "note": 3, "started": 2')
     history = read(io.BytesIO("\n\n".join([CALL, misspelled, misspelled, stale]).encode()))
     assert len(history) == 4
-    assert history.warnings == ['the field "finished" means nothing and was passed over; is it "finish"?']
+    assert history.warnings == ['ignored the unknown field "finished"; did you mean "finish"?']
     result = CliRunner().invoke(main, ["check", "--json", "-"], input=misspelled + "\n" + stale)
     assert result.stderr == f"warning: {history.warnings[0]}\n"
     assert json.loads(result.stdout)["warnings"] == history.warnings

@@ -1,11 +1,12 @@
 """Histories of key-value test suites: text is appended to text, and a key that was never written reads as ""."""
 
+import io
 import random
 
 import pytest
 
 from paxoskv.check.checker import check
-from paxoskv.check.formats.jepsen import read_edn
+from paxoskv.check.formats import read
 from paxoskv.check.history import History, Operation
 from paxoskv.check.normal import NormalForm
 from paxoskv.check.search import Search
@@ -21,9 +22,7 @@ def history_of(*operations: tuple[str, str, str | None]) -> History:
         called = "nil" if function in ("get", "delete") else said
         for kind, shown in (("invoke", called), ("ok", said)):
             lines.append(f'{{:process 0, :type :{kind}, :f :{function}, :key "{key}", :value {shown}}}')
-    history = History()
-    read_edn("\n".join(lines), history, "auto", None)
-    return history
+    return read(io.BytesIO("\n".join(lines).encode()))
 
 
 def is_linearizable(*operations: tuple[str, str, str | None]) -> bool:

@@ -1,222 +1,252 @@
-"""As much of EDN as histories need: https://github.com/edn-format/edn.
+"""A streaming reader for EDN (https://github.com/edn-format/edn) and the other forms that Clojure prints.
 
-Values become: nil None; true and false bool; integers int; other numbers float; strings str; keywords and symbols
-`Keyword` and `Symbol`; vectors and lists tuple; maps dict; sets frozenset; a tagged value the value without its tag.
+Vectors and lists become tuples, maps dicts and sets frozensets. Tags are dropped. Forms without a Python equivalent,
+such as ratios, regular expressions and object addresses, become symbols that keep their text.
+
+A history is millions of maps with the same few layouts. `read_maps` parses the first map of each layout token by token,
+then compiles a regular expression that matches such a map whole. Whatever does not match goes to the general parser.
+All repetition is possessive: otherwise the regex engine keeps a backtracking record for every character of a string.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
+from paxoskv.check.formats.source import DEPTH_MAX, Cursor
 from paxoskv.check.formats.unreadable import Unreadable
 
+_STRING: Final = r'"(?:[^"\\]++|\\.)*+"'
+_WORD: Final = r'[^\s,()\[\]{}";\\]'
+_BLANK: Final = re.compile(r"(?:[\s,]++|;[^\n]*+)*+")
 _TOKEN: Final = re.compile(
-    r"""[\s,]+ | ;[^\n]*                                # nothing
-    | (?P<string>"(?:[^"\\]|\\.)*")
-    | (?P<character>\\(?:newline|space|tab|return|u[0-9a-fA-F]{4}|\S))
-    | (?P<open>\#?\{|[\[(])
-    | (?P<close>[\])}])
-    | (?P<discard>\#_)
-    | (?P<tag>\#[A-Za-z][^\s,()\[\]{}";]*)
-    | (?P<atom>[^\s,()\[\]{}";\\]+)""",
+    rf"""(?P<string>{_STRING})
+    | (?P<flat>\[[-\w:., ]*+\])
+    | (?P<open>\#?[{{(]|\[)
+    | (?P<character>\\(?:newline|space|tab|return|backspace|formfeed|u[0-9a-fA-F]{{4}}|.))
+    | (?P<opaque>\#{_STRING}|\#<(?:[^<>\n]++|<[^<>\n]*+>)*+>)
+    | (?P<discard>\#_|\^)
+    | (?P<namespace>\#:{_WORD}++)
+    | (?P<tag>\#[A-Za-z]{_WORD}*+|\#=)
+    | (?P<atom>(?!\#"){_WORD}++)""",
     re.VERBOSE | re.DOTALL,
 )
-_INTEGER: Final = re.compile(r"[+-]?[0-9]+N?\Z")
-_FLOAT: Final = re.compile(r"[+-]?[0-9]+(?:\.[0-9]*)?(?:[eE][+-]?[0-9]+)?M?\Z")
+_INTEGER: Final = re.compile(r"[+-]?[0-9]++N?")
+_FLOAT: Final = re.compile(r"[+-]?[0-9]++(?:\.[0-9]*+)?(?:[eE][+-]?[0-9]++)?")
+_ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)", re.DOTALL)
 _ESCAPES: Final = {"t": "\t", "r": "\r", "n": "\n", "\\": "\\", '"': '"', "b": "\b", "f": "\f"}
-_CHARACTERS: Final = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r"}
-_CLOSING: Final = {"{": "}", "#{": "}", "[": "]", "(": ")"}
-_DEPTH_MAX: Final = 100
+_CHARACTERS: Final = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r", "backspace": "\b", "formfeed": "\f"}
+_CONSTANTS: Final = {"nil": None, "true": True, "false": False}
+_CLOSING: Final = {"{": "}", "[": "]", "(": ")"}
 _DIGITS_MAX: Final = 1000
+_FIELDS_MAX: Final = 1000
+"""Of a top-level map. Without a limit, one missing brace would pull the rest of the file into memory."""
+
+# What a layout accepts as a value: an atom, a string without escapes, or vectors of these up to three deep.
+_SCALAR: Final = r'[-\w:.]{1,100}+(?![-\w:.])|"[^"\\\n]*+"'
+_SIMPLE: Final = rf"{_SCALAR}|\[(?:{_SCALAR}| |\[(?:{_SCALAR}| |\[(?:{_SCALAR}| )*+\])*+\])*+\]"
+_SIMPLE_TOKEN: Final = re.compile(r'[\[\]]|"[^"]*+"|[^\[\] "]++')
+_LAYOUTS_MAX: Final = 8
+_CACHED_VALUES_MAX: Final = 65_536
+
+_DISCARDED: Final = object()
 
 
 class Symbol(str):
-    """A word."""
+    """An EDN symbol."""
 
     __slots__ = ()
 
 
 class Keyword(Symbol):
-    """A word with a colon before it, which is not part of the string."""
+    """An EDN keyword, without its colon."""
 
     __slots__ = ()
 
 
-class Outermost(tuple[Any, ...]):
-    """A vector or list that is in no other, and the line on which each of its elements begins."""
-
-    lines: list[int]
-
-
-class _Discarded:
-    pass
+def parse(text: str) -> Iterator[Any]:
+    """Lazily yield the top-level values in `text`. Raises Unreadable."""
+    cursor = Cursor([text])
+    while cursor.peek(_BLANK):
+        if (value := _read_value(cursor, 1)) is not _DISCARDED:
+            yield value
 
 
-_CLOSE: Final = object()
+def read_maps(blocks: Iterable[str], fields: Sequence[str]) -> Iterator[tuple[Any, ...]]:
+    """Yield the line number and the given fields (None if missing) of each map. Raises Unreadable.
+
+    The maps may follow one another or be the elements of top-level vectors or lists.
+    """
+    cursor = Cursor(blocks)
+    layouts: dict[tuple[Any, ...], _Layout] = {}
+    decode = _SimpleValues().__getitem__
+    opening, opening_line = "", 0
+    while following := cursor.peek(_BLANK):
+        start = cursor.position
+        for layout in layouts.values():
+            match, groups, text = layout.pattern.match, layout.groups, cursor.text
+            while found := match(text, cursor.position):
+                yield cursor.line(), *map(decode, found.group(*groups))
+                cursor.position = found.end()
+        if cursor.position != start:
+            continue
+        line = cursor.line()
+        if following in (_CLOSING[opening] if opening else "[("):
+            opening, opening_line = "" if opening else following, line
+            cursor.position += 1
+            continue
+        value = _read_value(cursor, 0)
+        if value is _DISCARDED:
+            continue
+        if not isinstance(value, dict):
+            raise Unreadable(line, f"found {show(value)[:60]}, expected a map such as {{:type :invoke, :f :read, ...}}")
+        yield line, *map(value.get, fields)
+        keys = tuple(value)
+        if len(layouts) < _LAYOUTS_MAX and keys not in layouts and all(type(key) is Keyword for key in keys):
+            layouts[keys] = _Layout(keys, fields)
+    if opening:
+        raise Unreadable(opening_line, f'"{opening}" is never closed')
 
 
-def parse(text: str) -> Iterator[tuple[int, Any]]:
-    """Each value at the top of a text, with the number of the line where it begins. Raises Unreadable."""
-    reader = _Reader(text)
-    while True:
-        item = reader.next()
-        if item is None:
-            return
-        yield item
+class _Layout:
+    """Matches a map that has simple values for exactly these keys, in this order."""
+
+    def __init__(self, keys: Sequence[str], fields: Sequence[str]) -> None:
+        pairs = ",? ".join(f":{re.escape(key)} ({_SIMPLE})" for key in keys)
+        self.pattern = re.compile(rf"(?:#[A-Za-z][\w.]*+ ?)?\{{{pairs}\}}[\s,]*+()", re.ASCII)
+        # The last group is always empty and stands for a missing field.
+        self.groups = [1 + (keys.index(field) if field in keys else len(keys)) for field in fields]
 
 
-class _Reader:
-    def __init__(self, text: str) -> None:
-        self._text = text
-        self._at = 0
-        self._line = 1
-        self._depth = 0
-        self._tags = 0
-        self._counted = 0
+class _SimpleValues(dict[str, Any]):
+    """Decodes text that matched `_SIMPLE`. Caching saves time, and memory because equal values are then shared."""
 
-    def next(self) -> tuple[int, Any] | None:
-        while (token := self._token()) is not None:
-            line = self._line
-            value = self._value(*token)
-            if value is _CLOSE:
-                raise Unreadable(line, f'"{token[1]}" closes nothing')
-            if not isinstance(value, _Discarded):
-                return line, value
-        return None
+    def __missing__(self, text: str) -> Any:
+        value: Any
+        if text.isdigit():
+            if len(text) > 6:
+                return int(text)  # Most likely a time, which will not occur again.
+            value = int(text)
+        elif not text:
+            value = None
+        elif text[0] == "[":
+            value = self._decode_vector(text)
+        else:
+            value = text[1:-1] if text[0] == '"' else _decode_atom(text, 0)
+        if len(self) >= _CACHED_VALUES_MAX:
+            self.clear()
+        self[text] = value
+        return value
 
-    def _token(self) -> tuple[str, str] | None:
-        """Kind and text of the next token; the line is where it begins."""
-        text = self._text
-        while self._at < len(text):
-            found = _TOKEN.match(text, self._at)
-            if found is None:
-                self._skip_to(self._at)
-                what = "a string that does not end" if text[self._at] == '"' else f'"{text[self._at]}"'
-                raise Unreadable(self._line, f"{what}, expected EDN")
-            start, self._at = self._at, found.end()
-            kind = found.lastgroup
-            if kind is not None:
-                self._skip_to(start)
-                return kind, found.group()
-        return None
+    def _decode_vector(self, text: str) -> Any:
+        inner = text[1:-1]
+        if "[" not in inner and '"' not in inner:
+            return tuple(map(self.__getitem__, inner.split()))
+        stack: list[list[Any]] = [[]]
+        for token in _SIMPLE_TOKEN.findall(inner):
+            if token == "[":
+                stack.append([])
+            else:
+                value = tuple(stack.pop()) if token == "]" else self[token]
+                stack[-1].append(value)
+        return tuple(stack[0])
 
-    def _skip_to(self, at: int) -> None:
-        self._line += self._text.count("\n", self._counted, at)
-        self._counted = at
 
-    def _value(self, kind: str, token: str) -> Any:
-        if kind == "atom":
-            return self._atom(token)
-        if kind == "open":
-            return self._collection(token)
-        if kind == "string":
-            return self._string(token)
-        if kind == "close":
-            return _CLOSE
-        if kind == "character":
-            name = token[1:]
-            if len(name) == 5 and name[0] == "u":
-                return self._whole(chr(int(name[1:], 16)), token)
-            return _CHARACTERS.get(name, name)
-        line = self._line
-        self._tags += 1
-        if self._tags > _DEPTH_MAX:
-            raise Unreadable(line, f"more than {_DEPTH_MAX} tags before each other")
-        following = self._token()
-        while following is not None and isinstance(value := self._value(*following), _Discarded):
-            following = self._token()
-        if following is None or value is _CLOSE:
-            raise Unreadable(line, f'nothing after "{token}"')
-        self._tags -= 1
-        return _Discarded() if kind == "discard" else value
+def _read_value(cursor: Cursor, depth: int) -> Any:
+    """Read the value that starts at the cursor."""
+    line = cursor.line()
+    if depth > DEPTH_MAX:
+        raise Unreadable(line, f"nesting is deeper than the limit of {DEPTH_MAX} levels")
+    while (found := _TOKEN.match(cursor.text, cursor.position)) is None:
+        if (first := cursor.text[cursor.position]) not in '#"':
+            raise Unreadable(line, f'unexpected "{first}"')
+        if not cursor.refill():
+            raise Unreadable(line, "unterminated string")
+    cursor.position = found.end()
+    token = found.group()
+    match found.lastgroup:
+        case "atom":
+            return _decode_atom(token, line)
+        case "string":
+            return _unescape(token[1:-1])
+        case "flat":
+            return tuple(_decode_atom(atom, line) for atom in token[1:-1].replace(",", " ").split())
+        case "open":
+            return _read_collection(cursor, token, line, depth)
+        case "character":
+            return token[1] if len(token) == 2 else _CHARACTERS.get(token[1:]) or _unescape(token)
+        case "opaque":
+            return Symbol(token)
+    value = _DISCARDED
+    while value is _DISCARDED:
+        if not cursor.peek(_BLANK):
+            raise Unreadable(line, f'expected a value after "{token}"')
+        value = _read_value(cursor, depth + 1)
+    if found.lastgroup == "namespace" and isinstance(value, dict):
+        return {_qualify(key, token[2:]): inner for key, inner in value.items()}
+    return _DISCARDED if found.lastgroup == "discard" else value
 
-    def _atom(self, token: str) -> Any:
-        if token == "nil":
-            return None
-        if token == "true":
-            return True
-        if token == "false":
-            return False
-        if token[0] == ":":
-            return Keyword(token[1:])
-        if token[0] in "+-0123456789":
-            if _INTEGER.match(token):
-                if len(token) > _DIGITS_MAX:
-                    raise Unreadable(self._line, f"a number of more than {_DIGITS_MAX} digits")
-                return int(token.rstrip("N"))
-            if _FLOAT.match(token):
-                return float(token.rstrip("M"))
-            if token[0] not in "+-":
-                raise Unreadable(self._line, f'"{token}" is no number')
-        return Symbol(token)
 
-    def _string(self, token: str) -> str:
-        inner = token[1:-1]
-        if "\\" not in inner:
-            return inner
+def _read_collection(cursor: Cursor, opening: str, line: int, depth: int) -> Any:
+    closing = _CLOSING[opening[-1]]
+    items: list[Any] = []
+    while (following := cursor.peek(_BLANK)) != closing:
+        if not following:
+            raise Unreadable(line, f'"{opening}" is never closed')
+        if depth == 0 and len(items) >= 2 * _FIELDS_MAX:
+            raise Unreadable(line, f'the entry has more than {_FIELDS_MAX} fields; is a "{closing}" missing?')
+        if (value := _read_value(cursor, depth + 1)) is not _DISCARDED:
+            items.append(value)
+    cursor.position += 1
+    if opening == "#{":
+        return frozenset(map(_hashable, items))
+    if opening != "{":
+        return tuple(items)
+    if len(items) % 2 == 0:
+        return dict(zip(map(_hashable, items[::2]), items[1::2], strict=True))
+    if depth == 0:
+        raise Unreadable(line, "the map has a key without a value")
+    # Clojure prints such maps when it abbreviates them with "..." or when a keyword contains a space.
+    return Symbol("{" + " ".join(map(show, items)) + "}")
 
-        def unescape(found: "re.Match[str]") -> str:
-            name = found.group(1)
-            if len(name) == 5:
-                return chr(int(name[1:], 16))
-            if name not in _ESCAPES:
-                raise Unreadable(self._line, f'"\\{name}" is no escape')
-            return _ESCAPES[name]
 
-        return self._whole(re.sub(r"\\(u[0-9a-fA-F]{4}|.)", unescape, inner, flags=re.DOTALL), token)
+def _decode_atom(token: str, line: int) -> Any:
+    if token[0] == ":":
+        return Keyword(token[1:])
+    if token in _CONSTANTS:
+        return _CONSTANTS[token]
+    if _INTEGER.fullmatch(token):
+        if len(token) > _DIGITS_MAX:
+            raise Unreadable(line, f"a number of more than {_DIGITS_MAX} digits")
+        return int(token.rstrip("N"))
+    return float(token) if _FLOAT.fullmatch(token) else Symbol(token)
 
-    def _whole(self, text: str, token: str) -> str:
-        """A text with characters in place of their halves, which is what UTF-16 escapes beyond \\uffff are."""
-        if text.isascii():
-            return text
-        try:
-            return text.encode("utf-16", "surrogatepass").decode("utf-16")
-        except UnicodeDecodeError:
-            raise Unreadable(self._line, f"{token[:60]} has half of a character in it, expected text") from None
 
-    def _collection(self, opening: str) -> Any:
-        line = self._line
-        self._depth += 1
-        if self._depth > _DEPTH_MAX:
-            raise Unreadable(line, f"more than {_DEPTH_MAX} brackets inside each other")
-        items: list[Any] = []
-        lines: list[int] = []
-        while True:
-            token = self._token()
-            if token is None:
-                raise Unreadable(line, f'"{opening}" is never closed')
-            begins = self._line
-            value = self._value(*token)
-            if value is _CLOSE:
-                if token[1] != _CLOSING[opening]:
-                    raise Unreadable(self._line, f'"{token[1]}" where "{_CLOSING[opening]}" should close line {line}')
-                break
-            if not isinstance(value, _Discarded):
-                items.append(value)
-                lines.append(begins)
-        self._depth -= 1
-        if opening == "{":
-            if len(items) % 2:
-                raise Unreadable(line, "a map with a key that has no value")
-            return dict(zip(map(_hashable, items[::2]), items[1::2], strict=True))
-        if opening == "#{":
-            return frozenset(map(_hashable, items))
-        if self._depth:
-            return tuple(items)
-        outermost = Outermost(items)
-        outermost.lines = lines
-        return outermost
+def _unescape(text: str) -> str:
+    if "\\" not in text:
+        return text
+
+    def replace(found: re.Match[str]) -> str:
+        name = found[1]
+        return chr(int(name[1:], 16)) if len(name) == 5 else _ESCAPES.get(name, found[0])
+
+    text = _ESCAPE.sub(replace, text)
+    # The round trip through UTF-16 joins surrogate pairs.
+    return text if text.isascii() else text.encode("utf-16", "surrogatepass").decode("utf-16", "surrogatepass")
+
+
+def _qualify(key: Any, namespace: str) -> Any:
+    return type(key)(f"{namespace}/{key}") if isinstance(key, Symbol) and "/" not in key else key
 
 
 def _hashable(value: Any) -> Any:
-    """A value that can be the key of a map: maps become sets of pairs."""
+    """Convert maps to sets of pairs, so that the value can be a map key or a set element."""
     if isinstance(value, dict):
         return frozenset((key, _hashable(inner)) for key, inner in value.items())
     return tuple(map(_hashable, value)) if isinstance(value, tuple) else value
 
 
 def show(value: Any) -> str:
-    """A value as EDN again."""
+    """Format a value as EDN."""
     if value is None:
         return "nil"
     if isinstance(value, bool):
@@ -230,7 +260,7 @@ def show(value: Any) -> str:
     if isinstance(value, tuple):
         return "[" + " ".join(map(show, value)) + "]"
     if isinstance(value, dict):
-        # Of equal maps the same, whatever the order in which they were written.
+        # Sorted, so that equal maps have equal text.
         return "{" + ", ".join(sorted(f"{show(key)} {show(inner)}" for key, inner in value.items())) + "}"
     if isinstance(value, frozenset):
         return "#{" + " ".join(sorted(map(show, value))) + "}"

@@ -1,4 +1,4 @@
-"""JSON Lines, one operation, fault or initial value each. docs/history-format.md describes them."""
+"""JSON Lines, one operation, fault or initial value each. docs/reference/history-format.md describes them."""
 
 import base64
 import binascii
@@ -7,13 +7,14 @@ import json
 import math
 import os
 import re
-from collections.abc import Callable, Iterable
-from typing import Any, BinaryIO, Final, TextIO
+from collections.abc import Iterable
+from typing import Any, Final, TextIO
 
 import msgspec
 from msgspec import UNSET, UnsetType
 
-from paxoskv.check.formats.unreadable import Unreadable
+from paxoskv.check.formats.source import TIME_MAX
+from paxoskv.check.formats.unreadable import Unreadable, printable
 from paxoskv.check.history import (
     APPEND,
     CAS,
@@ -39,11 +40,9 @@ from paxoskv.check.history import (
 )
 
 _TWICE: Final = '"%s" is given both as text and as "%s_base64"; which is it?'
-_BLOCK_BYTES: Final = 4 * 1024 * 1024
 _WITHOUT_VALUE: Final = {GET: ', what it returned is its "result"', DELETE: "", INCR: ', what it adds is "by"'}
 
-Progress = Callable[[int], None]
-"""Told how many more bytes were read."""
+_Scalar = str | int | float | UnsetType | None
 
 
 class _Line(msgspec.Struct, gc=False):
@@ -52,27 +51,28 @@ class _Line(msgspec.Struct, gc=False):
     kind: str = ""
     client: int | str | None = None
     key: str | None = None
-    start: float | None = None
-    finish: float | None = None
+    # Integer times stay integers: a float cannot hold nanoseconds since the epoch.
+    start: int | float | None = None
+    finish: int | float | None = None
     outcome: str | None = None
-    value: str | UnsetType | None = UNSET
-    expected: str | UnsetType | None = UNSET
+    value: _Scalar = UNSET
+    expected: _Scalar = UNSET
     by: int | UnsetType = UNSET
     if_version: int | None = None
-    result: str | int | bool | UnsetType | None = UNSET
+    result: _Scalar | bool = UNSET
     version: int | None = None
     key_base64: str | None = None
     value_base64: str | UnsetType = UNSET
     expected_base64: str | UnsetType = UNSET
     result_base64: str | UnsetType = UNSET
-    initial: str | UnsetType | None = UNSET
+    initial: _Scalar = UNSET
     initial_base64: str | UnsetType = UNSET
     fault: str | None = None
     node: int | str | None = None
     text: str = ""
 
 
-class _Wrong(Exception):
+class _InvalidLine(Exception):
     """What is wrong with a line."""
 
 
@@ -80,25 +80,25 @@ _UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `(.*)` - at `
 _OF_NO_OPERATION: Final = frozenset(("initial", "initial_base64", "fault", "node"))
 _UNKNOWN_FIELDS_MAX: Final = 100
 _LIKENESS: Final = 0.7
-"""Of "finish_time" and "finish", from which on one is taken for a slip of the other."""
+"""Similarity above which an unknown field, such as "finish_time", is reported as a misspelling."""
 
 
 class _Decoder:
-    """Decodes lines. Fields that mean nothing are passed over, but of those that look like slips it warns."""
+    """Decodes lines, ignores unknown fields, and warns about those that look misspelled."""
 
     def __init__(self, warnings: list[str]) -> None:
         self.single = msgspec.json.Decoder(_Line)
         self._warnings = warnings
-        self._passed_over: list[str] = []
+        self._ignored: list[str] = []
         self._strict = self._make()
 
     def _make(self) -> "msgspec.json.Decoder[_Line]":
         """A decoder that refuses fields not met before: it is as quick as one that does not look at them."""
-        if len(self._passed_over) > _UNKNOWN_FIELDS_MAX:
+        if len(self._ignored) > _UNKNOWN_FIELDS_MAX:
             return self.single
         fields = [
-            (f"passed_over_{number}", msgspec.Raw, msgspec.field(name=name, default=msgspec.Raw()))
-            for number, name in enumerate(self._passed_over)
+            (f"ignored_{number}", msgspec.Raw, msgspec.field(name=name, default=msgspec.Raw()))
+            for number, name in enumerate(self._ignored)
         ]
         line = msgspec.defstruct("_StrictLine", fields, bases=(_Line,), forbid_unknown_fields=True, gc=False)
         return msgspec.json.Decoder(line)
@@ -112,10 +112,10 @@ class _Decoder:
                 found = _UNKNOWN_FIELD.match(str(error))
                 if found is None:
                     raise
-            self._meet(found.group(1), self.single.decode_lines(text)[int(found.group(2))])
+            self._ignore_field(found.group(1), self.single.decode_lines(text)[int(found.group(2))])
 
-    def _meet(self, name: str, line: _Line) -> None:
-        self._passed_over.append(name)
+    def _ignore_field(self, name: str, line: _Line) -> None:
+        self._ignored.append(name)
         self._strict = self._make()
         # What the line has anyway was not misspelled.
         missing = [
@@ -124,29 +124,16 @@ class _Decoder:
             if getattr(line, field) in (None, UNSET) and not (line.kind and field in _OF_NO_OPERATION)
         ]
         for meant in difflib.get_close_matches(name.lower(), missing, 1, _LIKENESS):
-            self._warnings.append(f'the field "{name}" means nothing and was passed over; is it "{meant}"?')
+            self._warnings.append(f'ignored the unknown field "{printable(name)}"; did you mean "{meant}"?')
 
 
-def read(source: BinaryIO, history: History, progress: Progress | None = None) -> None:
-    """Add what a stream of JSON Lines holds. Raises Unreadable."""
+def read(blocks: Iterable[bytes], history: History) -> None:
+    """Add the entries in blocks of whole lines to `history`. Raises Unreadable."""
     decoder = _Decoder(history.warnings)
     line = 1
-    rest = b""
-    while True:
-        block = source.read(_BLOCK_BYTES)
-        if progress is not None:
-            progress(len(block))
-        cut = block.rfind(b"\n") + 1 if block else 0
-        if block and not cut:
-            rest += block
-            continue
-        text = rest + block[:cut]
-        rest = block[cut:]
-        if text:
-            _read_block(decoder, text, line, history)
-            line += text.count(b"\n")
-        if not block:
-            return
+    for block in blocks:
+        _read_block(decoder, block, line, history)
+        line += block.count(b"\n")
 
 
 def _read_block(decoder: _Decoder, text: bytes, line: int, history: History) -> None:
@@ -162,12 +149,14 @@ def _read_block(decoder: _Decoder, text: bytes, line: int, history: History) -> 
     keys: dict[str, bytes] = {}
     for at, each in zip(lines, objects, strict=True):
         try:
+            if abs(each.start or 0) > TIME_MAX or abs(each.finish or 0) > TIME_MAX:
+                _check_time_range(each)
             if each.kind:
                 name = each.key
                 if name is None:
                     key = _bytes(each.key_base64, "key_base64") if each.key_base64 is not None else b""
                 elif each.key_base64 is not None:
-                    raise _Wrong(_TWICE % ("key", "key"))
+                    raise _InvalidLine(_TWICE % ("key", "key"))
                 else:
                     known = keys.get(name)
                     if known is None:
@@ -180,7 +169,7 @@ def _read_block(decoder: _Decoder, text: bytes, line: int, history: History) -> 
                     rows[key] = [row]
             else:
                 _read_other(each, history)
-        except _Wrong as wrong:
+        except _InvalidLine as wrong:
             raise Unreadable(at, str(wrong)) from None
     for key, new in rows.items():
         history.extend(key, new)
@@ -201,60 +190,66 @@ def _read_singly(decoder: "msgspec.json.Decoder[_Line]", text: bytes, line: int)
     return objects, lines
 
 
+def _check_time_range(line: _Line) -> None:
+    for name, time in (("start", line.start), ("finish", line.finish)):
+        if isinstance(time, int) and abs(time) > TIME_MAX:
+            raise _InvalidLine(f'"{name}" is out of range')
+
+
 def _row(number: int, line: _Line) -> Row:
     kind = KIND_NUMBERS.get(line.kind)
     if kind is None:
-        raise _Wrong(f'kind is "{line.kind}", expected one of {", ".join(KIND_NUMBERS)}')
+        raise _InvalidLine(f'kind is "{line.kind}", expected one of {", ".join(KIND_NUMBERS)}')
     client, start, finish = line.client, line.start, line.finish
     if client is None:
-        raise _Wrong('"client" is missing: who called')
+        raise _InvalidLine('"client" is missing: who called')
     if start is None:
-        raise _Wrong('"start" is missing: when it was called, in seconds')
+        raise _InvalidLine('"start" is missing: when it was called, in seconds')
     if line.outcome is None:
         outcome = UNKNOWN if finish is None else OK
     else:
         known = OUTCOME_NUMBERS.get(line.outcome)
         if known is None:
-            raise _Wrong(f'outcome is "{line.outcome}", expected one of {", ".join(OUTCOME_NUMBERS)}')
+            raise _InvalidLine(f'outcome is "{line.outcome}", expected one of {", ".join(OUTCOME_NUMBERS)}')
         outcome = known
     if outcome == UNKNOWN:
         finish = math.inf
     elif finish is None:
-        raise _Wrong(f'"finish" is missing, without which the outcome must be unknown and not {line.outcome}')
+        raise _InvalidLine(f'"finish" is missing, without which the outcome must be unknown and not {line.outcome}')
     elif finish < start:
-        raise _Wrong(f"it finishes at {finish:g}, before it starts at {start:g}")
+        raise _InvalidLine(f"it finishes at {finish}, before it starts at {start}")
     argument: Argument = None
     condition: Argument = None
-    # What a line demands or writes in words of another kind would not be judged.
+    # A field of another operation kind would go unchecked, so refuse it.
     if kind != CAS and (line.expected or line.expected_base64):
-        raise _Wrong(f'"expected" belongs to cas, not to {line.kind}')
+        raise _InvalidLine(f'"expected" belongs to cas, not to {line.kind}')
     if line.by and kind != INCR:
-        raise _Wrong(f'"by" belongs to incr, not to {line.kind}')
+        raise _InvalidLine(f'"by" belongs to incr, not to {line.kind}')
     if line.if_version is not None and kind not in (PUT, DELETE):
-        raise _Wrong(f'"if_version" belongs to put and delete, not to {line.kind}')
+        raise _InvalidLine(f'"if_version" belongs to put and delete, not to {line.kind}')
     if kind in _WITHOUT_VALUE and (line.value or line.value_base64):
-        raise _Wrong(f'"value" does not belong to {line.kind}{_WITHOUT_VALUE[kind]}')
+        raise _InvalidLine(f'"value" does not belong to {line.kind}{_WITHOUT_VALUE[kind]}')
     if kind != GET:
         if kind == INCR:
             argument = 1 if line.by is UNSET else line.by
         elif kind != DELETE:
             argument = _value(line.value, line.value_base64, "value")
             if argument is None:
-                raise _Wrong(f'"value" is missing or null: what to {line.kind}')
+                raise _InvalidLine(f'"value" is missing or null: what to {line.kind}')
         if kind == CAS:
             if line.expected is UNSET and line.expected_base64 is UNSET:
-                raise _Wrong('"expected" is missing: what cas expects the key to hold, null if it expects none')
+                raise _InvalidLine('"expected" is missing: what cas expects the key to hold, null if it expects none')
             condition = _value(line.expected, line.expected_base64, "expected")
         elif line.if_version is not None:
             if line.if_version < 0:
-                raise _Wrong('"if_version" must not be negative')
+                raise _InvalidLine('"if_version" must not be negative')
             condition = line.if_version
     result: Answer = None
     version = None
     if outcome not in (UNKNOWN, FAILED):
         version = line.version
         if version is not None and version < 0:
-            raise _Wrong('"version" must not be negative')
+            raise _InvalidLine('"version" must not be negative')
         result = _result(kind, outcome, condition, line)
     return number, client, kind, start, finish, outcome, argument, condition, result, version
 
@@ -272,26 +267,29 @@ def _result(kind: int, outcome: int, condition: Argument, line: _Line) -> Answer
         if kind != DELETE and isinstance(result, int) and not isinstance(result, bool):
             return result
         wanted = {DELETE: "true or false: whether the key was there", INCR: "the number after", APPEND: "the length"}
-        raise _Wrong(f'the "result" of {line.kind} must be {wanted[kind]}')
+        raise _InvalidLine(f'the "result" of {line.kind} must be {wanted[kind]}')
     if not told:
         what = {GET: "the value, null if there was none", SWAP: "the value before, null if there was none"}
-        raise _Wrong(f'"result" is missing: {what.get(kind, "the value that was found, null if there was none")}')
+        raise _InvalidLine(f'"result" is missing: {what.get(kind, "the value that was found, null if there was none")}')
     if outcome != OK:
         if kind not in REFUSALS[outcome]:
-            raise _Wrong(f'"{line.kind}" cannot have the outcome "{line.outcome}"')
+            raise _InvalidLine(f'"{line.kind}" cannot have the outcome "{line.outcome}"')
         if outcome == CONDITION_FAILED and kind != CAS and condition is None:
-            raise _Wrong(f'{line.kind} without "if_version" has no condition that could fail')
+            raise _InvalidLine(f'{line.kind} without "if_version" has no condition that could fail')
     result = line.result
-    if isinstance(result, int):
-        raise _Wrong(f'the "result" of {line.kind} must be text or null')
+    if isinstance(result, bool):
+        raise _InvalidLine(f'the "result" of {line.kind} must be a string, a number or null')
     return _value(result, line.result_base64, "result")
 
 
-def _value(text: str | UnsetType | None, encoded: str | UnsetType, name: str) -> Value:
+def _value(text: _Scalar, encoded: str | UnsetType, name: str) -> Value:
     if text is not UNSET and encoded is not UNSET:
-        raise _Wrong(_TWICE % (name, name))
+        raise _InvalidLine(_TWICE % (name, name))
     if isinstance(text, str):
         return text.encode() if text.isascii() else _encode(text)
+    if isinstance(text, (int, float)):
+        # JSON has one number type, so 7.0 is the same value as 7.
+        return str(int(text) if text % 1 == 0 else text).encode()
     return None if isinstance(encoded, UnsetType) else _bytes(encoded, f"{name}_base64")
 
 
@@ -299,41 +297,45 @@ def _encode(text: str) -> bytes:
     try:
         return text.encode()
     except UnicodeEncodeError:
-        raise _Wrong(f"{text!r} is no text; give its bytes in base64") from None
+        raise _InvalidLine(f"{text!r} is not valid Unicode; give its bytes in base64") from None
 
 
 def _bytes(encoded: str, name: str) -> bytes:
     try:
         return base64.b64decode(encoded, validate=True)
     except (binascii.Error, ValueError):
-        raise _Wrong(f'"{name}" is not base64') from None
+        raise _InvalidLine(f'"{name}" is not base64') from None
 
 
 def _read_other(line: _Line, history: History) -> None:
     if line.fault is not None:
         if line.start is None:
-            raise _Wrong('"start" of the fault is missing: since when, in seconds')
+            raise _InvalidLine('"start" of the fault is missing: since when, in seconds')
         history.faults.append(Fault(line.fault, line.start, line.finish, line.node, line.text))
     elif line.initial is not UNSET or line.initial_base64 is not UNSET:
         key = _encode(line.key) if line.key is not None else b""
         if line.key is not None and line.key_base64 is not None:
-            raise _Wrong(_TWICE % ("key", "key"))
+            raise _InvalidLine(_TWICE % ("key", "key"))
         if line.key_base64 is not None:
             key = _bytes(line.key_base64, "key_base64")
         value = _value(line.initial, line.initial_base64, "initial")
         if line.version is not None and (line.version < 0 or (line.version == 0 and value is not None)):
-            raise _Wrong(f'"version" must not be {line.version}{"" if value is None else " where the key is there"}')
+            raise _InvalidLine(
+                f'"version" must not be {line.version}{"" if value is None else " where the key is there"}'
+            )
         if history.initial.setdefault(key, (value, line.version)) != (value, line.version):
-            raise _Wrong("another line says that the key held something else before the history; is it two histories?")
+            raise _InvalidLine(
+                "another line says that the key held something else before the history; is it two histories?"
+            )
     else:
-        raise _Wrong('expected "kind" (an operation), "fault" or "initial"')
+        raise _InvalidLine('expected "kind" (an operation), "fault" or "initial"')
 
 
 # Writing.
 
 
 def line_of_operation(operation: Operation, **more: Any) -> str:
-    """An operation as a line, without its end."""
+    """An operation as a line, without the line break."""
     fields: dict[str, Any] = {"client": operation.client, "kind": operation.kind, **_text("key", operation.key)}
     if isinstance(operation.argument, int):
         fields["by"] = operation.argument
@@ -356,13 +358,13 @@ def line_of_operation(operation: Operation, **more: Any) -> str:
 
 
 def line_of_fault(fault: Fault) -> str:
-    """A fault as a line, without its end."""
+    """A fault as a line, without the line break."""
     fields: dict[str, Any] = {"fault": fault.kind, "node": fault.node, "start": fault.start, "finish": fault.finish}
     return json.dumps(fields | ({"text": fault.text} if fault.text else {}), ensure_ascii=False)
 
 
 def line_of_initial(key: bytes, value: Value, version: int | None) -> str:
-    """What a key held before the history, as a line without its end."""
+    """What a key held before the history, as a line without the line break."""
     fields = {**_text("key", key), **_text("initial", value)}
     return json.dumps(fields | ({} if version is None else {"version": version}), ensure_ascii=False)
 
@@ -384,7 +386,7 @@ def write_jsonl(path: str | os.PathLike[str], history: History) -> None:
 
 
 def _text(name: str, value: Value) -> dict[str, str | None]:
-    """A value as text, or in base64 where it is none."""
+    """A value as text, or in base64 if it is not UTF-8."""
     if value is None:
         return {name: None}
     try:

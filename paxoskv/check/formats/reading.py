@@ -1,28 +1,32 @@
-"""Reads a history, whatever it is written in."""
+"""Detects the format of a history and reads it."""
 
-import io
+import itertools
 import re
+from collections import Counter
+from collections.abc import Iterator
 from typing import BinaryIO, Final
 
-from paxoskv.check.formats import jepsen, jsonl
-from paxoskv.check.formats.jsonl import Progress
+from paxoskv.check.formats import jsonl
+from paxoskv.check.formats.jepsen import entries, key_value
+from paxoskv.check.formats.jepsen.calls import Recording, pair_entries
+from paxoskv.check.formats.jepsen.workloads import KINDS_BY_MODEL
+from paxoskv.check.formats.source import Progress, read_blocks
 from paxoskv.check.formats.unreadable import Unreadable
-from paxoskv.check.history import APPEND, GET, INCR, KINDS, ROWS_MAX, History, Value
+from paxoskv.check.history import KINDS, ROWS_MAX, History, Value
 
-FORMATS: Final = ("auto", "jsonl", "jepsen-edn", "jepsen-log")
-MODELS: Final = ("auto", "register", "counter", "append")
+FORMATS: Final = ("auto", "jsonl", "jepsen-edn", "jepsen-json", "jepsen-log")
+MODELS: Final = ("auto", *KINDS_BY_MODEL)
 
-_SNIFF_BYTES: Final = 64 * 1024
+_DETECTION_BYTES: Final = 64 * 1024
 _BOM: Final = b"\xef\xbb\xbf"
-_LOG: Final = re.compile(rb"jepsen\.util\b|^(?:\d+|:\w+)\t:(?:invoke|ok|fail|info)\t", re.MULTILINE)
-_JSON: Final = re.compile(rb'\s*\{\s*(?:"|\})')
-_EDN: Final = re.compile(
-    rb"[\s,]*(?:;[^\n]*\n\s*)*[\[(]?[\s,]*(?:;[^\n]*\n\s*)*(?:(?:#[A-Za-z][\w.]*)?\s*\{\s*:|[\])])"
-)
-_JSON_ARRAY: Final = re.compile(rb"\s*\[\s*\{\s*\"")
+_JSON: Final = re.compile(rb'\s*+(\[\s*+)?\{\s*+(?=["}])')
+_JSON_TOKEN: Final = re.compile(rb'"((?:[^"\\]++|\\.)*+)"?(\s*+:)?|[{}]')
+_EDN_BLANK: Final = rb"(?:[\s,]++|;[^\n]*+)*+"
+_EDN: Final = re.compile(rb"%b[\[(]?%b(?:(?:#[A-Za-z][\w./-]*+)?\s*+\{%b:|#_|[\])])" % ((_EDN_BLANK,) * 3))
 _COMPRESSED: Final = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ", b"BZh")
 _UTF_16: Final = (b"\xff\xfe", b"\xfe\xff")
-_REST: Final = {"counter": (GET, INCR), "append": (GET, APPEND)}
+_EMPTY: Final = "the history is empty: it has no client operations"
+"""An error, because a broken recorder must not look like a correct store."""
 
 
 def read(
@@ -34,96 +38,91 @@ def read(
     rows_max: int = ROWS_MAX,
     progress: Progress | None = None,
 ) -> History:
-    """The history in a stream of bytes.
+    """Read a key-value history from a binary stream. Raises Unreadable.
 
-    `format` and `model` are one of FORMATS and MODELS. `initial` is what every key held at first, where the format has
-    no words for that: in EDN for what Jepsen writes, else the value itself. `progress` is told of bytes as they are
-    read. Raises Unreadable.
+    `format` is one of FORMATS and `model` one of MODELS. `initial` is the initial value of every key for which the
+    history gives none: EDN for a Jepsen history, otherwise the value itself. `progress` is called with byte counts.
     """
-    for name, given, known in (("format", format, FORMATS), ("model", model, MODELS)):
-        if given not in known:
-            raise ValueError(f"{name} is {given!r}; it must be one of {', '.join(known)}")
+    _check_choice("model", model, MODELS)
+    format, blocks = _open(source, format, progress)
     history = History(rows_max=rows_max)
-    head = source.read(_SNIFF_BYTES).removeprefix(_BOM)
-    stream: BinaryIO = io.BufferedReader(_Joined(head, source))
-    if format == "auto":
-        format = _recognise(head)
     if format == "jsonl":
-        jsonl.read(stream, history, progress)
-        _refuse_emptiness(history)
+        jsonl.read(blocks, history)
         if model != "auto":
-            _check_model(history, model)
+            _check_kinds(history, model)
         if initial is not None:
             for key in history.keys:
                 history.initial.setdefault(key, (initial, None))
-        return history
-    data = stream.read()
-    if progress is not None:
-        progress(len(data))
-    try:
-        text = data.decode()
-    except UnicodeDecodeError as error:
-        raise Unreadable(data.count(b"\n", 0, error.start) + 1, "not UTF-8") from None
-    if format == "jepsen-edn":
-        jepsen.read_edn(text, history, model, initial)
     else:
-        jepsen.read_log(text, history, model, initial)
-    _refuse_emptiness(history)
+        recording = _read_jepsen(format, blocks)
+        key_value.add_calls(recording, history, model, initial)
+        history.faults, history.time_unit, history.ignored = recording.faults, recording.time_unit, recording.ignored
+    if not len(history):
+        raise Unreadable(0, _EMPTY)
     return history
 
 
-def _refuse_emptiness(history: History) -> None:
-    """Nothing proves nothing: a recorder that failed must not look like a store that is right."""
-    if not len(history):
-        raise Unreadable(0, "the history is empty: no client did anything in it")
+def _check_choice(name: str, given: str, choices: tuple[str, ...]) -> None:
+    if given not in choices:
+        raise ValueError(f"{name} is {given!r}; it must be one of {', '.join(choices)}")
 
 
-def _recognise(head: bytes) -> str:
-    if not head.strip():
-        raise Unreadable(0, "the history is empty: there is nothing in it")
-    if _JSON.match(head):
+def _open(source: BinaryIO, format: str, progress: Progress | None) -> tuple[str, Iterator[bytes]]:
+    """Return the actual format and the input's blocks."""
+    _check_choice("format", format, FORMATS)
+    blocks = read_blocks(source, progress)
+    head = b""
+    while len(head) < _DETECTION_BYTES and (block := next(blocks, None)):
+        head += block
+    head = head.removeprefix(_BOM)
+    return _detect_format(head) if format == "auto" else format, itertools.chain([head], blocks)
+
+
+def _detect_format(head: bytes) -> str:
+    if not head or head.isspace():
+        raise Unreadable(0, _EMPTY)
+    if found := _JSON.match(head):
+        fields = _object_fields(head, found.end())
+        if {b"type", b"f"} <= fields and not {b"kind", b"start"} <= fields:
+            return "jepsen-json"
+        if found[1]:
+            raise Unreadable(1, "a JSON array, expected JSON Lines; convert it with: jq -c '.[]'")
         return "jsonl"
     if _EDN.match(head):
         return "jepsen-edn"
-    if _LOG.search(head):
-        return "jepsen-log"
-    if _JSON_ARRAY.match(head):
-        raise Unreadable(1, "a JSON array, expected JSON Lines: one object on each line (jq -c '.[]' makes them of it)")
     if head.startswith(_COMPRESSED):
         raise Unreadable(1, "compressed; unpack it first, as in: zcat FILE | paxoskv check -")
     if head.startswith(_UTF_16):
         raise Unreadable(1, "UTF-16, expected UTF-8; convert it first, as in: iconv -f UTF-16 -t UTF-8 FILE")
-    raise Unreadable(
-        1, "expected JSON Lines, a Jepsen history in EDN, or a log with lines of jepsen.util; --format says which"
-    )
+    # A log can start with anything, and its first operation can be arbitrarily far in.
+    return "jepsen-log"
 
 
-def _check_model(history: History, model: str) -> None:
-    allowed = _REST.get(model)
+def _object_fields(text: bytes, start: int) -> set[bytes]:
+    """The field names of the JSON object whose contents begin at `start`."""
+    fields = set()
+    depth = 1
+    for token in _JSON_TOKEN.finditer(text, start):
+        if token[2] and depth == 1:
+            fields.add(token[1])
+        depth += (token[0] == b"{") - (token[0] == b"}")
+        if depth == 0:
+            break
+    return fields
+
+
+def _read_jepsen(format: str, blocks: Iterator[bytes]) -> Recording:
+    # Invalid UTF-8 is an error only if it reaches a key or a value.
+    text = (block.decode(errors="surrogateescape") for block in blocks)
+    ignored: Counter[str] = Counter()
+    if format == "jepsen-log":
+        return pair_entries(entries.read_log(text, ignored), ignored)
+    return pair_entries(entries.read_edn(text) if format == "jepsen-edn" else entries.read_json(text), ignored)
+
+
+def _check_kinds(history: History, model: str) -> None:
     for key in history.keys:
         columns = history.columns(key)
         for number, kind in zip(columns.numbers, columns.kinds, strict=True):
-            if kind in (INCR, APPEND) if allowed is None else kind not in allowed:
-                raise Unreadable(number, f"{KINDS[kind]} is nothing that a {model} does")
-
-
-class _Joined(io.RawIOBase):
-    """What was read already, then the rest of a stream."""
-
-    def __init__(self, head: bytes, rest: BinaryIO) -> None:
-        self._head = memoryview(head)
-        self._rest = rest
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: object) -> int:
-        view = memoryview(buffer)  # type: ignore[arg-type]
-        if self._head:
-            size = min(len(view), len(self._head))
-            view[:size] = self._head[:size]
-            self._head = self._head[size:]
-            return size
-        data = self._rest.read(len(view))
-        view[: len(data)] = data
-        return len(data)
+            if kind not in KINDS_BY_MODEL[model]:
+                raise Unreadable(number, f"the {model} model has no {KINDS[kind]} operation")

@@ -1,10 +1,24 @@
-"""What every reader raises."""
+"""The error that every history reader raises."""
+
+from typing import Final
+
+_MESSAGE_CHARACTERS_MAX: Final = 400
 
 
 class Unreadable(Exception):
-    """A history that cannot be read: in which line, and what was expected there. Line 0: nowhere in particular."""
+    """A history cannot be read. `line` is the offending line, or 0 if the problem concerns the whole input."""
 
     def __init__(self, line: int, message: str) -> None:
+        # Messages quote the input, which may be huge or contain terminal control sequences.
+        if len(message) > _MESSAGE_CHARACTERS_MAX:
+            half = _MESSAGE_CHARACTERS_MAX // 2
+            message = f"{message[:half]}...{message[-half:]}"
+        message = printable(message)
         super().__init__(f"line {line}: {message}" if line else message)
         self.line = line
         self.message = message
+
+
+def printable(text: str) -> str:
+    """Escape control characters and unpaired surrogates."""
+    return text if text.isprintable() else "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

@@ -1,0 +1,160 @@
+"""Pairs invocations with completions by process, and gives every entry a distinct time."""
+
+import itertools
+import math
+import operator
+from array import array
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+import msgspec
+
+from paxoskv.check.formats import edn
+from paxoskv.check.formats.jepsen.entries import Entry
+from paxoskv.check.formats.jepsen.nemesis import find_faults
+from paxoskv.check.formats.source import TIME_MAX
+from paxoskv.check.formats.unreadable import Unreadable, printable
+from paxoskv.check.history import FAILED, OK, UNKNOWN, Fault
+
+_OUTCOMES: Final = {"ok": OK, "fail": FAILED, "info": UNKNOWN}
+
+
+class Call(msgspec.Struct, gc=False):
+    """An invocation and its completion. `invoked` and `completed` are entry indexes; see `Recording`."""
+
+    client: int | str
+    function: str
+    key: Any
+    argument: Any
+    invoked: int
+    completed: int = -1
+    outcome: int = UNKNOWN
+    result: Any = None
+    version: int | None = None
+
+
+@dataclass(slots=True)
+class Recording:
+    """The calls of a history in invocation order. `lines`, `numbers` and `times` are indexed by entry."""
+
+    calls: list[Call]
+    lines: Sequence[int]
+    numbers: Sequence[int]
+    """Line numbers, or positions from 1 if entries share a line."""
+    times: Sequence[float]
+    time_unit: str
+    faults: list[Fault]
+    ignored: Counter[str]
+
+    def error(self, entry: int, message: str) -> Unreadable:
+        """An error at the line of an entry."""
+        return Unreadable(self.lines[entry], message)
+
+    def split_keys(self, calls: Iterable[Call]) -> None:
+        """Unwrap values of the form [key value], as jepsen.independent writes them."""
+        for call in calls:
+            call.key, call.argument = call.argument
+            if call.outcome == OK:
+                key, call.result = call.result
+                if key != call.key:
+                    raise _key_mismatch(call, key, self.lines)
+
+
+def is_pair(value: Any) -> bool:
+    """Whether a value is a vector of two elements."""
+    return type(value) is tuple and len(value) == 2
+
+
+def pair_entries(entries: Iterable[Entry], ignored: Counter[str]) -> Recording:
+    """Validate and pair entries, counting those that are not client operations in `ignored`. Raises Unreadable."""
+    calls: list[Call] = []
+    pending: dict[int | str, Call] = {}
+    nemesis: list[tuple[int, str, Any]] = []
+    lines = array("q")
+    times: list[float] = []
+    timed = False
+    untimed_line = 0
+    for index, (line, process, type_, function, value, time, key) in enumerate(entries):
+        if type(process) is not int:
+            process = _to_name(process, "process", line)
+        if not isinstance(function, str):
+            function = _to_name(function, "f", line)
+        if not isinstance(type_, str):
+            type_ = _to_name(type_, "type", line)
+        if time is not None and not (type(time) in (int, float) and abs(time) < TIME_MAX):
+            raise Unreadable(line, f":time is {edn.show(time)}, expected nanoseconds")
+        lines.append(line)
+        times.append(time if time is not None else times[-1] if times else 0)
+        call = pending.pop(process, None)
+        if process == "nemesis" or (call is None and type_ == "info"):
+            if type(process) is int:
+                ignored[":info entries without an invocation"] += 1
+            else:
+                ignored["nemesis entries"] += 1
+                if type_ != "invoke":
+                    nemesis.append((index, str(function), value))
+            continue
+        if time is None:
+            untimed_line = untimed_line or line
+        else:
+            timed = True
+        if type_ == "invoke":
+            if call is not None:
+                earlier = f":{call.function} of line {lines[call.invoked]}"
+                raise Unreadable(line, f"process {process} invokes :{function} while its {earlier} is still open")
+            pending[process] = call = Call(process, function, key, value, index)
+            calls.append(call)
+            continue
+        outcome = _OUTCOMES.get(type_)
+        if outcome is None:
+            raise Unreadable(line, f":type is {edn.show(type_)}, expected :invoke, :ok, :fail or :info")
+        if call is None:
+            raise Unreadable(line, f"process {process} completes :{function} without an invocation")
+        if call.function != function:
+            earlier = f"line {lines[call.invoked]} invoked :{call.function}"
+            raise Unreadable(line, f"process {process} completes :{function}, but {earlier}")
+        call.completed, call.outcome, call.result = index, outcome, value
+        if key is not None and outcome == OK and key != call.key:
+            raise _key_mismatch(call, key, lines)
+        if outcome != UNKNOWN and not untimed_line and time < times[call.invoked]:
+            raise Unreadable(line, f":time is earlier than that of the invocation on line {lines[call.invoked]}")
+    if timed and untimed_line:
+        raise Unreadable(untimed_line, "the entry has no :time, but other client entries have one")
+    share_lines = any(map(operator.eq, lines, itertools.islice(lines, 1, None)))
+    numbers: Sequence[int] = range(1, len(lines) + 1) if share_lines else lines
+    distinct = _to_distinct_seconds(times) if timed else array("d", map(float, numbers))
+    faults = find_faults((distinct[index], function, value) for index, function, value in nemesis)
+    return Recording(calls, lines, numbers, distinct, "s" if timed else "line", faults, ignored)
+
+
+def _to_name(value: Any, field: str, line: int) -> str:
+    if value is None:
+        raise Unreadable(line, f"the entry has no :{field}")
+    return printable(str(value) if isinstance(value, str) else edn.show(value))
+
+
+def _key_mismatch(call: Call, key: Any, lines: Sequence[int]) -> Unreadable:
+    return Unreadable(
+        lines[call.completed],
+        f"process {call.client} completes an operation on key {edn.show(key)}, "
+        f"but line {lines[call.invoked]} invoked it on key {edn.show(call.key)}",
+    )
+
+
+def _to_distinct_seconds(nanoseconds: list[float]) -> Sequence[float]:
+    """Convert times to seconds without losing their order. File order decides between equal times.
+
+    The checker treats equal times as concurrent, so a tie, whether recorded or caused by rounding, could hide a
+    violation. The later entry of a tie gets the next larger float.
+    """
+    order: Iterable[int] = range(len(nanoseconds))
+    if any(map(operator.gt, nanoseconds, itertools.islice(nanoseconds, 1, None))):
+        order = sorted(order, key=nanoseconds.__getitem__)
+    seconds = array("d", [0.0]) * len(nanoseconds)
+    previous = -math.inf
+    for index in order:
+        time = nanoseconds[index] / 1e9
+        seconds[index] = previous = time if time > previous else math.nextafter(previous, math.inf)
+    return seconds

@@ -1,0 +1,140 @@
+"""Parses the three notations of a Jepsen history (EDN, JSON and log lines) into one stream of entries."""
+
+import functools
+import json
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+from paxoskv.check.formats import edn
+from paxoskv.check.formats.source import DEPTH_MAX, Cursor
+from paxoskv.check.formats.unreadable import Unreadable
+
+FIELDS: Final = ("process", "type", "f", "value", "time", "key")
+
+Entry = tuple[Any, ...]
+"""A line number followed by the unvalidated FIELDS. A missing field is None."""
+
+_JSON_BLANK: Final = re.compile(r"[\s,]*+")
+_LOGGER: Final = re.compile(r"jepsen\.(?:util|print)\b\s*+(?:[-:]\s|:(?=[\d:]))?")
+_OPERATION: Final = re.compile(
+    r"\s*+([^\s{\[(]\S*+|[^\t]++(?=\t))\s++:(invoke|ok|fail|info)\s++:?(\S++)\s*+(.*)", re.DOTALL
+)
+_DAMAGED: Final = re.compile(r"\s*+(?:-?\d++|:[\w-]++)(?:\t| ++:(?:inv|ok|fai|inf))")
+_PROCESS_NUMBER: Final = re.compile(r"-?[0-9]{1,20}")
+_RUN_START: Final = re.compile(r"jepsen\.core\b\W*+(?:Running test|Worker \d++ starting)")
+_RUN_END: Final = re.compile(r"jepsen\.core\b\W*+(?:Analyzing|Analysis complete)")
+_COLOUR: Final = re.compile(r"\x1b\[[0-9;]*+m")
+
+
+def read_edn(blocks: Iterable[str]) -> Iterator[Entry]:
+    """Read EDN maps, one after another or in a vector or list."""
+    return edn.read_maps(blocks, FIELDS)
+
+
+def read_json(blocks: Iterable[str]) -> Iterator[Entry]:
+    """Read JSON objects, one after another or in an array."""
+    cursor = Cursor(blocks)
+    decoder = json.JSONDecoder()
+    array_line = 0
+    while following := cursor.peek(_JSON_BLANK):
+        line = cursor.line()
+        if following == ("]" if array_line else "["):
+            array_line = 0 if array_line else line
+            cursor.position += 1
+            continue
+        try:
+            entry, cursor.position = decoder.raw_decode(cursor.text, cursor.position)
+        except json.JSONDecodeError as error:
+            if error.pos >= len(cursor.text) and cursor.refill():
+                continue
+            raise Unreadable(line, f"invalid JSON: {error.msg}") from None
+        except RecursionError:
+            raise _too_deep(line) from None
+        except ValueError:
+            raise Unreadable(line, "a number has too many digits") from None
+        if not isinstance(entry, dict):
+            raise Unreadable(line, 'expected an object such as {"type": "invoke", "f": "read", ...}')
+        yield line, *[_from_json(entry.get(field), line, 1) for field in FIELDS]
+    if array_line:
+        raise Unreadable(array_line, '"[" is never closed')
+
+
+def _from_json(value: Any, line: int, depth: int) -> Any:
+    if depth > DEPTH_MAX:
+        raise _too_deep(line)
+    if isinstance(value, list):
+        return tuple([_from_json(each, line, depth + 1) for each in value])
+    if isinstance(value, dict):
+        return {key: _from_json(each, line, depth + 1) for key, each in value.items()}
+    return value
+
+
+def _too_deep(line: int) -> Unreadable:
+    return Unreadable(line, f"nesting is deeper than the limit of {DEPTH_MAX} levels")
+
+
+def read_log(blocks: Iterable[str], ignored: Counter[str]) -> Iterator[Entry]:
+    """Read the operations in a jepsen.log or history.txt, and count the other lines in `ignored`."""
+    parse_value = functools.lru_cache(maxsize=4096)(_parse_value_column)
+    started = ended = restarted = False
+    has_logger = False
+    in_other_message = False
+    for number, (line, terminated) in enumerate(_split_lines(blocks), 1):
+        if not line.strip():
+            continue
+        found = _OPERATION.match(line)
+        logger = _LOGGER.search(line, 0, found.end(1) if found else len(line))
+        if logger:
+            found = _OPERATION.match(line, logger.end())
+        # Checkers quote operations in the continuation lines of their own messages.
+        quoted = ended or (has_logger and in_other_message and not logger)
+        if found is None:
+            damaged = _DAMAGED.match(line, logger.end() if logger else 0)
+            if damaged and not quoted and (logger or started):
+                # Skipping a client's operation could change the verdict.
+                raise Unreadable(number, f"found {line[:80]!r}, expected a process, a type, a function and a value")
+            ended = ended or (started and bool(_RUN_END.search(line)))
+            restarted = restarted or (ended and bool(_RUN_START.search(line)))
+            in_other_message = True
+            ignored["log lines that are not operations"] += 1
+            continue
+        if restarted:
+            raise Unreadable(number, "the log contains a second test run; check each run's jepsen.log separately")
+        if quoted:
+            ignored["operations quoted in the analysis or another log message"] += 1
+            continue
+        started, in_other_message, has_logger = True, False, has_logger or bool(logger)
+        name, type_, function, rest = found.groups()
+        process = int(name) if _PROCESS_NUMBER.fullmatch(name) else name.removeprefix(":")
+        is_checked = type_ in ("invoke", "ok") and process != "nemesis"
+        try:
+            value = parse_value(rest)
+        except Unreadable as error:
+            if is_checked:
+                raise Unreadable(number, error.message) from None
+            value = edn.Symbol(rest)
+        if is_checked and not terminated:
+            # A final 4 may be the start of 42.
+            raise Unreadable(number, "no line break at the end, so it may be cut off; if it is whole, add one")
+        yield number, process, type_, function, value, None, None
+    if not started:
+        raise Unreadable(1, "expected JSON Lines, a Jepsen history in EDN or JSON, or a Jepsen log with operations")
+
+
+def _split_lines(blocks: Iterable[str]) -> Iterator[tuple[str, bool]]:
+    """Yield each line, and whether a line break follows it."""
+    for block in blocks:
+        *lines, rest = _COLOUR.sub("", block).split("\n")
+        for line in lines:
+            yield line, True
+        if rest:
+            yield rest, False
+
+
+def _parse_value_column(text: str) -> Any:
+    """Parse the first value only. The error column that may follow is free text."""
+    for value in edn.parse(text):
+        return value
+    raise Unreadable(0, "the operation has no value; the line may be cut off")

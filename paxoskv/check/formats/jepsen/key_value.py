@@ -1,0 +1,202 @@
+"""Converts Jepsen calls to key-value operations on bytes.
+
+A register value becomes its EDN text, and nil an absent key. A list becomes its elements, each followed by a space, so
+that appending an element is appending bytes. If strings are appended to strings, values are the strings themselves.
+"""
+
+import math
+import re
+from collections import defaultdict
+from typing import Any, Final
+
+from paxoskv.check.formats import edn
+from paxoskv.check.formats.jepsen import workloads
+from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
+from paxoskv.check.formats.jepsen.workloads import DECREMENTS, KIND_BY_FUNCTION, KINDS_BY_MODEL
+from paxoskv.check.formats.unreadable import Unreadable
+from paxoskv.check.history import (
+    APPEND,
+    CAS,
+    DELETE,
+    GET,
+    INCR,
+    OK,
+    PUT,
+    SWAP,
+    UNKNOWN,
+    Answer,
+    Argument,
+    History,
+    Row,
+    Value,
+)
+
+_PLAIN: Final = re.compile(r"(?!(?:nil|true|false)\Z)[A-Za-z_][\w ./@-]*+\Z")
+_BATCH_CALLS: Final = 50_000
+
+
+def add_calls(recording: Recording, history: History, model: str, initial: Value) -> None:
+    """Move the calls of `recording` into `history`. `initial` is every key's initial value, in EDN."""
+    workloads.unwrap(recording)
+    converter = _Converter(recording, model)
+    calls = recording.calls
+    encode_key = _encode_string if {type(call.key) for call in calls} <= {str, type(None)} else _encode_value
+    # Calls are released in batches, so that a large history is never in memory twice.
+    while calls:
+        rows: defaultdict[bytes, list[Row]] = defaultdict(list)
+        for call in calls[:_BATCH_CALLS]:
+            try:
+                rows[encode_key(call.key) or b""].append(converter.to_row(call))
+            except UnicodeEncodeError:
+                raise recording.error(call.invoked, "the operation's key or value is not valid UTF-8") from None
+        del calls[:_BATCH_CALLS]
+        for key, batch in rows.items():
+            history.extend(key, batch)
+    value = converter.encode_initial(b"nil" if initial is None else initial)
+    if value is not None:
+        history.initial.update(dict.fromkeys(history.keys, (value, None)))
+    history.notation = converter.notation
+
+
+def to_edn(value: bytes, notation: str) -> str:
+    """The EDN text that is read as `value` in a history with this notation."""
+    text = value.decode()
+    if notation == "edn-list" and text.endswith(" "):
+        return f"[{text[:-1]}]"
+    return edn.show(text) if notation == "edn-string" or _PLAIN.match(text) else text
+
+
+class _Converter:
+    """Converts calls to rows, with the conventions that the history as a whole follows."""
+
+    def __init__(self, recording: Recording, model: str) -> None:
+        self._recording = recording
+        calls = recording.calls
+        kinds = workloads.find_kinds(recording, model)
+        self._unwritten: Value = None
+        if APPEND in kinds and _appends_strings(calls):
+            self.notation, self._encode, self._unwritten = "edn-string", _encode_string, b""
+        elif APPEND in kinds or model == "append" or kinds == {GET}:
+            self.notation, self._encode = "edn-list", _encode_list
+        else:
+            self.notation, self._encode = "edn", _encode_value
+        if kinds <= KINDS_BY_MODEL["counter"] and (INCR in kinds or model == "counter"):
+            self._unwritten = b"0"
+        self._returning_totals = {call.function for call in calls if _returns_total(call)} if INCR in kinds else set()
+
+    def encode_initial(self, text: bytes) -> Value:
+        try:
+            [value] = edn.parse(text.decode())
+            return self._encode_state(value)
+        except (Unreadable, ValueError):
+            shown = text.decode(errors="backslashreplace")[:60]
+            raise Unreadable(
+                0, f"the initial value is {shown}, expected one value in EDN: 1, [1 2], or text in double quotes"
+            ) from None
+
+    def to_row(self, call: Call) -> Row:
+        kind, outcome = KIND_BY_FUNCTION[call.function], call.outcome
+        argument: Argument = None
+        condition: Argument = None
+        result: Answer = None
+        if kind == GET:
+            result = self._encode_state(call.result) if outcome == OK else None
+        elif kind in (PUT, DELETE):
+            argument = self._encode_state(_written_value(call) if kind == PUT else None)
+            kind = DELETE if argument is None else PUT
+        elif kind == CAS:
+            condition, argument = self._convert_cas(call)
+        elif kind == INCR:
+            argument, result = self._convert_increment(call)
+        elif kind == APPEND:
+            argument = self._convert_append(call)
+        else:
+            assert kind == SWAP
+            argument = self._encode(call.argument)
+            if argument is None:
+                raise self._invalid(call, call.argument, "the value to write")
+            result = self._encode_state(call.result) if outcome == OK else None
+        times = self._recording.times
+        number, start = self._recording.numbers[call.invoked], times[call.invoked]
+        finish = math.inf if outcome == UNKNOWN else times[call.completed]
+        return number, call.client, kind, start, finish, outcome, argument, condition, result, call.version
+
+    def _encode_state(self, value: Any) -> Value:
+        encoded = self._encode(value)
+        return self._unwritten if encoded is None else encoded
+
+    def _convert_cas(self, call: Call) -> tuple[Value, bytes]:
+        value = _written_value(call)
+        if value is not False and not is_pair(value) and is_pair(call.argument):
+            self._recording.ignored[":cas results that are not [old new]"] += 1
+            value = call.argument
+        if not is_pair(value) or (new := self._encode(value[1])) is None:
+            raise self._invalid(call, value, "[old new]")
+        return self._encode_state(value[0]), new
+
+    def _convert_increment(self, call: Call) -> tuple[int, int | None]:
+        if call.function in self._returning_totals:
+            amount, total = call.argument, call.result if call.outcome == OK else None
+        else:
+            amount, total = _written_value(call), None
+        for value in (amount, total):
+            if value is not None and type(value) is not int:
+                raise self._invalid(call, value, "an integer")
+        amount = 1 if amount is None else amount
+        return -amount if call.function in DECREMENTS else amount, total
+
+    def _convert_append(self, call: Call) -> bytes:
+        value = _appended_value(call)
+        if call.outcome == OK and call.result is not None and value is not call.result:
+            self._recording.ignored[":append results that are not the appended value"] += 1
+        text: str = value if self.notation == "edn-string" else edn.show(value) + " "
+        return text.encode()
+
+    def _invalid(self, call: Call, value: Any, expected: str) -> Unreadable:
+        entry = call.invoked if value == call.argument else call.completed
+        return self._recording.error(entry, f"the :value of :{call.function} is {edn.show(value)}, expected {expected}")
+
+
+def _written_value(call: Call) -> Any:
+    """The completion's value if it has one, as in Knossos; otherwise the invocation's."""
+    return call.result if call.outcome == OK and call.result is not None else call.argument
+
+
+def _appended_value(call: Call) -> Any:
+    """Like `_written_value`, except that a completion of another type, such as the whole list, is not the element."""
+    value = _written_value(call)
+    return value if call.argument is None or type(value) is type(call.argument) else call.argument
+
+
+def _returns_total(call: Call) -> bool:
+    """Whether an increment completes with the counter's new value instead of repeating its amount."""
+    if KIND_BY_FUNCTION[call.function] != INCR or call.outcome != OK or call.result in (None, call.argument):
+        return False
+    return call.argument is not None or call.function != "add"
+
+
+def _appends_strings(calls: list[Call]) -> bool:
+    """Whether appends extend a string rather than add elements to a list."""
+    return all(type(_appended_value(call)) is str for call in calls if call.function == "append") and not any(
+        isinstance(call.result, tuple) for call in calls if call.outcome == OK
+    )
+
+
+def _encode_value(value: Any) -> Value:
+    """Encode as EDN, leaving out the quotes of a string that needs none."""
+    if type(value) is int:
+        return b"%d" % value
+    if value is None:
+        return None
+    return (value if type(value) is str and _PLAIN.match(value) else edn.show(value)).encode()
+
+
+def _encode_list(value: Any) -> Value:
+    """Encode a list as its elements. An empty list is an absent key."""
+    if isinstance(value, tuple):
+        return "".join([f"{each} " if type(each) is int else edn.show(each) + " " for each in value]).encode() or None
+    return _encode_value(value)
+
+
+def _encode_string(value: Any) -> Value:
+    return value.encode() if type(value) is str else _encode_value(value)

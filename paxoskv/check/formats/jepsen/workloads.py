@@ -1,0 +1,143 @@
+"""Recognises key-value workloads and the wrappers around their values, and refuses other workloads by name."""
+
+from typing import Any, Final
+
+from paxoskv.check.formats import edn
+from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
+from paxoskv.check.history import APPEND, CAS, DELETE, GET, INCR, OK, PUT, SWAP
+
+DECREMENTS: Final = ("dec", "decr", "decrement")
+KIND_BY_FUNCTION: Final = {
+    **dict.fromkeys(("read", "r", "get"), GET),
+    **dict.fromkeys(("write", "w", "put", "set"), PUT),
+    **dict.fromkeys(("add", "inc", "incr", "increment", *DECREMENTS), INCR),
+    **dict.fromkeys(("delete", "del"), DELETE),
+    **dict.fromkeys(("swap", "get-and-set"), SWAP),
+    "cas": CAS,
+    "append": APPEND,
+}
+KINDS_BY_MODEL: Final = {
+    "register": frozenset((GET, PUT, CAS, DELETE, SWAP)),
+    "counter": frozenset((GET, INCR)),
+    "append": frozenset((GET, APPEND)),
+}
+
+_NO_MODEL: Final = "which no built-in model checks; define one and pass --model module:Class"
+_OTHER_WORKLOADS: Final = {
+    **dict.fromkeys(("acquire", "release"), "a mutex workload; use --model mutex"),
+    **dict.fromkeys(("enqueue", "dequeue", "drain"), "a queue workload; use --model queue"),
+    **dict.fromkeys(("remove", "contains"), "a set workload; use --model set"),
+    **dict.fromkeys(("send", "poll", "assign", "subscribe"), f"a Kafka workload, {_NO_MODEL}"),
+    "transfer": f"a bank workload, {_NO_MODEL}",
+    "generate": f"a unique-ID workload, {_NO_MODEL}",
+    "broadcast": f"a broadcast workload, {_NO_MODEL}",
+}
+
+
+def unwrap(recording: Recording) -> None:
+    """Move keys and versions out of values, so that every call is one plain operation on one key."""
+    calls = recording.calls
+    for call in calls:
+        if call.function == "txn":
+            _unwrap_transaction(recording, call)
+    # The per-key files of jepsen.independent have versions but no keys.
+    if not _split_versions(recording):
+        keyless = [call for call in calls if call.key is None]
+        if all(map(_has_wrapped_values, keyless)):
+            recording.split_keys(keyless)
+        _split_versions(recording)
+
+
+def find_kinds(recording: Recording, model: str) -> set[int]:
+    """The operation kinds of an unwrapped history. Raises Unreadable unless they fit the key-value `model`."""
+    calls = recording.calls
+    first_calls = sorted({call.function: call for call in reversed(calls)}.values(), key=lambda call: call.invoked)
+    for call in first_calls:
+        if workload := _OTHER_WORKLOADS.get(call.function):
+            raise recording.error(call.invoked, f":{call.function} belongs to {workload}")
+    kinds = set()
+    for call in first_calls:
+        kind = KIND_BY_FUNCTION.get(call.function)
+        if kind is None:
+            raise recording.error(
+                call.invoked,
+                f":f is :{call.function}, expected :read, :write, :cas, :add, :append, :delete or :swap; "
+                "other workloads need --model",
+            )
+        if model != "auto" and kind not in KINDS_BY_MODEL[model]:
+            raise recording.error(call.invoked, f"the {model} model has no :{call.function} operation")
+        kinds.add(kind)
+    if INCR in kinds:
+        for call in calls:
+            if call.outcome == OK and isinstance(call.result, frozenset | tuple):
+                shown = edn.show(call.result)[:60]
+                raise recording.error(
+                    call.completed, f":{call.function} returns {shown}, as in a set workload; use --model set"
+                )
+    return kinds
+
+
+def _unwrap_transaction(recording: Recording, call: Call) -> None:
+    function, key, call.argument = _only_step(recording, call.invoked, call.argument)
+    call.function = function if isinstance(function, str) else edn.show(function)
+    call.key = key if call.key is None else (call.key, key)
+    if call.outcome == OK:
+        *completed, call.result = _only_step(recording, call.completed, call.result)
+        if completed != [function, key]:
+            invoked = recording.lines[call.invoked]
+            raise recording.error(call.completed, f"the transaction differs from its invocation on line {invoked}")
+
+
+def _only_step(recording: Recording, entry: int, value: Any) -> Any:
+    steps = _steps(value)
+    if len(steps) == 1 and steps is value:
+        return steps[0]
+    if not steps:
+        raise recording.error(entry, "the :value of a :txn must be a vector of [f key value]")
+    calls = recording.calls
+    if any(call.function == "append" or any(step[0] == "append" for step in _steps(call.argument)) for call in calls):
+        raise recording.error(entry, "this is Elle's list-append workload; check its transactions with Elle")
+    raise recording.error(
+        entry,
+        "this is a multi-register workload or Elle's rw-register; use --model multi-register to check "
+        "strict serializability, or Elle for weaker isolation levels",
+    )
+
+
+def _steps(value: Any) -> tuple[Any, ...]:
+    """The [f key value] steps of a transaction, which may be wrapped in a key. Empty if it is not a transaction."""
+    if is_pair(value) and not isinstance(value[0], tuple):
+        value = value[1]
+    if isinstance(value, tuple) and all(isinstance(step, tuple) and len(step) == 3 for step in value):
+        return value
+    return ()
+
+
+def _is_wrapped(function: str, value: Any) -> bool:
+    return type(value) is tuple and len(value) == 2 and (function != "cas" or is_pair(value[1]))
+
+
+def _has_wrapped_values(call: Call) -> bool:
+    return _is_wrapped(call.function, call.argument) and (call.outcome != OK or is_pair(call.result))
+
+
+def _is_versioned(function: str, value: Any) -> bool:
+    return _is_wrapped(function, value) and (value[0] is None or (type(value[0]) is int and value[0] >= 0))
+
+
+def _split_versions(recording: Recording) -> bool:
+    """Unwrap [version value], if the history uses it as Jepsen's etcd tests do. Invocations have a nil version."""
+    calls = recording.calls
+    if not all(_is_wrapped(call.function, call.argument) and call.argument[0] is None for call in calls):
+        return False
+    completed = [call for call in calls if call.outcome == OK]
+    has_version = any(_is_versioned(call.function, call.result) and call.result[0] is not None for call in completed)
+    if not has_version and not any(call.argument == (None, None) for call in calls):
+        return False  # These are ordinary vectors that start with nil.
+    for call in completed:
+        if not _is_versioned(call.function, call.result):
+            raise recording.error(call.completed, f"the :value is {edn.show(call.result)}, expected [version value]")
+        call.version, call.result = call.result
+    for call in calls:
+        call.argument = call.argument[1]
+    return True
