@@ -1,4 +1,6 @@
-"""Linearizability of key-value histories. Imports nothing else of ours: a checker that shares code shares bugs.
+"""Linearizability of key-value histories, and of any object that a `Model` describes.
+
+This package imports nothing else from paxoskv, so that it cannot share a bug with the store.
 
 history = read(open("history.jsonl", "rb"))        or History(operations), or Recorder().history()
 result = check(history)
@@ -7,8 +9,10 @@ print(result.verdict, [key.sentence for key in result.violations])
 
 from paxoskv.check.assertion import NotLinearizable, assert_linearizable
 from paxoskv.check.checker import BUDGET, check
+from paxoskv.check.counterexample import Counterexample
 from paxoskv.check.formats import Unreadable, read, write, write_jsonl
 from paxoskv.check.history import Fault, History, Operation
+from paxoskv.check.model import Model, ModelError, ModelHistory, ModelOperation
 from paxoskv.check.recorder import Call, Recorder
 from paxoskv.check.report import write_html
 from paxoskv.check.verdict import KeyVerdict, Result, Verdict, Way
@@ -16,9 +20,14 @@ from paxoskv.check.verdict import KeyVerdict, Result, Verdict, Way
 __all__ = [
     "BUDGET",
     "Call",
+    "Counterexample",
     "Fault",
     "History",
     "KeyVerdict",
+    "Model",
+    "ModelError",
+    "ModelHistory",
+    "ModelOperation",
     "NotLinearizable",
     "Operation",
     "Recorder",

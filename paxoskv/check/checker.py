@@ -1,74 +1,68 @@
-"""Checks a history: key by key, each in the quickest way that is exact for it."""
+"""Checks a whole history. Linearizability is compositional, so each key is checked on its own."""
 
 import collections
+import contextlib
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
-from paxoskv.check.chain import Chain
-from paxoskv.check.growing import DoesNotGrow, is_counter, is_list, number_counter, number_list
-from paxoskv.check.history import DELETE, KINDS, OUTCOMES, Columns, History, Value
-from paxoskv.check.normal import Finding, NormalForm, Tick, Violated, codes_of
-from paxoskv.check.search import explains, search
-from paxoskv.check.sentences import Speaker
-from paxoskv.check.texts import Texts, is_text
-from paxoskv.check.verdict import KeyVerdict, Result, Verdict, Way
-from paxoskv.check.zones import NotRecognisable, Zones
+from paxoskv.check.history import KINDS, OUTCOMES, History
+from paxoskv.check.key_value import KeyValueTask
+from paxoskv.check.model import ModelHistory
+from paxoskv.check.model_search import ModelTask
+from paxoskv.check.normal import Tick, codes_of
+from paxoskv.check.runner import Runner, Task, run_here
+from paxoskv.check.schedule import OnKey, Schedule
+from paxoskv.check.verdict import Result, Verdict
 
 BUDGET: Final = 1_000_000
-"""States that the search may visit for one key, unless told otherwise."""
-
-_NO_MEMORY: Final = Finding(
-    Verdict.UNKNOWN, Way.SEARCH, None, "Memory ran out before an order was found or excluded; --budget limits it."
-)
-"""Ready made, as there may be no memory for it either."""
-
-OnKey = Callable[[KeyVerdict], None]
+"""Default number of states that the search may visit for one key."""
 
 
 def check(
-    history: History,
+    history: History | ModelHistory,
     *,
     budget: int = BUDGET,
     orders: bool = False,
     on_key: OnKey | None = None,
     tick: Tick | None = None,
+    timeout: float | None = None,
+    jobs: int = 1,
+    exhaustive: bool = False,
 ) -> Result:
-    """The verdict on a history.
+    """Decide whether `history` is linearizable. Raises ModelError if its model fails.
 
-    With `orders`, keep the order found for each key; it takes memory. `on_key` is called with each key's verdict as it
-    comes, `tick` now and then with the number of further states that a search has visited.
+    A key is unknown if its search needs more than `budget` states, or if it is undecided after `timeout` seconds. The
+    timeout is tested between keys and during searches. Once one key has a violation, keys that need a long search are
+    left unknown too, unless `exhaustive` or `orders` is set. `orders` keeps the order found for each key.
+
+    With `jobs` above 1, keys are checked in spawned processes, so a script needs an `if __name__ == "__main__"` guard.
+
+    Progress callbacks run in the calling thread. `on_key` gets each key's final verdict, in any order. `tick` gets the
+    number of states visited since its last call.
     """
+    if jobs < 1:
+        raise ValueError(f"jobs must be at least 1, not {jobs}")
+    if timeout is not None and not timeout >= 0:
+        raise ValueError(f"timeout must be at least 0 seconds, not {timeout}")
     began = time.perf_counter()
-    verdicts: list[KeyVerdict] = []
-    clients: set[int | str] = set()
-    calls: collections.Counter[int] = collections.Counter()
-    for key in history.keys:
-        columns = history.columns(key)
-        clients.update(columns.clients)
-        calls.update(codes_of(columns))
-        verdict = check_key(key, columns, history.initial.get(key), history.time_unit, budget, tick or _no_tick, orders)
-        if on_key is not None:
-            on_key(verdict)
-        verdicts.append(verdict)
-    by_kind: dict[str, dict[str, int]] = {}
-    for code, count in sorted(calls.items()):
-        outcome, kind = divmod(code, len(KINDS))
-        by_kind.setdefault(KINDS[kind], {})[OUTCOMES[outcome]] = count
-    ways: dict[str, int] = {}
-    for verdict in verdicts:
-        ways[verdict.way.value] = ways.get(verdict.way.value, 0) + 1
+    keys = history.keys
+    source = _ModelSource(history, orders) if isinstance(history, ModelHistory) else _KeyValueSource(history, orders)
+    schedule = Schedule(source.load, budget, timeout, exhaustive or orders)
+    with _runner(min(jobs, len(keys))) as runner:
+        verdicts = schedule.run(keys, runner, on_key or _ignore, tick or _ignore)
     result = Result(
         verdict=worst(each.verdict for each in verdicts),
         keys=verdicts,
         operations=len(history),
-        clients=len(clients),
-        outcomes=by_kind,
-        ways=ways,
+        clients=len(source.clients),
+        outcomes=source.outcomes(),
+        ways=dict(collections.Counter(each.way.value for each in verdicts)),
         seconds=time.perf_counter() - began,
+        timed_out=schedule.timed_out,
     )
     if result.operations and not result.answered and result.verdict is Verdict.OK:
-        # Any order explains it, so it would be a pass of whatever was to be tested.
+        # A history without answers fits any system, so it must not count as a pass.
         result.verdict = Verdict.UNKNOWN
     return result
 
@@ -82,121 +76,63 @@ def worst(verdicts: Iterable[Verdict]) -> Verdict:
     return Verdict.OK
 
 
-def check_key(
-    key: bytes,
-    columns: Columns,
-    initial: tuple[Value, int | None] | None,
-    time_unit: str,
-    budget: int,
-    tick: Tick,
-    orders: bool,
-) -> KeyVerdict:
-    """The verdict on one key, with `orders` also the order if it is ok."""
-    began = time.perf_counter()
-    value, version = initial or (None, None)
-    form = NormalForm(columns, value, version)
-    try:
-        finding, why = _decide(form, Speaker(columns, time_unit), budget, tick, orders)
-    except MemoryError:
-        # The budget was for a larger machine. Whatever took the memory is given back with the key.
-        finding, why = _NO_MEMORY, "there was no memory left"
-    order = None
-    if orders and finding.order is not None:
-        order = list(map(columns.numbers.__getitem__, finding.order))
-    return KeyVerdict(
-        key=key,
-        verdict=finding.verdict,
-        way=finding.way,
-        why=why,
-        operations=len(columns),
-        sentence=finding.sentence[:1].upper() + finding.sentence[1:],
-        witness=tuple(columns.operation(key, row) for row in finding.witness),
-        order=order,
-        states=finding.states,
-        seconds=time.perf_counter() - began,
-    )
+class _KeyValueSource:
+    """Tasks and statistics of a `History`. Keys are counted when first loaded, because loading may read the disk."""
+
+    def __init__(self, history: History, orders: bool) -> None:
+        self.clients: set[int | str] = set()
+        self._history = history
+        self._orders = orders
+        self._counted: set[bytes] = set()
+        self._calls: collections.Counter[int] = collections.Counter()
+
+    def load(self, key: bytes) -> Task:
+        history = self._history
+        columns = history.columns(key)
+        if key not in self._counted:
+            self._counted.add(key)
+            self.clients.update(columns.clients)
+            self._calls.update(codes_of(columns))
+        return KeyValueTask(key, columns, history.initial.get(key, (None, None)), history.time_unit, self._orders)
+
+    def outcomes(self) -> dict[str, dict[str, int]]:
+        by_kind: dict[str, dict[str, int]] = {}
+        for code, count in sorted(self._calls.items()):
+            outcome, kind = divmod(code, len(KINDS))
+            by_kind.setdefault(KINDS[kind], {})[OUTCOMES[outcome]] = count
+        return by_kind
 
 
-def _decide(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, orders: bool) -> tuple[Finding, str]:
-    """The finding, and why it was come by in that way."""
-    if form.impossible is not None:
-        row, why_not = form.impossible
-        sentence = f"{speaker.saw(row)}, {why_not}."
-        return Finding(Verdict.ILLEGAL, Way.ANSWER, None, sentence, (row,)), "one answer contradicts itself"
-    if not _lacks_version(form):
-        found = Chain(form, form.columns.versions, form.initial_version or 0, speaker).check(Way.CHAIN, budget, tick)
-        if found is not None:
-            return found, "every answer tells a version"
-    # Where some answers tell a version, an order that values allow must also suit these.
-    told = any(form.columns.versions) or bool(form.initial_version)
-    try:
-        finding = _by_value(form, speaker, budget, tick, orders or told)
-        if not told or finding.order is None or explains(form, finding.order):
-            return finding, _WHY[finding.way]
-        why = "the order that values suggest does not suit versions"
-    except (DoesNotGrow, NotRecognisable) as reason:
-        why = str(reason)
-    return search(form, speaker, budget, tick), why
+class _ModelSource:
+    """Tasks and statistics of a `ModelHistory`."""
+
+    def __init__(self, history: ModelHistory, orders: bool) -> None:
+        self.clients = {operation.client for operation in history}
+        self._history = history
+        self._orders = orders
+
+    def load(self, key: bytes) -> Task:
+        history = self._history
+        return ModelTask(key, history.model, history.operations(key), history.time_unit, self._orders)
+
+    def outcomes(self) -> dict[str, dict[str, int]]:
+        by_kind: dict[str, dict[str, int]] = {}
+        for (kind, outcome), count in collections.Counter((each.kind, each.outcome) for each in self._history).items():
+            by_kind.setdefault(kind, {})[outcome] = count
+        return by_kind
 
 
-_WHY: Final = {
-    Way.COUNTER: "it only ever grew, by increments that told their result",
-    Way.LIST: "it only ever grew, by appends that can be told apart",
-    Way.ZONES: "every write can be told by its value",
-}
+@contextlib.contextmanager
+def _runner(jobs: int) -> Iterator[Runner]:
+    if jobs <= 1:
+        yield run_here
+        return
+    # Imported here because multiprocessing adds to the start-up time of every check.
+    from paxoskv.check.workers import Workers
+
+    with contextlib.closing(Workers(jobs)) as workers:
+        yield workers.run
 
 
-def _by_value(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, orders: bool) -> Finding:
-    """The verdict where values tell writes apart. Raises DoesNotGrow or NotRecognisable where they do not."""
-    if is_counter(form):
-        try:
-            numbers, initial = number_counter(form)
-        except DoesNotGrow:
-            # One that goes up and down may still never come back to where it was.
-            pass
-        else:
-            found = Chain(form, numbers, initial, speaker, "number").check(Way.COUNTER, budget, tick)
-            assert found is not None
-            return found
-    elif is_list(form):
-        try:
-            numbers, initial = number_list(form, speaker)
-        except Violated as violated:
-            return Finding(Verdict.ILLEGAL, Way.LIST, None, violated.sentence, violated.witness)
-        found = Chain(form, numbers, initial, speaker, "list").check(Way.LIST, budget, tick)
-        assert found is not None
-        return found
-    texts = None
-    if is_text(form):
-        try:
-            texts = Texts(form, speaker)
-        except Violated as violated:
-            return Finding(Verdict.ILLEGAL, Way.ZONES, None, violated.sentence, violated.witness)
-        form = texts.register
-    zones = Zones(form, speaker, orders)
-    finding = zones.check()
-    if texts is not None:
-        finding.witness = texts.proof(finding.witness)
-    if finding.verdict is Verdict.ILLEGAL and not zones.exact:
-        raise NotRecognisable("an unknown mutation may have had an effect that no value identifies")
-    return finding
-
-
-def _lacks_version(form: NormalForm) -> bool:
-    """Whether some state would have no number if versions gave them."""
-    columns = form.columns
-    versions = columns.versions
-    if form.initial is not None and not form.initial_version:
-        return True
-    if not all(map(versions.__getitem__, form.sightings)):
-        return True
-    kinds = columns.kinds
-    silent = [row for row in form.mutations if not versions[row]]
-    if any(kinds[row] != DELETE for row in silent):
-        return True
-    # Where an absent key has versions, a delete that tells none could have made any of them.
-    return bool(silent) and any(map(versions.__getitem__, form.absences))
-
-
-def _no_tick(states: int) -> None:
+def _ignore(progress: object) -> None:
     pass

@@ -1,9 +1,27 @@
 """Writes down an order that explains every answer, so that somebody else can follow it."""
 
+import json
 from typing import TextIO
 
+from paxoskv.check.counterexample import Step
 from paxoskv.check.formats.jsonl import line_of_operation
-from paxoskv.check.history import Columns
+from paxoskv.check.history import Columns, History
+from paxoskv.check.model import ModelHistory
+from paxoskv.check.verdict import KeyVerdict
+
+
+def write_order(target: TextIO, history: History | ModelHistory, verdict: KeyVerdict) -> None:
+    """Write the order found for one key, if there is one, as JSON Lines."""
+    if verdict.order is None:
+        return
+    if isinstance(history, History):
+        write_key(target, verdict.key, history.columns(verdict.key), verdict.order)
+        return
+    key = verdict.key.decode(errors="backslashreplace")
+    operations = {operation.number: operation for operation in history.operations(verdict.key)}
+    for number in verdict.order:
+        step = Step.describe(history.model, operations[number], history.time_unit)
+        target.write(json.dumps({"key": key} | step.to_json()) + "\n")
 
 
 def write_key(target: TextIO, key: bytes, columns: Columns, order: list[int]) -> None:

@@ -1,6 +1,7 @@
 """Operations and values, in words."""
 
-from paxoskv.check.history import Columns, Operation, Value
+from paxoskv.check.history import Columns, Fault, Operation, Value
+from paxoskv.check.model import ModelOperation
 
 _TEXT_CHARACTERS_MAX = 40
 
@@ -24,9 +25,14 @@ def quote(value: Value) -> str:
     return f'"{shown}"'
 
 
+def printable(text: str) -> str:
+    """`text` with control characters escaped, so that a terminal does not interpret them."""
+    return "".join(each if each.isprintable() else f"\\u{{{ord(each):x}}}" for each in text)
+
+
 def name(client: int | str) -> str:
-    """A client as people read it: no control characters, which a terminal would obey, and cut where it is long."""
-    text = "".join(each if each.isprintable() else f"\\u{{{ord(each):x}}}" for each in str(client))
+    """A client's name, escaped and shortened for display."""
+    text = printable(str(client))
     half = _TEXT_CHARACTERS_MAX // 2
     return text if len(text) <= _TEXT_CHARACTERS_MAX else f"{text[:half]}...{text[-half:]}"
 
@@ -34,9 +40,14 @@ def name(client: int | str) -> str:
 def seconds(time: float, unit: str = "s") -> str:
     """A time, to the microsecond where there is something to show beyond the millisecond."""
     if unit == "line":
-        return f"line {time:g}"
-    text = f"{time:.6f}"
+        return f"line {_line(time)}"
+    # A float format would round integers above 2**53.
+    text = f"{time}.000000" if isinstance(time, int) else f"{time:.6f}"
     return (text[:-3] if text.endswith("000") else text) + " s"
+
+
+def _line(time: float) -> str:
+    return str(time).removesuffix(".0")
 
 
 def call(operation: Operation) -> str:
@@ -81,13 +92,13 @@ def answer(operation: Operation) -> str:
     return f"succeeded{made}"
 
 
-def when(operation: Operation, unit: str = "s") -> str:
+def when(operation: Operation | ModelOperation | Fault, unit: str = "s") -> str:
     """From when until when it ran."""
     start = seconds(operation.start, unit)
     if operation.finish is None:
         return f"from {start} on"
     if unit == "line":
-        return f"lines {operation.start:g} to {operation.finish:g}"
+        return f"lines {_line(operation.start)} to {_line(operation.finish)}"
     return f"{start.removesuffix(' s')} to {seconds(operation.finish, unit)}"
 
 

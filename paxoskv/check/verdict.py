@@ -3,6 +3,7 @@
 import enum
 from dataclasses import dataclass, field
 
+from paxoskv.check.counterexample import Counterexample
 from paxoskv.check.history import Operation
 
 
@@ -14,7 +15,7 @@ class Verdict(enum.Enum):
     ILLEGAL = "illegal"
     """Not linearizable: there is no such order."""
     UNKNOWN = "unknown"
-    """The search ran out of its budget. Never a pass."""
+    """Undecided: the search ran out of budget, time or memory, or was stopped. Never a pass."""
 
 
 class Way(enum.Enum):
@@ -59,6 +60,8 @@ class KeyVerdict:
     """States that the search visited; 0 when there was none."""
     seconds: float = 0.0
     """Time it took to decide."""
+    counterexample: Counterexample | None = None
+    """Takes the place of `witness` if the key was checked against a `Model`."""
 
 
 @dataclass(slots=True)
@@ -77,6 +80,8 @@ class Result:
     """How many keys by the way they were decided."""
     seconds: float = 0.0
     """Time that checking took, reading not counted."""
+    timed_out: bool = False
+    """Whether the timeout left a key undecided."""
 
     @property
     def answered(self) -> int:

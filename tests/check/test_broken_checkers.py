@@ -9,7 +9,7 @@ _CHAIN = "paxoskv.check.chain:Chain."
 _MOVES = "paxoskv.check.gaps.moves:Moves."
 _ZONES = "paxoskv.check.zones:Zones."
 _SEARCH = "paxoskv.check.search:Search."
-_CHECKER = ("paxoskv.check.checker",)
+_CHECKER = ("paxoskv.check.key_value",)
 
 MUTANTS = (
     Mutant(
@@ -60,7 +60,7 @@ MUTANTS = (
     Mutant(
         "zones are believed where they are not exact",
         "unknown outcomes",
-        "paxoskv.check.checker:_by_value",
+        "paxoskv.check.key_value:_by_value",
         "if finding.verdict is Verdict.ILLEGAL and not zones.exact:",
         "if False:",
     ),

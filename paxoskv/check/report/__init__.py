@@ -13,7 +13,8 @@ import os
 from typing import Any, Final, TextIO
 
 from paxoskv.check.history import KINDS, OUTCOMES, Fault, History
-from paxoskv.check.report import document
+from paxoskv.check.model import ModelHistory
+from paxoskv.check.report import document, model_page
 from paxoskv.check.report.chunks import Chunks, Shown, text_of
 from paxoskv.check.sentences import describe, quote
 from paxoskv.check.verdict import KeyVerdict, Result, Verdict
@@ -49,7 +50,7 @@ _SENTENCES_MAX: Final = 50
 
 def write_html(
     path: str | os.PathLike[str],
-    history: History,
+    history: History | ModelHistory,
     result: Result,
     *,
     source: str = "",
@@ -59,10 +60,13 @@ def write_html(
 
     `source` says where the history is from, a file's name for example. Of more than `operations_max` operations only so
     many get into the report: those of keys that are wrong first, and where these are too large, those around what is
-    wrong, whose own are always there.
+    wrong, whose own are always there. The report for a `ModelHistory` has fixed limits instead.
     """
     with open(path, "w", encoding="utf-8", newline="\n") as target:
-        _write(target, history, result, source, operations_max)
+        if isinstance(history, ModelHistory):
+            target.write(model_page.render(history, result, _ranked(result), _HEADLINES[result.verdict], source))
+        else:
+            _write(target, history, result, source, operations_max)
 
 
 def _write(target: TextIO, history: History, result: Result, source: str, operations_max: int) -> None:
@@ -111,6 +115,8 @@ def _data(
 ) -> dict[str, Any]:
     """What data.js calls the report."""
     faults = sorted((fault for fault in history.faults if math.isfinite(fault.start)), key=lambda fault: fault.start)
+    if chunks.origin:
+        source = f"{source} (timeline relative to {chunks.origin})".lstrip()
     return {
         "source": source,
         "verdict": result.verdict.value,
@@ -127,17 +133,17 @@ def _data(
         "kinds": KINDS,
         "outcome_names": OUTCOMES,
         "client_names": chunks.clients,
-        "faults": [_fault(fault) for fault in faults[:FAULTS_MAX]],
+        "faults": [_fault(fault, chunks.origin) for fault in faults[:FAULTS_MAX]],
         "faults_all": len(faults),
         "keys": [_key(history, verdict, rows) for verdict, rows in shown],
     }
 
 
-def _fault(fault: Fault) -> dict[str, Any]:
+def _fault(fault: Fault, origin: int) -> dict[str, Any]:
     return {
         "kind": fault.kind,
-        "start": fault.start,
-        "finish": fault.finish if fault.finish is not None and math.isfinite(fault.finish) else None,
+        "start": fault.start - origin,
+        "finish": fault.finish - origin if fault.finish is not None and math.isfinite(fault.finish) else None,
         "node": None if fault.node is None else str(fault.node),
         "text": fault.text,
     }

@@ -93,6 +93,8 @@ class Chunks:
     def __init__(self, history: History, rows_max: int, wrong: int) -> None:
         self.rows = 0
         """Operations packed so far."""
+        self.origin = _origin(history)
+        """Subtracted from every time."""
         self.clients: list[str] = []
         self._client_indices: dict[int | str, int] = {}
         self._history = history
@@ -100,7 +102,7 @@ class Chunks:
         self._wrong_left = wrong
         self._text_share = TEXT_BYTES_MAX / max(1, min(rows_max, len(history)))
         self._chunk = 0
-        self._open = _Chunk()
+        self._open = _Chunk(self.origin)
         self._closed: list[bytes] = []
 
     def add(self, verdict: KeyVerdict) -> Shown | None:
@@ -136,7 +138,7 @@ class Chunks:
         """Close the chunk that is being filled."""
         if len(self._open):
             self._closed.append(self._open.pack(int(self._text_share * len(self._open))))
-            self._open = _Chunk()
+            self._open = _Chunk(self.origin)
             self._chunk += 1
 
     def take(self) -> list[bytes]:
@@ -150,6 +152,12 @@ class Chunks:
             index = self._client_indices[client] = len(self.clients)
             self.clients.append(str(client))
         return index
+
+
+def _origin(history: History) -> int:
+    """An early time if the history has integer times that JavaScript would round, such as epoch nanoseconds; else 0."""
+    first = min((start for key in history.keys[:1] for start in history.columns(key).starts), default=0)
+    return first if isinstance(first, int) and abs(first) > _SAFE_INTEGER // 2 else 0
 
 
 def _pick(columns: Columns, verdict: KeyVerdict, room: int) -> list[int]:
@@ -175,7 +183,8 @@ def _pick(columns: Columns, verdict: KeyVerdict, room: int) -> list[int]:
 class _Chunk:
     """One chunk in the making."""
 
-    def __init__(self) -> None:
+    def __init__(self, origin: int) -> None:
+        self._origin = origin
         self._starts = array.array("d")
         self._finishes = array.array("d")
         self._numbers = array.array("d")
@@ -202,8 +211,8 @@ class _Chunk:
         for row in witness:
             for value in (columns.arguments[row], columns.conditions[row], columns.results[row]):
                 self._uncut.add(self._index(value))
-        self._starts.extend(map(columns.starts.__getitem__, rows))
-        self._finishes.extend(map(columns.finishes.__getitem__, rows))
+        self._starts.extend(columns.starts[row] - self._origin for row in rows)
+        self._finishes.extend(columns.finishes[row] - self._origin for row in rows)
         self._numbers.extend(_float(columns.numbers[row]) for row in rows)
         self._versions.extend(-1.0 if (told := columns.versions[row]) is None else _float(told) for row in rows)
         self._clients.extend(client(columns.clients[row]) for row in rows)

@@ -1,0 +1,214 @@
+"""The built-in models, and loading a model by name. Operation names follow Jepsen's workloads."""
+
+import importlib
+import os
+import sys
+from collections.abc import Hashable, Iterator
+from typing import Any, Final
+
+from paxoskv.check.model import Model, ModelError, ModelOperation, abbreviate
+
+
+class Mutex(Model[bool]):
+    """A non-reentrant lock with `acquire` and `release`. Any client may release it. Results are ignored."""
+
+    anonymous = True
+
+    def initial(self) -> bool:
+        return False
+
+    def validate(self, operation: ModelOperation) -> None:
+        _require_kind(operation, "mutex", "acquire", "release")
+
+    def step(self, state: bool, operation: ModelOperation) -> Iterator[bool]:
+        if state == (operation.kind == "release"):
+            yield not state
+
+    def describe_operation(self, operation: ModelOperation) -> str:
+        return f"{operation.kind}()"
+
+    def describe_state(self, state: bool) -> str:
+        return "locked" if state else "unlocked"
+
+
+class Set(Model[frozenset[Hashable]]):
+    """A set with `add(element)`, `remove(element)` and `read`, which returns all elements."""
+
+    anonymous = True
+
+    def initial(self) -> frozenset[Hashable]:
+        return frozenset()
+
+    def validate(self, operation: ModelOperation) -> None:
+        _require_kind(operation, "set", "add", "remove", "read")
+        if operation.kind != "read":
+            _require_element(operation)
+        elif operation.answered and operation.result is not None:
+            if not isinstance(operation.result, list | tuple | set | frozenset):
+                raise ValueError(f"read must return a collection, not {abbreviate(operation.result)}")
+            _require_hashable(*operation.result)
+
+    def step(self, state: frozenset[Hashable], operation: ModelOperation) -> Iterator[frozenset[Hashable]]:
+        if operation.kind == "add":
+            yield state | {_element(operation)}
+        elif operation.kind == "remove":
+            yield state - {_element(operation)}
+        else:
+            seen = operation.result or ()
+            if not operation.answered or (len(seen) == len(state) and frozenset(seen) == state):
+                yield state
+
+    def is_read_only(self, operation: ModelOperation) -> bool:
+        return operation.kind == "read"
+
+    def describe_operation(self, operation: ModelOperation) -> str:
+        return super().describe_operation(operation) if operation.kind == "read" else _describe_update(operation)
+
+
+class Queue(Model[tuple[Hashable, ...]]):
+    """A FIFO queue with `enqueue(element)` and `dequeue`, which returns None if the queue is empty."""
+
+    anonymous = True
+
+    def initial(self) -> tuple[Hashable, ...]:
+        return ()
+
+    def validate(self, operation: ModelOperation) -> None:
+        _require_kind(operation, "queue", "enqueue", "dequeue")
+        if operation.kind == "enqueue":
+            _require_element(operation)
+
+    def step(self, state: tuple[Hashable, ...], operation: ModelOperation) -> Iterator[tuple[Hashable, ...]]:
+        if operation.kind == "enqueue":
+            yield (*state, _element(operation))
+        elif operation.may_return(state[0] if state else None):
+            yield state[1:]
+
+    def is_read_only(self, operation: ModelOperation) -> bool:
+        return operation.kind == "dequeue" and operation.answered and operation.result is None
+
+    def describe_operation(self, operation: ModelOperation) -> str:
+        return super().describe_operation(operation) if operation.kind == "dequeue" else _describe_update(operation)
+
+    def describe_state(self, state: tuple[Hashable, ...]) -> str:
+        return abbreviate(list(state))
+
+
+_Registers = frozenset[tuple[Hashable, Hashable]]
+_READS: Final = ("read", "r")
+_WRITES: Final = ("write", "w")
+
+
+class MultiRegister(Model[_Registers]):
+    """Registers that start as None and are accessed in atomic transactions.
+
+    The argument of `txn` is a sequence of `("read", register, None)` and `("write", register, value)`. The result is
+    the same sequence with the values that were read filled in. "r" and "w" are accepted too.
+    """
+
+    anonymous = True
+
+    def initial(self) -> _Registers:
+        return frozenset()
+
+    def validate(self, operation: ModelOperation) -> None:
+        _require_kind(operation, "multi-register", "txn")
+        requested = _requests(_accesses(operation))
+        if operation.argument is not None and _requests(operation.argument) != requested:
+            raise ValueError("the result of txn must list the same reads and writes as its argument")
+        if operation.answered and operation.result is None and any(each[0] in _READS for each in operation.argument):
+            raise ValueError("a txn that reads must return its accesses with the values that it read")
+
+    def step(self, state: _Registers, operation: ModelOperation) -> Iterator[_Registers]:
+        registers = dict(state)
+        for action, register, value in _accesses(operation):
+            if action in _WRITES:
+                registers[register] = value
+            elif operation.answered and registers.get(register) != value:
+                return
+        yield frozenset(registers.items())
+
+    def is_read_only(self, operation: ModelOperation) -> bool:
+        return all(action in _READS for action, _, _ in _accesses(operation))
+
+    def describe_operation(self, operation: ModelOperation) -> str:
+        accesses = (
+            f"{action} {register}" + (f"={abbreviate(value)}" if operation.answered or action in _WRITES else "")
+            for action, register, value in _accesses(operation)
+        )
+        return f"txn({', '.join(accesses)})"
+
+    def describe_state(self, state: _Registers) -> str:
+        return abbreviate(dict(state))
+
+
+BUILT_IN: Final[dict[str, type[Model[Any]]]] = {
+    "mutex": Mutex,
+    "set": Set,
+    "queue": Queue,
+    "multi-register": MultiRegister,
+}
+
+
+def load_model(name: str) -> Model[Any]:
+    """Instantiate a built-in model, or `module:Class` without arguments. Raises ModelError.
+
+    For `module:Class` the working directory is appended to `sys.path`. It stays there for worker processes.
+    """
+    if name in BUILT_IN:
+        return BUILT_IN[name]()
+    module, _, attribute = name.partition(":")
+    if not module or not attribute:
+        raise ModelError(f"unknown model {name!r}: use {', '.join(BUILT_IN)} or module:Class")
+    try:
+        if os.getcwd() not in sys.path:
+            sys.path.append(os.getcwd())
+        found = getattr(importlib.import_module(module), attribute)
+        if isinstance(found, type) and issubclass(found, Model):
+            return found()
+    except (Exception, SystemExit) as error:  # A module that exits with code 0 must not look like a pass.
+        raise ModelError(f"cannot load model {name!r}: {type(error).__name__}: {error}") from error
+    raise ModelError(f"cannot load model {name!r}: it is not a subclass of paxoskv.check.Model")
+
+
+def _element(operation: ModelOperation) -> Any:
+    """Some Jepsen clients choose the element themselves and report it only in the completion."""
+    return operation.result if operation.argument is None and operation.answered else operation.argument
+
+
+def _describe_update(operation: ModelOperation) -> str:
+    return f"{operation.kind}({abbreviate(_element(operation))})"
+
+
+def _accesses(operation: ModelOperation) -> Any:
+    return operation.result if operation.answered and operation.result is not None else operation.argument
+
+
+def _requests(accesses: object) -> list[tuple[Hashable, ...]]:
+    """Validate a transaction and return it without the values of its reads."""
+    if not isinstance(accesses, list | tuple):
+        raise ValueError(f"txn takes a sequence of reads and writes, not {abbreviate(accesses)}")
+    for access in accesses:
+        if not isinstance(access, list | tuple) or len(access) != 3 or access[0] not in (*_READS, *_WRITES):
+            raise ValueError(f"expected [read register value] or [write register value], not {abbreviate(access)}")
+        _require_hashable(*access)
+    return [(register, value) if action in _WRITES else (register,) for action, register, value in accesses]
+
+
+def _require_kind(operation: ModelOperation, model: str, *kinds: str) -> None:
+    if operation.kind not in kinds:
+        raise ValueError(f"the {model} model has no operation {abbreviate(operation.kind)}; it has {', '.join(kinds)}")
+
+
+def _require_element(operation: ModelOperation) -> None:
+    if _element(operation) is None and operation.outcome != "failed":
+        raise ValueError(f"{operation.kind} needs an element")
+    _require_hashable(_element(operation))
+
+
+def _require_hashable(*values: object) -> None:
+    for value in values:
+        try:
+            hash(value)
+        except TypeError:
+            raise ValueError(f"{abbreviate(value)} is not hashable; use tuples and frozensets") from None

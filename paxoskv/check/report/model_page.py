@@ -1,0 +1,123 @@
+"""The report for a `ModelHistory`: a page without scripts, with one table row and one time bar per operation."""
+
+import heapq
+from collections.abc import Iterable, Iterator, Sequence
+from html import escape
+from typing import Final, NamedTuple
+
+from paxoskv.check.counterexample import Counterexample, Step
+from paxoskv.check.model import ModelHistory
+from paxoskv.check.report import document
+from paxoskv.check.sentences import name, printable, quote, when
+from paxoskv.check.verdict import KeyVerdict, Result
+
+_SECTIONS_MAX: Final = 20
+_ROWS_MAX: Final = 1000
+_CONTEXT_ROWS: Final = 10
+"""Operations shown on each side of the point at which the order ends."""
+
+
+class _Row(NamedTuple):
+    style: str
+    label: str
+    step: Step
+
+
+def render(history: ModelHistory, result: Result, ranked: list[KeyVerdict], headline: str, source: str) -> str:
+    """The whole page. `ranked` lists the keys in display order."""
+    sections = ["\n".join(_key_section(history, verdict)) for verdict in ranked[:_SECTIONS_MAX]]
+    if len(ranked) > 1:
+        keys = [(quote(each.key), each.verdict.value, f"{each.operations:,}", each.sentence) for each in ranked]
+        sections.append(_listing("All keys", ("Key", "Verdict", "Operations", "Explanation"), keys))
+    if history.faults:
+        faults = [
+            (each.kind, "" if each.node is None else name(each.node), when(each, history.time_unit), each.text)
+            for each in history.faults
+        ]
+        sections.append(_listing("Faults", ("Fault", "Node", "Time", "Details"), faults))
+    facts = (
+        source,
+        f"model: {type(history.model).__name__}",
+        f"operations: {result.operations:,} ({result.answered:,} answered)",
+        f"clients: {result.clients:,}",
+    )
+    fills = document.parts(__package__, "model.css", ()) | {
+        "title": _text(f"{headline}: {source}" if source else headline),
+        "verdict": result.verdict.value,
+        "headline": headline,
+        "summary": _text(" · ".join(filter(None, facts))),
+        "sections": "\n".join(f"<section>{section}</section>" for section in sections),
+    }
+    return document.filled(document.resource(__package__, "model.html"), fills)
+
+
+def _key_section(history: ModelHistory, verdict: KeyVerdict) -> Iterator[str]:
+    if verdict.key:
+        yield f'<h2 class="{verdict.verdict.value}">Key {_text(quote(verdict.key))}</h2>'
+    yield f"<p>{_text(verdict.sentence or 'The model accepts an order of these operations.')}</p>"
+    if verdict.counterexample is not None:
+        yield from _counterexample(history, verdict.key, verdict.counterexample)
+    else:
+        rows = _earliest(history, verdict.key, _ROWS_MAX, set(), "")
+        yield _folded(f"Operations by start time ({len(rows):,} of {verdict.operations:,})", rows)
+
+
+def _counterexample(history: ModelHistory, key: bytes, example: Counterexample) -> Iterator[str]:
+    first = len(example.order) - len(example.steps) + 1
+    placed = [_Row("placed", f"{position:,}", step) for position, step in enumerate(example.steps, first)]
+    blocked = [_Row("blocked", "cannot follow", step) for step in example.blocked[:_ROWS_MAX]]
+    excluded = {*example.order, *(step.operation.number for step in example.blocked)}
+    excluded.update(each.number for each in history.operations(key) if each.outcome == "failed")
+    yield "<h2>Longest valid order</h2>"
+    if earlier := placed[:-_CONTEXT_ROWS]:
+        yield _folded(f"Steps {earlier[0].label} to {earlier[-1].label}", earlier)
+    yield _steps([*placed[-_CONTEXT_ROWS:], *blocked, *_earliest(history, key, _CONTEXT_ROWS, excluded, "not placed")])
+    yield (
+        '<p class="note">Bars run from call to response. They show order and overlap, not duration. '
+        "A pale bar is an unanswered call, which may take effect at any later time, or never.</p>"
+    )
+
+
+def _earliest(history: ModelHistory, key: bytes, count: int, excluded: set[int], label: str) -> list[_Row]:
+    operations = (each for each in history.operations(key) if each.number not in excluded)
+    return [
+        _Row("other", label, Step.describe(history.model, each, history.time_unit))
+        for each in heapq.nsmallest(count, operations, key=lambda each: each.start)
+    ]
+
+
+def _folded(summary: str, rows: list[_Row]) -> str:
+    return f"<details><summary>{summary}</summary>{_steps(rows)}</details>"
+
+
+def _steps(rows: list[_Row]) -> str:
+    # Ranks keep a microsecond race visible beside a long call, and need no arithmetic on the times.
+    times = {time for row in rows for time in (row.step.operation.start, row.step.operation.finish) if time is not None}
+    ranks = {time: rank for rank, time in enumerate(sorted(times))}
+    lines = [f"<tr>{_cells('th', ('Step', 'Client', 'Operation', 'State after', 'Time', 'Timeline'))}</tr>"]
+    for style, label, step in rows:
+        operation = step.operation
+        finish = None if operation.outcome == "unknown" else operation.finish
+        left = ranks[operation.start]
+        right, kind = (len(ranks), "unanswered") if finish is None else (ranks[finish] + 0.5, "answered")
+        bar = (
+            f'<svg viewBox="0 0 {len(ranks)} 1" preserveAspectRatio="none" aria-hidden="true">'
+            f'<rect class="{kind}" x="{left}" width="{right - left}" height="1"/></svg>'
+        )
+        cells = _cells("td", (label, name(operation.client), step.call, step.state or "", step.time))
+        lines.append(f'<tr class="{style}">{cells}<td>{bar}</td></tr>')
+    return '<table class="steps">' + "\n".join(lines) + "</table>"
+
+
+def _listing(title: str, headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    body = "\n".join(f"<tr>{_cells('td', row)}</tr>" for row in rows[:_ROWS_MAX])
+    more = f'<p class="note">and {len(rows) - _ROWS_MAX:,} more</p>' if len(rows) > _ROWS_MAX else ""
+    return f"<h2>{title}</h2><table><tr>{_cells('th', headings)}</tr>{body}</table>{more}"
+
+
+def _cells(tag: str, texts: Iterable[str]) -> str:
+    return "".join(f"<{tag}>{_text(text)}</{tag}>" for text in texts)
+
+
+def _text(text: str) -> str:
+    return escape(printable(text))
