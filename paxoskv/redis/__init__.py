@@ -1,5 +1,13 @@
-"""The Redis door: the client port also speaks RESP2 and RESP3, so that every Redis client and tool works.
+"""The Redis-compatible API: the client port also speaks RESP2 and RESP3.
 
-`parser` and `replies` are the bytes, `commands` what they mean, `session` what a connection remembers, `connection` the
-order in which commands of one connection go to the engine and answers back.
+A command passes through these modules:
+
+    connection   socket, buffering and flow control; `fair_queue` shares the node between connections
+    parser       bytes to commands
+    pipeline     checks a command (`validation`), runs its handler (`commands`) and keeps replies in order
+    order        holds an operation back until earlier commands on its key allow it to start
+    host         the node, which executes operations
+    replies      results to bytes
+
+`session` holds the per-connection settings that commands can read and change.
 """

@@ -17,16 +17,6 @@ _ELEMENTS_AT_ONCE: Final = 1024
 _LINES: Final = {b"*%d" % count: 1 + 2 * count for count in range(1, 64)}
 _HEADERS: Final = [b"$%d" % length for length in range(1024)]
 _LENGTHS: Final = {header: length for length, header in enumerate(_HEADERS)}
-# How GET and SET begin, and whether there is a value.
-_PLAIN: Final = {
-    b"*2\r\n$3\r\nGET\r\n": False,
-    b"*2\r\n$3\r\nget\r\n": False,
-    b"*3\r\n$3\r\nSET\r\n": True,
-    b"*3\r\n$3\r\nset\r\n": True,
-}
-_PLAIN_BYTES: Final = 13
-_PLAIN_BYTES_MAX: Final = 16 * 1024
-_RUN_BYTES_MAX: Final = 64 * 1024
 # What the interpreter needs for an element, besides its bytes.
 _ELEMENT_BYTES: Final = 48
 DISCARDED: Final = [b""]
@@ -52,8 +42,6 @@ class Parser:
         self._bulk_bytes_max = bulk_bytes_max
         self._command_bytes_max = command_bytes_max
         self._is_quick = bulk_bytes_max >= len(_LENGTHS)
-        self._plain_bytes_max = min(_PLAIN_BYTES_MAX, bulk_bytes_max, command_bytes_max)
-        self._run_bytes_max = min(_RUN_BYTES_MAX, bulk_bytes_max, command_bytes_max)
         self._command: list[bytes] = []
         """The elements that have arrived of a command,"""
         self._command_bytes = 0
@@ -89,46 +77,6 @@ class Parser:
         if self._missing:
             self._skipped, self._missing = self._missing, 0
             self._rest, self._parts, self._parts_bytes = b"", [], 0
-
-    def plain(self, data: bytes) -> tuple[bytes, bytes | None] | None:
-        """Key and value, if `feed` would make one `GET key` or `SET key value` of these bytes and keep nothing.
-
-        None says nothing: they have to be fed.
-        """
-        has_value = _PLAIN.get(data[:_PLAIN_BYTES])
-        if has_value is None or self._rest or self._left or len(data) > self._plain_bytes_max:
-            return None
-        lines = data.split(b"\r\n", 6)
-        if len(lines) != 6 + has_value or _LENGTHS.get(lines[3]) != len(lines[4]):
-            return None
-        if not has_value:
-            return None if lines[5] else (lines[4], None)
-        value = lines[6][:-2]
-        return (lines[4], value) if lines[5] == b"$%d" % len(value) and lines[6][-2:] == b"\r\n" else None
-
-    def begins_run(self, data: bytes) -> bool:
-        """Whether these bytes are few, begin as a plain GET or SET does, and have another such beginning."""
-        start = data[:_PLAIN_BYTES]
-        if start not in _PLAIN or self._rest or self._left or len(data) > self._run_bytes_max:
-            return False
-        return data.find(start, _PLAIN_BYTES) > 0
-
-    def run(self, data: bytes) -> tuple[list[bytes], list[bytes]] | None:
-        """Keys and values, if `feed` would make `SET key value`s of these bytes and keep nothing; or `GET key`s, of
-        which there are no values. The bytes begin a run. None says nothing: they have to be fed."""
-        lines = data.split(b"\r\n")
-        each = 7 if _PLAIN[data[:_PLAIN_BYTES]] else 5
-        count, over = divmod(len(lines), each)
-        if over != 1 or lines.pop():
-            return None
-        for at in range(3):
-            if lines[at::each].count(lines[at]) != count:
-                return None
-        keys = lines[4::each]
-        values = lines[6::each] if each == 7 else []
-        if not _are_announced(keys, lines[3::each]) or (values and not _are_announced(values, lines[5::each])):
-            return None
-        return keys, values
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """The commands that these bytes complete. Empty ones are passed over. Raises RespError."""
@@ -283,11 +231,6 @@ def _short(data: bytes, commands: list[list[bytes]]) -> int:
     except LookupError:
         pass  # Many elements, a long one, or no array.
     return len(data) if at == last and not lines[last] else sum(map(len, lines[:at])) + 2 * at
-
-
-def _are_announced(elements: list[bytes], headers: list[bytes]) -> bool:
-    """Whether each is short, and has the length that its header says."""
-    return list(map(_LENGTHS.get, headers)) == list(map(len, elements))
 
 
 def _integer(text: bytes, largest: int, refusal: str) -> int:

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
+from paxoskv.redis.fair_queue import FairQueue
 from paxoskv.redis.host import Host
-from paxoskv.redis.line import Line
 
 ON: Final = "on"
 OFF: Final = "off"
@@ -99,10 +99,10 @@ class Sessions:
         """Each command of a connection begins when the one before it is done."""
         self.open: dict[int, Session] = {}
         self.connections: set[Closable] = set()
-        self.line = Line()
+        self.fair_queue = FairQueue()
         self.commands_processed = 0
         self.error_replies = 0
-        self.early_bytes = 0
+        self.unparsed_bytes = 0
         """What clients have sent ahead, and is not parsed yet."""
         self.connections_received = 0
         self._ids = itertools.count(1)

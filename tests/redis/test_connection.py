@@ -22,7 +22,7 @@ from paxoskv.redis import connection as connections
 from paxoskv.redis.commands import keyspace
 from paxoskv.redis.commands.table import One, Plan
 from paxoskv.redis.connection import RedisConnection, _address, has_hung_up
-from paxoskv.redis.line import CALLS_SHARED, COMMANDS_A_ROUND
+from paxoskv.redis.fair_queue import CALLS_SHARED, COMMANDS_PER_ITERATION
 from paxoskv.redis.order import OPERATION_S_MAX
 from paxoskv.redis.session import Sessions
 
@@ -209,7 +209,7 @@ async def test_an_unfinished_command_counts_with_its_elements_and_not_past_its_e
     await eventually(lambda: unfinished.bytes == 0)
 
 
-async def solo(door: Door, command: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def blocked_client(door: Door, command: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """A client whose only command, on the key "k", waits in the engine."""
     door.host.held_keys.add(b"k")
     reader, writer = await door.connect()
@@ -218,18 +218,18 @@ async def solo(door: Door, command: bytes) -> tuple[asyncio.StreamReader, asynci
     return reader, writer
 
 
-SOLO_SET = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n"
-SOLO_GET = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n"
+SET_K = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n"
+GET_K = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n"
 
 
 @pytest.mark.parametrize(
     ("first", "second", "answers"),
-    [(SOLO_SET, SOLO_GET, b"+OK\r\n$1\r\nv\r\n"), (SOLO_GET, SOLO_SET, b"$-1\r\n+OK\r\n")],
+    [(SET_K, GET_K, b"+OK\r\n$1\r\nv\r\n"), (GET_K, SET_K, b"$-1\r\n+OK\r\n")],
 )
-async def test_what_follows_a_solo_command_on_its_key_waits_for_it(
+async def test_what_follows_a_single_command_on_its_key_waits_for_it(
     door: Door, first: bytes, second: bytes, answers: bytes
 ) -> None:
-    reader, writer = await solo(door, first)
+    reader, writer = await blocked_client(door, first)
     [session] = door.sessions.open.values()
     assert session.pending() == 1
     writer.write(second)
@@ -239,23 +239,23 @@ async def test_what_follows_a_solo_command_on_its_key_waits_for_it(
     assert await reader.readexactly(len(answers)) == answers
 
 
-async def test_a_solo_command_is_answered_to_who_has_no_more_to_say(door: Door) -> None:
-    reader, writer = await solo(door, SOLO_SET)
+async def test_a_single_command_is_answered_to_who_has_no_more_to_say(door: Door) -> None:
+    reader, writer = await blocked_client(door, SET_K)
     writer.write_eof()
     await eventually(lambda: door.connections[0]._half_closed)
     door.host.release()
     assert await reader.read() == b"+OK\r\n"
 
 
-async def test_a_solo_command_is_answered_though_the_node_leaves(door: Door) -> None:
-    reader, _ = await solo(door, SOLO_SET)
+async def test_a_single_command_is_answered_though_the_node_leaves(door: Door) -> None:
+    reader, _ = await blocked_client(door, SET_K)
     await door.connections[0].leave()
     door.host.release()
     assert await reader.readline() == b"+OK\r\n"
 
 
-async def test_a_solo_command_that_fails_says_so_and_is_counted(door: Door) -> None:
-    reader, _ = await solo(door, SOLO_SET)
+async def test_a_single_command_that_fails_says_so_and_is_counted(door: Door) -> None:
+    reader, _ = await blocked_client(door, SET_K)
     door.host.judge = lambda _: Result(errors.OutcomeUnknown.status, b"in doubt", 0)
     door.host.release()
     assert await reader.readline() == b"-UNKNOWN in doubt\r\n"
@@ -264,15 +264,15 @@ async def test_a_solo_command_that_fails_says_so_and_is_counted(door: Door) -> N
 
 def plain(name: bytes, *keys: bytes) -> bytes:
     """A GET of each key, or a SET of it to "v"."""
-    command = SOLO_GET if name == b"GET" else SOLO_SET
+    command = GET_K if name == b"GET" else SET_K
     return b"".join([command.replace(b"$1\r\nk", b"$%d\r\n%b" % (len(key), key)) for key in keys])
 
 
-async def test_a_run_is_answered_up_to_the_key_that_waits_and_what_follows_keeps_its_order(door: Door) -> None:
-    reader, writer = await solo(door, plain(b"SET", b"a", b"k", b"b"))
+async def test_a_pipeline_is_answered_up_to_the_key_that_waits_and_what_follows_keeps_its_order(door: Door) -> None:
+    reader, writer = await blocked_client(door, plain(b"SET", b"a", b"k", b"b"))
     assert await reader.readline() == b"+OK\r\n"
     [session] = door.sessions.open.values()
-    assert (door.connections[0]._run is not None, session.pending()) == (True, 2)
+    assert session.pending() == 2
     writer.write(plain(b"GET", b"k", b"c"))
     await eventually(lambda: door.sessions.commands_processed == 5)
     assert (door.host.submitted, session.pending()) == (4, 4)
@@ -281,17 +281,17 @@ async def test_a_run_is_answered_up_to_the_key_that_waits_and_what_follows_keeps
     assert await reader.read() == b"+OK\r\n+OK\r\n$1\r\nv\r\n$-1\r\n"
 
 
-async def test_a_failure_within_a_run_has_its_place(door: Door) -> None:
+async def test_a_failure_within_a_pipeline_has_its_place(door: Door) -> None:
     door.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"k" else None
-    reader, _ = await solo(door, plain(b"GET", b"a", b"k", b"b"))
+    reader, _ = await blocked_client(door, plain(b"GET", b"a", b"k", b"b"))
     door.host.release()
     assert [await reader.readline() for _ in range(3)] == [b"$-1\r\n", b"-UNKNOWN in doubt\r\n", b"$-1\r\n"]
     assert door.sessions.error_replies == 1
 
 
-async def test_a_failure_that_waits_in_a_run_is_counted_once(door: Door) -> None:
+async def test_a_failure_that_waits_in_a_pipeline_is_counted_once(door: Door) -> None:
     door.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"b" else None
-    reader, writer = await solo(door, plain(b"GET", b"k", b"b"))
+    reader, writer = await blocked_client(door, plain(b"GET", b"k", b"b"))
     writer.write(b"QUIT\r\n")
     await eventually(lambda: door.sessions.commands_processed == 3)
     door.host.release()
@@ -300,21 +300,21 @@ async def test_a_failure_that_waits_in_a_run_is_counted_once(door: Door) -> None
 
 
 @pytest.mark.parametrize("second", [b"k", b"", b"x" * 1001])
-async def test_what_has_a_key_twice_or_a_bad_one_is_no_run(door: Door, second: bytes) -> None:
+async def test_a_repeated_or_invalid_key_is_not_submitted_with_the_first(door: Door, second: bytes) -> None:
     door.host.key_bytes_max = 1000
-    await solo(door, plain(b"GET", b"k", second))
+    await blocked_client(door, plain(b"GET", b"k", second))
     assert door.host.submitted == 1
 
 
 @pytest.mark.parametrize("then", [b"", b"PING\r\n"])
 @pytest.mark.parametrize("ends", [False, True])
-async def test_a_run_that_waits_in_line_is_answered_whatever_comes_meanwhile(
+async def test_a_pipeline_that_waits_in_line_is_answered_whatever_comes_meanwhile(
     door: Door, then: bytes, ends: bool
 ) -> None:
     reader, _ = await door.connect()
     await eventually(lambda: bool(door.sessions.open))
     [connection] = door.connections
-    door.sessions.line.count(COMMANDS_A_ROUND)
+    door.sessions.fair_queue.charge(COMMANDS_PER_ITERATION)
     connection.data_received(plain(b"SET", b"a", b"b"))
     if then:
         connection.data_received(then)
@@ -323,7 +323,7 @@ async def test_a_run_that_waits_in_line_is_answered_whatever_comes_meanwhile(
     assert door.host.submitted == 0
     answers = b"+OK\r\n+OK\r\n" + b"+PONG\r\n" * bool(then)
     assert await (reader.read() if ends else reader.readexactly(len(answers))) == answers
-    assert not door.sessions.line.backlogged
+    assert not door.sessions.fair_queue.backlogged
 
 
 async def test_answers_keep_their_order_while_a_key_waits_and_nobody_else_waits_for_it(door: Door) -> None:
@@ -355,8 +355,8 @@ async def test_commands_on_other_keys_overtake_one_that_waits_for_its_key(door: 
         await asyncio.sleep(0)
     expected = b"+OK\r\n$1\r\n1\r\n+OK\r\n:3\r\n$1\r\n3\r\n+OK\r\n$1\r\n5\r\n+OK\r\n*2\r\n$1\r\n3\r\n$1\r\n7\r\n"
     assert await reader.readexactly(len(expected)) == expected
-    assert not door.connections[0]._order.busy
-    assert not door.connections[0]._order.behind
+    assert not door.connections[0]._pipeline._order.busy
+    assert not door.connections[0]._pipeline._order.blocked
 
 
 @pytest.mark.parametrize("command", [b"MGET a a", b"EXISTS a b a", b"MSET a 1 a 2"])
@@ -488,7 +488,7 @@ async def test_a_command_waits_for_an_earlier_one_on_its_key_but_for_changes_tha
 
 
 @pytest.mark.interpreted
-@pytest.mark.parametrize("bound", ["_EARLY_BYTES_MAX", "_ALL_EARLY_BYTES_MAX"])
+@pytest.mark.parametrize("bound", ["_UNPARSED_BYTES_MAX", "_ALL_UNPARSED_BYTES_MAX"])
 async def test_who_reads_no_answers_is_read_no_further_and_finally_closed(
     door: Door, monkeypatch: pytest.MonkeyPatch, bound: str
 ) -> None:
@@ -502,7 +502,7 @@ async def test_who_reads_no_answers_is_read_no_further_and_finally_closed(
 
     def is_closed() -> bool:
         nonlocal seen
-        assert door.sessions.early_bytes < 2 * 1024 * 1024
+        assert door.sessions.unparsed_bytes < 2 * 1024 * 1024
         if owner._transport is not None:
             seen = max(seen, owner._transport.get_write_buffer_size())
         return not door.sessions.connections
@@ -510,7 +510,7 @@ async def test_who_reads_no_answers_is_read_no_further_and_finally_closed(
     await eventually(is_closed)
     assert 1024 * 1024 < seen < 3 * 1024 * 1024
     assert door.sessions.commands_processed < 10_000
-    assert door.sessions.early_bytes == 0
+    assert door.sessions.unparsed_bytes == 0
 
 
 @pytest.mark.parametrize("half_closes", [False, True])
@@ -526,7 +526,7 @@ async def test_a_pipeline_can_be_sent_whole_before_anything_is_read(door: Door, 
             writer.write_eof()
         is_right = await (reader.read() if half_closes else reader.readexactly(len(expected))) == expected
     assert is_right
-    assert door.sessions.early_bytes == 0
+    assert door.sessions.unparsed_bytes == 0
 
 
 LARGE = b"x" * 1024 * 1024
@@ -618,7 +618,6 @@ async def test_a_command_that_waits_for_its_key_is_not_the_last_that_was_carried
     await eventually(lambda: bool(host.held))
     await others_turn(door)
     session = door.connections[0]._session
-    assert session is not None
     assert " cmd=get " in session.describe()
     host.release()
     await reader.readexactly(14)
@@ -879,11 +878,11 @@ async def test_a_pipeline_can_be_sent_whole_while_its_first_commands_wait(door: 
         await writer.drain()
         door.host.release()
         assert await reader.readexactly(5 * 3000) == b"+OK\r\n" * 3000
-    assert door.sessions.early_bytes == 0
+    assert door.sessions.unparsed_bytes == 0
 
 
 async def test_what_others_have_sent_ahead_stops_nobody(door: Door) -> None:
-    door.sessions.early_bytes = 1 << 40
+    door.sessions.unparsed_bytes = 1 << 40
     reader, writer = await door.connect()
     writer.write(b"SET k %b\r\n" % (b"x" * 100) * 10_000)
     async with asyncio.timeout(60):
@@ -965,7 +964,7 @@ async def test_many_long_pipelines_share_what_may_be_under_way_and_hold_up_no_ot
     host.release()
     for reader, _ in clients:
         assert await reader.readexactly(5 * 300) == b"+OK\r\n" * 300
-    assert door.sessions.line.share == CALLS_SHARED
+    assert door.sessions.fair_queue.share == CALLS_SHARED
 
 
 async def test_deletions_go_together_and_hold_up_nothing_else(door: Door) -> None:
@@ -1086,13 +1085,14 @@ def resp(*words: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(12))
-async def test_the_short_way_of_get_and_set_is_as_the_long_one(door: Door, seed: int) -> None:
+async def test_the_fast_path_for_get_and_set_matches_the_general_path(door: Door, seed: int) -> None:
     """Which they take when their names are spelled in mixed case. The same operations at the same moments, and the
     same answers."""
     host = door.host
     host.key_bytes_max, host.value_bytes_max = 2, 2
     door.sessions.serial = seed % 4 == 3
     others = ("INCR a", "DEL b", "MGET a b", "DBSIZE", "MULTI", "DISCARD", "RESET", "CLIENT REPLY SKIP", "HELLO 9")
+    others += ("SELECT 1", "SELECT 0")
 
     async def course(spelled: Callable[[bytes], bytes]) -> list[object]:
         rng = random.Random(seed)
@@ -1103,7 +1103,6 @@ async def test_the_short_way_of_get_and_set_is_as_the_long_one(door: Door, seed:
         writer.write(b"PING\r\n")
         await reader.readline()
         connection = door.connections[-1]
-        assert connection._session is not None
         connection._session.protocol = 2 + seed % 2
         seen: list[object] = []
         for step in range(150):

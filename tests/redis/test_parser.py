@@ -5,7 +5,7 @@ import sys
 from itertools import pairwise
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
 from paxoskv.redis.parser import DISCARDED, Parser, RespError
@@ -52,66 +52,6 @@ def test_any_bytes_are_commands_or_a_refusal(data: bytes) -> None:
         commands, said = error.commands, str(error)
     assert said.startswith("Protocol error: ")
     assert all(commands)
-
-
-@given(
-    st.sampled_from([b"GET", b"set", b"Get", b"DEL"]),
-    st.lists(st.lists(st.sampled_from([b"\r\n", b"$1", b"$0", b"x", b"\r"]), max_size=4).map(b"".join), max_size=3),
-    st.tuples(st.integers(0, 50), st.integers(0, 2), st.sampled_from([b"", b"", b"\r\n", b"1", b"0", b"x"])),
-    st.sampled_from([b"", b"", b"", b"*", b"*2\r\n", b"*1\r\n$99\r\n"]),
-)
-@settings(max_examples=2000)
-def test_a_plain_command_is_what_would_be_made_of_its_bytes(
-    name: bytes, arguments: list[bytes], damage: tuple[int, int, bytes], before: bytes
-) -> None:
-    at, removed, inserted = damage
-    data = encoded([[name, *arguments]])
-    data = data[:at] + inserted + data[at + removed :]
-    parser = Parser(4096)
-    parser.feed(before)
-    if (plain := parser.plain(data)) is not None:
-        key, value = plain
-        [command, after] = parser.feed(data + b"PING\r\n")
-        assert [command[0].upper(), *command[1:]] == ([b"GET", key] if value is None else [b"SET", key, value])
-        assert after == [b"PING"]
-
-
-@given(
-    st.sampled_from([b"GET", b"get", b"SET", b"set"]),
-    st.lists(
-        st.lists(st.sampled_from([b"", b"k", b"$1", b"*2", b"a\r\nb", b"\r"]), min_size=1, max_size=2), max_size=4
-    ),
-    st.tuples(st.integers(0, 120), st.integers(0, 2), st.sampled_from([b"", b"", b"\r\n", b"1", b"$"])),
-)
-@settings(max_examples=1000)
-def test_a_run_is_what_would_be_made_of_its_bytes(
-    name: bytes, commands: list[list[bytes]], damage: tuple[int, int, bytes]
-) -> None:
-    at, removed, inserted = damage
-    data = encoded([[name, *arguments] for arguments in commands])
-    data = data[:at] + inserted + data[at + removed :]
-    parser = Parser(4096)
-    if parser.begins_run(data) and (run := parser.run(data)) is not None:
-        keys, values = run
-        wanted = [[name, key, *values[index : index + 1]] for index, key in enumerate(keys)]
-        assert parser.feed(data + b"PING\r\n") == [*wanted, [b"PING"]]
-
-
-def test_a_run_has_commands_of_one_kind() -> None:
-    parser = Parser(4096)
-    assert parser.run(encoded([[b"GET", b"a"], [b"GET", b"b"]])) == ([b"a", b"b"], [])
-    assert parser.run(encoded([[b"SET", b"a", b"1"], [b"SET", b"b", b""]])) == ([b"a", b"b"], [b"1", b""])
-    assert parser.run(encoded([[b"GET", b"a"], [b"DEL", b"b"]])) is None
-
-
-def test_one_command_is_no_run_and_need_not_wait_in_line() -> None:
-    assert not Parser(2**20).begins_run(encoded([[b"SET", b"key", bytes(20_000)]]))
-
-
-def test_what_most_clients_send_is_plain() -> None:
-    assert Parser(4096).plain(encoded([[b"GET", b"key"]])) == (b"key", None)
-    assert Parser(4096).plain(encoded([[b"set", b"key", b"\r\n" * 1000]])) == (b"key", b"\r\n" * 1000)
-    assert Parser(64).plain(encoded([[b"SET", b"key", b"x" * 65]])) is None
 
 
 def test_commands_before_broken_bytes_are_given() -> None:

@@ -15,9 +15,9 @@ _REASON: Final = (
     "transactions are not supported here, every key stands for itself; send the commands without MULTI and EXEC, "
     "or use CAS, SETV or SET with NX, which are atomic"
 )
-NOT_CARRIED_OUT: Final = f"ERR not carried out, and nothing else of this transaction: {_REASON}"
+REFUSED_IN_TRANSACTION: Final = f"ERR not carried out, and nothing else of this transaction: {_REASON}"
 """What every command in a transaction is answered with,"""
-HEARD: Final = frozenset(("multi", "exec", "discard", "reset", "quit"))
+ALLOWED_IN_TRANSACTION: Final = frozenset(("multi", "exec", "discard", "reset", "quit"))
 """but for these."""
 _FLAGS: Final = "noscript loading stale fast allow_busy"
 

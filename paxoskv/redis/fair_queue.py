@@ -11,7 +11,7 @@ import asyncio
 from collections import OrderedDict
 from typing import Final, Protocol
 
-COMMANDS_A_ROUND: Final = 512
+COMMANDS_PER_ITERATION: Final = 512
 """Past so many no further pipeline begins any."""
 CALLS_SHARED: Final = 4096
 """Commands under way, of all pipelines that have more;"""
@@ -19,21 +19,21 @@ CALLS_MIN: Final = 16
 """but so many of each at least."""
 
 
-class Pipeline(Protocol):
+class Connection(Protocol):
     """A connection with several commands to begin."""
 
-    def take_turn(self) -> None:
+    def run_slot(self) -> None:
         """Begin some."""
 
 
-class Line:
+class FairQueue:
     """Those of one node that wait, in the order in which they came."""
 
     def __init__(self) -> None:
-        self._waiting: OrderedDict[Pipeline, None] = OrderedDict()
-        self._room = COMMANDS_A_ROUND
-        self._is_due = False
-        self.backlogged: set[Pipeline] = set()
+        self._waiting: OrderedDict[Connection, None] = OrderedDict()
+        self._budget = COMMANDS_PER_ITERATION
+        self._scheduled = False
+        self.backlogged: set[Connection] = set()
         """Those that have commands which are not begun, for whatever reason."""
 
     @property
@@ -41,28 +41,28 @@ class Line:
         """How many commands each may have under way."""
         return max(CALLS_MIN, CALLS_SHARED // (len(self.backlogged) or 1))
 
-    def admits(self, pipeline: Pipeline) -> bool:
+    def try_admit(self, connection: Connection) -> bool:
         """Whether it may begin commands now. If not, it is given its turn later."""
-        if self._room > 0 and not self._waiting:
+        if self._budget > 0 and not self._waiting:
             return True
-        self._waiting[pipeline] = None
+        self._waiting[connection] = None
         return False
 
-    def count(self, commands: int) -> None:
+    def charge(self, commands: int) -> None:
         """So many were begun."""
-        self._room -= commands
+        self._budget -= commands
         self._serve_soon()
 
     def _serve_soon(self) -> None:
-        if not self._is_due:
-            self._is_due = True
+        if not self._scheduled:
+            self._scheduled = True
             asyncio.get_running_loop().call_soon(self._serve)
 
     def _serve(self) -> None:
-        self._is_due = False
-        self._room = COMMANDS_A_ROUND
+        self._scheduled = False
+        self._budget = COMMANDS_PER_ITERATION
         if self._waiting:
             # First, so that what one of them raises does not leave the others waiting.
             self._serve_soon()
-        while self._room > 0 and self._waiting:
-            self._waiting.popitem(last=False)[0].take_turn()
+        while self._budget > 0 and self._waiting:
+            self._waiting.popitem(last=False)[0].run_slot()
