@@ -1,28 +1,28 @@
-"""Which nodes vote on a key, how many of them make a quorum, and whose the key is at first."""
+"""Placement: each key's replicas, quorum size and preferred coordinator."""
 
 import zlib
 from typing import NamedTuple, Protocol
 
 
 class ReplicaSet(NamedTuple):
-    """The voters of some keys, ascending, and the size of every quorum among them."""
+    """The nodes that replicate a group of keys, ascending, and their quorum size."""
 
     nodes: tuple[int, ...]
     quorum: int
 
 
 class Placement(Protocol):
-    """Says for every key who votes on it. Equal answers are the same object, so they group by identity."""
+    """Maps keys to replicas. Equal replica sets are the same object, so callers may group by identity."""
 
     def replicas(self, key: bytes) -> ReplicaSet: ...
 
     def home(self, key: bytes) -> int:
-        """The one voter that sees to a key, the same at every node."""
+        """Return the key's preferred coordinator. All nodes compute the same one."""
         ...
 
 
 def home_index(key: bytes, nodes: int) -> int:
-    """Which of so many nodes, in their order, is a key's home. Clients go there as long as nothing is down."""
+    """Return the index of the key's preferred coordinator among `nodes` sorted nodes."""
     return zlib.crc32(key) % nodes
 
 

@@ -1,4 +1,4 @@
-"""The words both engines share: operations, results, errors, placement, and the contract of an engine.
+"""Types that both engines share: operations, results, errors and the engine interface.
 
-Nothing here imports anything else of ours.
+This package imports nothing else from paxoskv.
 """

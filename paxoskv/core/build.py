@@ -1,4 +1,4 @@
-"""What this build is: interpreted, or compiled by mypyc."""
+"""Tells whether this build is interpreted or compiled by mypyc."""
 
 from typing import Final
 

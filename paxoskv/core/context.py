@@ -1,4 +1,4 @@
-"""What the parts of any engine share: the time, who can be reached, and the turn's outgoing words."""
+"""State shared by an engine's components: time, reachable peers, admission control and pending output."""
 
 import random
 from collections.abc import Sequence
@@ -15,7 +15,7 @@ MessageT = TypeVar("MessageT")
 
 
 class EngineContext(Generic[MessageT]):
-    """One engine's surroundings. Each engine adds what only it needs."""
+    """The context that both engines need. Each engine extends it."""
 
     def __init__(self, node: int, rng: random.Random, capacity: Capacity, quorum: int) -> None:
         self.node = node
@@ -24,30 +24,30 @@ class EngineContext(Generic[MessageT]):
         self.rng = rng
         self.capacity = capacity
         self.wall_ms = 0
-        """What the wall clock says, milliseconds since the epoch. Only expiry looks at it."""
+        """Wall-clock time in milliseconds since the epoch. Used only for expiry."""
         self.sends: dict[int, list[MessageT]] = {}
         self.answers: list[tuple[Operation, Result]] = []
         self.in_flight = 0
-        """Operations that are not answered yet, this engine's own gets among them."""
+        """Number of unanswered operations, including internal reads."""
         self.in_flight_bytes = 0
-        """Of the values that came with them."""
+        """Size of the values in unanswered operations."""
         self.output_backlog_bytes = 0
-        """Of the values that clients have not taken yet, those of this turn among them."""
+        """Size of the response values that clients have not read yet, including this iteration's."""
         self.inner = 0
-        """Gets of this engine's own that are under way."""
+        """Number of internal reads in flight."""
         self.background = 0
-        """Those among them that no client waits for, and that take no room from clients."""
+        """Number of internal reads that no client waits for. They do not count against the admission limit."""
         self.overloaded = 0
-        """How many operations were refused as too many."""
+        """Number of operations refused because of overload."""
         self.refused_values = 0
-        """Those of them whose values clients had no room for."""
+        """Number of responses refused because the output backlog was full."""
         self.up: set[int] = set()
         """Peers that can be reached."""
         self._alone_since = _UNKNOWN if quorum > 1 else _NEVER
-        """Since when these are too few for a majority."""
+        """When the reachable peers became too few for a quorum."""
 
     def send(self, peer: int, message: MessageT) -> None:
-        """Queue a message for this turn's frame to `peer`."""
+        """Queue a message for this iteration's frame to `peer`."""
         messages = self.sends.get(peer)
         if messages is None:
             self.sends[peer] = [message]
@@ -76,31 +76,31 @@ class EngineContext(Generic[MessageT]):
                 else:
                     self.overloaded += 1
                     self.refused_values += 1
-                    result = _RENEWED if operation.kind == RENEW else _OWED
+                    result = _RENEWED if operation.kind == RENEW else _BACKLOG_FULL
             self.answers.append((operation, result))
 
     def peer_up(self, peer: int) -> None:
-        """It can be reached."""
+        """Record that a peer is reachable."""
         self.up.add(peer)
         if len(self.up) + 1 >= self.quorum:
             self._alone_since = _NEVER
 
     def peer_lost(self, peer: int) -> None:
-        """It cannot."""
+        """Record that a peer is unreachable."""
         self.up.discard(peer)
         if len(self.up) + 1 < self.quorum and self._alone_since == _NEVER:
             self._alone_since = self.now
 
     @property
     def has_lost_quorum(self) -> bool:
-        """No majority could be reached for a while."""
-        return _UNKNOWN < self._alone_since < self.now - _ALONE_S
+        """Whether no quorum has been reachable for longer than the grace period."""
+        return _UNKNOWN < self._alone_since < self.now - _QUORUM_GRACE_S
 
     def admit_all(self, operations: Sequence[Operation]) -> Sequence[Operation]:
-        """Those that `admit` takes on; mostly there is room for all, and none has to be judged by itself."""
+        """Return the operations that `admit` accepts, checking the batch as a whole when it fits."""
         size = self.in_flight_bytes
         for operation in operations:
-            # As `value_bytes` has it, without a call for what is mostly asked.
+            # `value_bytes`, inlined for the common case.
             argument = operation.argument
             if type(argument) is bytes:
                 size += len(argument)
@@ -113,8 +113,10 @@ class EngineContext(Generic[MessageT]):
         return operations
 
     def admit(self, operation: Operation) -> bool:
-        """Take on an operation of a client, or refuse it: where there is as much in flight as there may be, or no
-        majority could be reached for a while. Clients that waited here in vain would soon all do so."""
+        """Admit a client operation, or refuse it if the node is overloaded or has lost its quorum.
+
+        Without the prompt refusal, every task of a client would soon be waiting on the partitioned node.
+        """
         capacity = self.capacity
         refusal = None
         if self.in_flight - self.background >= capacity.operations or self.in_flight_bytes >= capacity.operation_bytes:
@@ -134,17 +136,17 @@ class EngineContext(Generic[MessageT]):
         return True
 
     def begin_internal_read(self) -> None:
-        """Count a get of this engine's own, whose `reply` is an `InternalReply`."""
+        """Count a get that the engine itself issues. Its `reply` must be an `InternalReply`."""
         self.inner += 1
         self.in_flight += 1
 
     @property
     def has_internal_results(self) -> bool:
-        """Some of the answers are to gets of this engine's own."""
+        """Whether any pending result belongs to an internal read."""
         return bool(self.inner) and any([type(operation.reply) is InternalReply for operation, _ in self.answers])
 
     def deliver_internal_results(self) -> None:
-        """Give answers to this engine's own gets to who waits for them, until none is left."""
+        """Pass the results of internal reads to their callbacks, including results that those callbacks produce."""
         while self.has_internal_results:
             answers, self.answers = self.answers, []
             for operation, result in answers:
@@ -156,24 +158,24 @@ class EngineContext(Generic[MessageT]):
                     self.answers.append((operation, result))
 
     def end_iteration(self, effects: Effects[MessageT]) -> None:
-        """Hand over what goes to each peer, and who is answered what, for the empty ones that `effects` has."""
+        """Move this iteration's messages and results into `effects`, which must be empty."""
         effects.sends, self.sends = self.sends, effects.sends
         effects.answers, self.answers = self.answers, effects.answers
         self.output_backlog_bytes = 0
 
 
 def _may_ask_again(operation: Operation, result: Result) -> bool:
-    """The value is still there, and the answer goes to a client."""
+    """Whether the result goes to a client that can get the value by reading the key again."""
     is_there = operation.kind in (GET, RENEW) or result.status == CONDITION_FAILED
     return is_there and type(operation.reply) is not InternalReply
 
 
 _UNKNOWN: Final = float("-inf")
 _NEVER: Final = float("inf")
-_ALONE_S: Final = 1.0
-# Beyond what clients may be owed there is half as much again, and a value may take one of so many shares of what is
-# left of that. So those who took all room leave some for smaller values than theirs (dynamic thresholds; Choudhury and
-# Hahne, IEEE/ACM Transactions on Networking 6(2), 1998).
+_QUORUM_GRACE_S: Final = 1.0
+# The output backlog has a reserve of half its limit, and one value may use 1/_RESERVE_SHARES of what remains. Clients
+# that fill the backlog thus leave room for smaller values (dynamic thresholds; Choudhury and Hahne, IEEE/ACM
+# Transactions on Networking 6(2), 1998).
 _RESERVE_SHARES: Final = 512
 NO_QUORUM: Final = Result(
     errors.Unavailable.status,
@@ -182,17 +184,16 @@ NO_QUORUM: Final = Result(
 )
 _OVERLOADED: Final = Result(
     errors.Overloaded.status,
-    b"the node has as many operations in flight as it takes; nothing was changed, try again a little later",
+    b"the node has too many operations in flight; nothing was changed, retry later",
     0,
 )
-_OWED: Final = Result(
+_BACKLOG_FULL: Final = Result(
     errors.Overloaded.status,
-    b"clients have taken too little of what they asked this node for; try again a little later, or ask for fewer large "
-    b"values at once",
+    b"response buffers are full because clients are reading too slowly; retry later or request fewer large values",
     0,
 )
 _RENEWED: Final = Result(
     errors.OutcomeUnknown.status,
-    b"the expiry may be set, but the value is not sent: clients have taken too little of what they asked this node for",
+    b"the expiry may have been set, but the value was not sent because response buffers are full",
     0,
 )

@@ -1,4 +1,7 @@
-"""The contract between an engine, which decides, and its driver, which does."""
+"""The interface between a consensus engine, which decides, and its driver, which does the I/O.
+
+An iteration is any number of calls to the engine, followed by one call of `take_effects`.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
@@ -11,30 +14,30 @@ if TYPE_CHECKING:
     from paxoskv.core.scan import ScanOperation
 
 MODE_NAMES: Final = ("paxos", "raft")
-"""What the engines are called, in files, on the wire and in commands."""
+"""Engine names as used in files, on the wire and in commands."""
 
 MessageT = TypeVar("MessageT")
 
 
 class Scan(NamedTuple):
-    """Which records are wanted: the next ones in the order of their keys."""
+    """A request to storage for the next records in key order."""
 
     start: bytes
-    """Of keys from this one on, and not the empty one."""
+    """Inclusive start key. The record under the empty key is never returned."""
     end: bytes | None
-    """Of keys before this one; None: all."""
+    """Exclusive end key, or None for no bound."""
     floor: bytes
-    """Only records whose bytes compare at least as high as these."""
+    """Return only records whose bytes compare at or above these."""
     number: int
-    """Which `scanned` repeats."""
+    """Request id, passed back to `scanned`."""
     limit: int | None = None
-    """No more than so many are of use; None: as many as storage likes."""
+    """Maximum number of records, or None to let storage choose."""
     heads: bool = False
-    """The first HEAD_BYTES of each record are enough."""
+    """Whether the first HEAD_BYTES of each record are enough."""
 
 
 class Event(NamedTuple):
-    """Something rare that people want to find in the node's log."""
+    """A rare event for the node's log."""
 
     name: str
     fields: dict[str, int]
@@ -54,168 +57,166 @@ class EngineHealth(NamedTuple):
 
 
 class Effects(Generic[MessageT]):
-    """What the driver has to do after a turn. Lists, in order; empty ones mean nothing to do."""
+    """The I/O that the driver must perform after an iteration. Each list is in order."""
 
     __slots__ = ("answers", "events", "journal", "loads", "scans", "sends", "sequence")
 
     def __init__(self) -> None:
         self.sequence = 0
-        """Number of this turn's journal entries, ascending; 0 when there are none."""
+        """Ascending sequence number of this iteration's journal entries, or 0 if there are none."""
         self.journal: list[MessageT] = []
-        """Messages to append to the journal as one unit, whose commit `committed(sequence)` reports."""
+        """Messages to append to the journal atomically. `committed(sequence)` reports that they are durable."""
         self.sends: dict[int, list[MessageT]] = {}
         """Messages by peer, to be sent at once."""
         self.answers: list[tuple[Operation, Result]] = []
         self.loads: list[bytes] = []
-        """Keys whose records are wanted from storage; `loaded` brings them."""
+        """Keys whose records to read from storage and pass to `loaded`."""
         self.scans: list[Scan] = []
-        """Some records wanted from storage, whatever their keys; `scanned` brings them."""
+        """Key ranges to read from storage and pass to `scanned`."""
         self.events: tuple[Event, ...] = ()
 
 
 class Engine(Protocol[MessageT]):
-    """A replica with no hands: no clock, randomness, socket, file or thread.
+    """A deterministic replica that uses no clock, global randomness, socket, file or thread.
 
-    What the driver owes:
+    The driver must:
+    - Make every call from one thread, and end each iteration with `take_effects`.
+    - Append `effects.journal` in order, and call `committed(n)` only when everything up to sequence n is durable. The
+      engine itself holds back replies that depend on state that is not durable yet (D1).
+    - Send `effects.sends` in order, or drop them, and never deliver a message that was addressed to an earlier
+      incarnation of this node.
+    - Call `tick` at or after `deadline()`.
+    - Answer each key of `effects.loads` through `loaded` with its last checkpointed record or None, and each of
+      `effects.scans` through `scanned`. A hung disk may delay these indefinitely.
+    - Durably reserve the next n incarnations before `incarnations_used` reaches n (B13).
+    - Pass a `now` that never decreases. Its origin is arbitrary.
+    - Report the wall clock at the start of each iteration. A wrong wall clock affects only when values expire.
 
-    - It makes every call from one thread, and `take_effects` once after each turn's calls.
-    - It appends `effects.journal` in the order of the turns and calls `committed(n)` only when everything
-      up to turn n is on disk. The engine itself holds back whatever reveals state that is not (D1).
-    - It sends `effects.sends` in order, or loses them; it never delivers to the engine what was addressed
-      to an earlier incarnation of it (the wire's header says which one).
-    - It calls `tick` at `deadline()`, or later.
-    - Every key in `effects.loads` is answered by `loaded` with the last record folded for that key (None:
-      there is none), or never while the disk hangs.
-    - Every one of `effects.scans` is answered by `scanned`, or never while the disk hangs.
-    - Before `incarnations_used` comes to n, its disk says that the n incarnations after this one are never begun (B13).
-    - `now` never decreases; its zero is arbitrary.
-    - It says what its wall clock shows at the beginning of each turn. That clock may be wrong, and jump either way:
-      values expire too early or too late then, and nothing else goes wrong.
-
-    At the start, before anything else, it feeds the journal to `recover`, oldest row first, and first of all an empty
-    one, since records can be all there is. Then it ends a turn, from which it learns the first deadline.
+    At startup the driver calls `recover` with an empty row, because the journal may be empty, and then with each
+    journal row, oldest first. It then ends an iteration to learn the first deadline.
     """
 
     def submit(self, operations: Sequence[Operation], now: float) -> None:
-        """Take operations of clients. Each is answered exactly once, in some turn's `answers`."""
+        """Submit client operations. Each is answered exactly once, in `Effects.answers`."""
 
     def receive(self, sender: int, messages: Sequence[MessageT], now: float) -> None:
-        """Take one peer's messages, in the order it sent them."""
+        """Process one peer's messages in the order they were sent."""
 
     def record_peer_activity(self, peer: int, now: float) -> None:
-        """A peer is in the middle of saying something long, which `receive` will have when it is whole."""
+        """Record that part of a large frame has arrived from a peer, which is therefore alive."""
 
     def wall(self, milliseconds: int) -> None:
-        """The wall clock shows so many milliseconds since the epoch."""
+        """Set the wall-clock time, in milliseconds since the epoch."""
 
     def set_output_backlog(self, value_bytes: int) -> None:
-        """Of what clients were answered before this turn, they have not taken so much yet. Not called: nothing."""
+        """Report the size of earlier responses that clients have not read. It resets to 0 after each iteration."""
 
     def committed(self, sequence: int, now: float) -> None:
-        """Everything journaled up to and including that turn is on disk."""
+        """Report that the journal is durable up to and including `sequence`."""
 
     def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
-        """Records that `effects.loads` asked for."""
+        """Deliver the records that `effects.loads` requested."""
 
     @property
     def wants_keys(self) -> bool:
-        """It waits for one list of the keys, by `stored`; from its start on, or from the beginning of a checkpoint."""
+        """Whether the engine needs a listing of the stored keys. Turns true at startup or when a checkpoint begins."""
 
     def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
-        """Storage has records of these keys. Once it `is_all`, it has none of others but for those that checkpoints
-        have written since the list was wanted."""
+        """Deliver part of the key listing. `is_all` marks the last part.
+
+        Keys that a checkpoint wrote after the listing was requested may be missing.
+        """
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], after: bytes | None, now: float) -> None:
-        """Records that `effects.scans` asked for, and the last key that was looked at; None when there are no more."""
+        """Deliver the records of a range request. `after` is the last key examined, or None at the end."""
 
     def scan(self, operation: "ScanOperation", now: float) -> None:
-        """Take a scan of a client. It is answered exactly once, as what `submit` takes is."""
+        """Submit a client scan. It is answered exactly once, like any operation."""
 
     def tick(self, now: float) -> None:
-        """Time has passed."""
+        """Process timeouts and background work that are due."""
 
     def deadline(self) -> float | None:
-        """When the next `tick` is wanted, None for not before something happens."""
+        """Return when the next `tick` is due, or None if the engine is idle."""
 
     def take_effects(self) -> Effects[MessageT]:
-        """End the turn: everything it decided. Resets the list."""
+        """End the iteration and return its effects."""
 
     def peer_up(self, peer: int, incarnation: int, now: float) -> None:
-        """A peer can be reached, under that incarnation: what waits for a former one is moot."""
+        """Report that a peer is reachable. Replies held for its earlier incarnations are dropped."""
 
     def peer_lost(self, peer: int, now: float) -> None:
-        """The connection to a peer broke: whatever was on its way may be lost. A hint, never a promise."""
+        """Report that a peer's connection broke and messages in flight may be lost. This is only a hint."""
 
     def recover(self, journal: Sequence[MessageT]) -> list[bytes]:
-        """Replay journal entries, or answer keys that have to be `loaded` before it is called with the same ones again.
+        """Replay one journal row, or return keys to load before calling again with the same row.
 
-        Not all that they are about, which need not fit into memory.
+        A row may take several calls, because its records need not fit into memory together.
         """
 
     @property
     def caught_up(self) -> bool:
-        """A node that joins has on its disk all that its votes have to stand on."""
+        """Whether a joining node has durably stored everything it needs in order to vote."""
 
     def joined(self, founding: bool, now: float) -> None:
-        """Its disk knows that, too, and that it need not join again: it votes from now on. `founding`: so do all the
-        others, and nobody had before."""
+        """Start voting, once the end of the join is durable. `founding`: the cluster has its initial configuration."""
 
     def retire(self, now: float) -> None:
-        """The process is about to stop: hand over what the others would otherwise miss."""
+        """Prepare for shutdown by handing over any leadership."""
 
     @property
     def retired(self) -> bool:
-        """After `retire`: there is nothing, or no more, to hand over."""
+        """Whether the handover that `retire` began is complete."""
 
     def command(self, name: str, argument: Any, now: float) -> str:
-        """An operator's wish that only this engine knows; answers why it is not granted, or nothing."""
+        """Run an engine-specific admin command. Return an error message, or an empty string on success."""
 
     @property
     def incarnations_used(self) -> float:
-        """How many incarnations' numbers its operations have taken. From 1 on they are those of later ones."""
+        """Operation numbers used so far, in units of one incarnation's range. Above 1 they belong to later
+        incarnations."""
 
     @property
     def leader_hint(self) -> int:
-        """The node that takes writes with the least detour, 0 when it makes no difference or is not known. A hint."""
+        """The best node to send writes to, or 0 if there is none or it is unknown."""
 
     def begin_checkpoint(self, sequence: int) -> int:
-        """Fix the set of records that differ from storage; answer how many there are.
+        """Select the dirty records for a checkpoint and return their number.
 
-        Once they are written, the journal is trimmed up to that turn, the last that is on disk (0: there was none yet),
-        if `may_trim`.
+        `sequence` is the last durable journal sequence number, or 0. If `may_trim` is true, the driver trims the
+        journal up to it once the records are written.
         """
 
     @property
     def may_trim(self) -> bool:
-        """The checkpoint that was begun last saves all that the journal told by then."""
+        """Whether the latest checkpoint covers everything that was in the journal when it began."""
 
     def order_checkpoint(self) -> bool:
-        """Bring some of that set into the order of its keys; False when there is no more to order.
+        """Sort part of the checkpoint's keys. Return False when all are sorted.
 
-        A driver that must not be held up calls it until then, with other work between. `checkpoint_slice` would do
-        it all at once.
+        Calling this between other work avoids the pause of sorting everything in `checkpoint_slice`.
         """
 
     def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
-        """The next records of that set, encoded for storage, None to be removed there; empty when the set is done.
+        """Return the checkpoint's next encoded records, or an empty list at the end. None means delete the record.
 
-        At most `limit`, and no more once they have come to `bytes_max`.
+        A slice ends at `limit` records, or once it has reached `bytes_max`.
         """
 
     def folded(self, keys: Sequence[bytes]) -> None:
-        """A slice is on disk. Memory is relieved of it at the end of the turn, no earlier: what was loaded before is
-        still looked for there."""
+        """Report that a slice is durable. Eviction waits until the iteration ends, so records just loaded stay
+        usable."""
 
     @property
     def wants_checkpoint(self) -> bool:
-        """Memory would be relieved by one."""
+        """Whether a checkpoint would free memory that is needed."""
 
     @property
     def is_under_memory_pressure(self) -> bool:
-        """Checkpoints fall behind, and memory is well over its bound: clients' writes had better wait."""
+        """Whether checkpoints are so far behind that the driver should stall client writes."""
 
     def health(self) -> EngineHealth:
         """Return the current load and disk state. Drivers act on this, never on `status`."""
 
     def status(self) -> dict[str, Any]:
-        """Counters and gauges for people, JSON-compatible. `own_records` of those in storage are no key's."""
+        """Return JSON-compatible counters and gauges. `own_records` counts stored records that hold engine metadata."""

@@ -1,7 +1,7 @@
-"""What the messages of both engines are made of.
+"""Base types for the messages of both engines.
 
-Their annotations are the wire's format: msgspec packs the fields in their order, and refuses bytes whose types or
-bounds differ. What annotations cannot say, `wire` looks at.
+The annotations define the wire format: msgspec encodes fields in order and rejects wrong types or bounds. The `wire`
+package checks what annotations cannot express.
 """
 
 from typing import Annotated
@@ -9,10 +9,10 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 Number = Annotated[int, Meta(ge=0)]
-"""Up to 2^64 - 1, as far as msgpack goes."""
+"""At most 2^64 - 1, the limit of msgpack."""
 Key = Annotated[bytes, Meta(min_length=1)]
-"""The empty one is where storage keeps what belongs to no key."""
+"""The empty key is reserved for engine metadata."""
 
 
 class Fields(Struct, array_like=True, forbid_unknown_fields=True, gc=False):
-    """A message or a part of one: an array of its fields, behind its tag if it has one. It is never in a cycle."""
+    """A message or part of one, encoded as an array of its optional tag and its fields. Never in a reference cycle."""

@@ -1,8 +1,8 @@
-"""Numbers in values: signed 64-bit integers, and the long doubles of x86-64, both as Redis reads and writes them.
+"""Numeric values as Redis parses and formats them: signed 64-bit integers and x86-64 long doubles.
 
-A long double is computed with whole numbers here, since Python's own floats are shorter, and since every node has to
-come to the same bytes, on whatever machine it runs. Source: Redis 7, util.c: `string2ll`, `string2ld`, `ld2string`
-(LD_STR_HUMAN); ISO/IEC 9899:2011, 7.22.1.3; IEEE 754 for rounding to nearest, ties to even.
+Long doubles use integer arithmetic, because Python's floats are less precise and every replica must produce the same
+bytes on any platform. Sources: Redis 7, util.c: `string2ll`, `string2ld`, `ld2string` (LD_STR_HUMAN); ISO/IEC
+9899:2011, 7.22.1.3; IEEE 754 for rounding to nearest, ties to even.
 """
 
 import re
@@ -13,21 +13,20 @@ INTEGER_MIN: Final = -(2**63)
 INTEGER_MAX: Final = 2**63 - 1
 _INTEGER: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}")
 
-# The 80-bit format: bits of its significand, the exponent of the unit that all its numbers are multiples of, and that
-# of what is greater than all of them.
+# The 80-bit format: significand width, exponent of the smallest subnormal, and exponent at which values overflow.
 _SIGNIFICAND_BITS: Final = 64
 _EXPONENT_MIN: Final = -16445
 _EXPONENT_MAX: Final = 16384
 _MAX: Final = (2**_SIGNIFICAND_BITS - 1) << (_EXPONENT_MAX - _EXPONENT_MIN - _SIGNIFICAND_BITS)
 _ONE: Final = 1 << -_EXPONENT_MIN
-# Bits beyond the significand that tell how to round: one for the half, one for whether there is anything more.
+# The round bit and the sticky bit.
 _SPARE_BITS: Final = 2
 _TEXT_BYTES_MAX: Final = 5 * 1024 - 1
 _DECIMALS: Final = 17
-# Powers of ten beyond these leave the range whatever digits stand before them.
+# A larger power of ten is out of range for any significand.
 _POWER_MAX: Final = 5000 + _TEXT_BYTES_MAX
 _EXPONENT_DIGITS_MAX: Final = 6
-# Python turns no more than 4,300 digits at a time into a number, or a number into these.
+# Python limits conversions between int and str to 4,300 digits.
 _DIGITS_AT_ONCE: Final = 2500
 
 _DECIMAL: Final = re.compile(rb"([+-]?)([0-9]*)(?:\.([0-9]*))?(?:[eE]([+-]?[0-9]+))?")
@@ -35,7 +34,7 @@ _HEXADECIMAL: Final = re.compile(rb"([+-]?)0[xX]([0-9a-fA-F]*)(?:\.([0-9a-fA-F]*
 _INFINITY: Final = re.compile(rb"([+-]?)inf(?:inity)?", re.IGNORECASE)
 
 Extended = int | float
-"""A long double: how many times 2**-16445 it is, or one of the two infinities, which add up to nothing."""
+"""A long double: an int in units of 2**-16445, or a float infinity."""
 
 
 def parse_integer(text: bytes) -> int | None:
@@ -47,9 +46,9 @@ def parse_integer(text: bytes) -> int | None:
 
 
 def parse_extended(text: bytes) -> Extended | None:
-    """The long double nearest to the number that `text` holds, None if it holds none, or one beyond the range.
+    """Return the long double nearest to `text`, or None if it is invalid or out of range.
 
-    Of what `strtold` takes, the decimal and hexadecimal forms and infinity; no white space, no not-a-number.
+    Accepts the decimal, hexadecimal and infinity forms of `strtold`, but not whitespace or NaN.
     """
     if not text or len(text) > _TEXT_BYTES_MAX:
         return None
@@ -88,14 +87,14 @@ def parse_extended(text: bytes) -> Extended | None:
 
 
 def _exponent(text: bytes) -> int:
-    """The number, or one as far beyond the range, if it is longer: Python converts no 4,301 digits."""
+    """Parse an exponent. An overlong one is clamped to a value that is still out of range."""
     digits = text.lstrip(b"+-").lstrip(b"0")
     number = int(digits or b"0") if len(digits) <= _EXPONENT_DIGITS_MAX else 10**_EXPONENT_DIGITS_MAX
     return -number if text[:1] == b"-" else number
 
 
 def add_extended(first: Extended, second: Extended) -> bytes | None:
-    """The text of the sum, to 17 decimals at the most and without trailing zeros; None if it is infinite or none."""
+    """Format the sum with at most 17 decimals and no trailing zeros. Return None if it is not finite."""
     if isinstance(first, float) or isinstance(second, float):
         return None
     total = first + second
@@ -111,13 +110,12 @@ def add_extended(first: Extended, second: Extended) -> bytes | None:
     text = f"{upper}{lower:0{_DIGITS_AT_ONCE}d}" if upper else str(lower)
     if part:
         text += "." + f"{part:017d}".rstrip("0")
-    # Zero has no sign, be it of a sum that is too small to show.
+    # A sum that rounds to zero has no sign.
     return (f"-{text}" if total < 0 and scaled else text).encode()
 
 
 def _round(number: int, power: int) -> int:
-    """Of `number` times 2**`power`, the nearest with 64 bits, or fewer below the least normal one; ties to even. In
-    multiples of 2**-16445. For numbers from 0 up."""
+    """Round the non-negative `number` * 2**`power` to a long double, ties to even, in units of 2**-16445."""
     extra = max(number.bit_length() - _SIGNIFICAND_BITS, _EXPONENT_MIN - power)
     if extra > 0:
         rest = number & (1 << extra) - 1
@@ -130,11 +128,11 @@ def _round(number: int, power: int) -> int:
 
 
 def _times_power_of_ten(significand: int, power: int) -> int:
-    """`_round`, of `significand` times 10**`power`."""
+    """Round `significand` * 10**`power` to a long double."""
     if power >= 0:
         return _round(significand * _power_of_ten(power), 0)
     divisor = _power_of_ten(-power)
-    # As many bits of the quotient as rounding looks at, and whether anything is left.
+    # Compute only the quotient bits that rounding needs. The remainder becomes the sticky bit.
     shift = divisor.bit_length() - significand.bit_length() + _SIGNIFICAND_BITS + _SPARE_BITS
     if shift >= 0:
         quotient, left = divmod(significand << shift, divisor)

@@ -1,4 +1,4 @@
-"""What comes of an operation. There is one for each, and a NamedTuple takes eight times as long to make."""
+"""Results of operations. They are Structs because a NamedTuple takes eight times as long to create."""
 
 from msgspec import Struct
 
@@ -19,7 +19,7 @@ class Result(Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fiel
 
 
 class Evaluation(Struct, frozen=True, gc=False):
-    """What an operation does to a value. Without `effect` all stays, and `value` and `expires_at` are meaningless."""
+    """An operation's effect on a value. If `effect` is false, `value` and `expires_at` are meaningless."""
 
     status: int
     result: bytes | int | None

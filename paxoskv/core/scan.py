@@ -1,8 +1,8 @@
-"""Scans: what a client asks, what one node has of a range of keys, and the page that is made of it.
+"""Range scans, shared by both engines.
 
-Both engines use these parts. A node knows some keys from memory and the others from storage, which has them in order;
-`LocalPages` brings both together, a page at a time. `Pages` are linearizable key by key, not as a whole: each key is as
-it was at some moment while the page was made. A key that exists during all of a scan is in it.
+`LocalPages` merges a node's stored and unsaved keys into pages, and `PageBuilder` fills in the values. A scan is
+linearizable per key, not as a whole: each key is read at some moment while its page is built. A key that exists during
+the whole scan is always returned.
 """
 
 from bisect import bisect_left
@@ -18,23 +18,22 @@ from paxoskv.core.results import Result
 
 PAGE_KEYS_MAX: Final = 2048
 FEW_KEYS: Final = 256
-"""Up to so many keys, heads are asked for where they may do. More could be far beyond where values end a page."""
+"""Largest limit for which storage is asked for record headers only. More headers could run far past the page's end."""
 LIMIT_MAX: Final = 2**63 - 1
 _RUN_KEYS: Final = 8192
-# Gets of one page that are under way at a time. Values may be large, so they are few at first, then four times as many.
+# Concurrent reads per page. Values may be large, so the window starts small and grows fourfold.
 _GETS_FIRST: Final = 4
 _GETS_MAX: Final = 64
 _ITEM_BYTES: Final = 32
-# A page of keys ends when so many times its size was fetched in values. They take time, but so does listing the next.
+# A keys-only page ends once this many times its size has been fetched in values.
 _UNWANTED_TIMES: Final = 32
-# Of this node's own keys: those that storage is asked for at a time, and those that wait for that. What comes on top of
-# them is forgotten: the disk hangs then.
+# Limits on page requests in flight and waiting. Further requests are dropped, since the disk must be hung.
 _PAGES_MAX: Final = 1024
 _PAGES_WAITING_MAX: Final = 65_536
 
 
 class Item(NamedTuple):
-    """A key that exists. The value is None where keys alone were asked for."""
+    """An existing key. The value is None in a keys-only scan."""
 
     key: bytes
     value: bytes | None
@@ -43,10 +42,10 @@ class Item(NamedTuple):
 
 
 class ScanOperation(Operation):
-    """A read of the keys from `key` up to `end` (exclusive; None: to the last one), in their order, a page at a time.
+    """A request for one page of the keys from `key` up to `end` (exclusive; None for no bound).
 
-    When it is answered with OK, `items` is the page, which may be empty, and `following` the key to begin the next one
-    at, None if this was the last. A page is made of at most `limit` keys, those among them that are absent included.
+    On success, `items` is the page, possibly empty, and `following` is the next page's start key or None at the end.
+    Tombstones count towards `limit`.
     """
 
     __slots__ = ("end", "following", "items", "keys_only", "limit")
@@ -72,20 +71,20 @@ class ScanOperation(Operation):
 
 
 def after(key: bytes) -> bytes:
-    """The least key beyond `key`."""
+    """Return the smallest key greater than `key`."""
     return key + b"\0"
 
 
 def prefix_end(prefix: bytes) -> bytes | None:
-    """The least key that does not begin with `prefix`, nor comes before what does; None if there is none."""
+    """Return the exclusive end of the range of keys with `prefix`, or None if it is unbounded."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 
 
 class KeyOrder:
-    """Keys in order, of which new ones come at any time; a superset of those that storage does not have yet.
+    """A sorted index over a superset of the unsaved keys.
 
-    Sorted runs of bounded length, merged only where a page is: sorting them, one in a turn, never holds a node up.
+    It keeps short sorted runs, sorts one per iteration and merges them only for a page, so it never blocks for long.
     """
 
     def __init__(self, keys: Iterable[bytes]) -> None:
@@ -97,26 +96,26 @@ class KeyOrder:
         self.asked = 0
         """The number of the last page that storage was asked for."""
         self._saved: dict[bytes, int] = {}
-        """That number, when a key was saved last."""
+        """For each saved key, the value of `asked` when it was last saved."""
         self.size = len(everything)
 
     def add(self, key: bytes) -> None:
-        """A key that storage does not have."""
+        """Add an unsaved key."""
         if key not in self._added:
             self._added.add(key)
             self._fresh.append(key)
             self.size += 1
 
     def save(self, keys: Iterable[bytes]) -> None:
-        """Storage has what is the newest of these keys."""
+        """Record that a checkpoint has written these keys."""
         self._saved.update(dict.fromkeys(keys, self.asked))
 
     def was_saved(self, key: bytes, page: int) -> bool:
-        """Whether it was, since storage was asked for that page."""
+        """Whether the key was saved after that page was requested."""
         return self._saved.get(key, 0) >= page
 
     def advance(self) -> bool:
-        """Sort some more; True when all is sorted."""
+        """Sort one more run. Return True when all are sorted."""
         if self._unsorted:
             run = self._unsorted.pop()
             run.sort()
@@ -124,7 +123,7 @@ class KeyOrder:
         return not self._unsorted
 
     def first(self, start: bytes, end: bytes | None, count: int) -> list[bytes]:
-        """The first keys from `start` on and before `end`, at most so many, each once."""
+        """Return up to `count` distinct keys in [start, end)."""
         assert not self._unsorted
         if self._fresh:
             fresh, self._fresh = self._fresh, []
@@ -134,7 +133,7 @@ class KeyOrder:
             self._runs.append(fresh)
         found: list[bytes] = []
         last = None
-        # By index: a slice of an iterator would step over all that lies before `start`.
+        # Index directly, because islice would iterate over every key before `start`.
         for key in merge(*[map(run.__getitem__, range(bisect_left(run, start), len(run))) for run in self._runs]):
             if (end is not None and key >= end) or len(found) >= count:
                 break
@@ -144,30 +143,30 @@ class KeyOrder:
         return found
 
 
-class Remembers(Protocol):
-    """The records of an engine, as far as a scan is concerned."""
+class ScannableCache(Protocol):
+    """The part of the record cache that scans use."""
 
     order: KeyOrder | None
-    """Told of every key that becomes unsaved, and of every one that is saved, while there is one."""
+    """While set, the cache reports to it every key that becomes dirty or is saved."""
 
     @property
     def resident(self) -> Container[bytes]:
-        """The keys in memory, all that are unsaved among them."""
+        """The resident keys, which include all unsaved keys."""
 
     @property
     def unsaved_count(self) -> int:
-        """How many keys there are of which storage has nothing, or something old, or may have."""
+        """Number of keys whose stored record may be missing or stale."""
 
     def unsaved(self) -> list[bytes]:
-        """Those keys."""
+        """Return the keys whose stored record may be missing or stale."""
 
 
 Found = Callable[[list[bytes], dict[bytes, bytes], bytes | None], None]
-"""Takes a page of one node: keys in order, what storage has of some, and the key to go on from, None at the end."""
+"""Callback for a local page: sorted keys, stored records of some, and the next start key or None at the end."""
 
 
-class _Wanted(NamedTuple):
-    """A page, as `LocalPages.page` was asked for it."""
+class _PageRequest(NamedTuple):
+    """The arguments of a `LocalPages.page` call."""
 
     start: bytes
     end: bytes | None
@@ -175,28 +174,28 @@ class _Wanted(NamedTuple):
     found: Found
     heads: bool
     hopeful: bool
-    """Values are wanted, but storage is asked for heads, in the hope that all of the records are in memory."""
+    """Values are needed, but only headers are requested because the records are probably all resident."""
 
 
 class LocalPages:
     """Pages of this node's own keys."""
 
-    def __init__(self, records: Remembers, ask: Callable[[Scan], None]) -> None:
-        """`ask` wants records from storage; `scanned` brings them."""
+    def __init__(self, records: ScannableCache, ask: Callable[[Scan], None]) -> None:
+        """`ask` sends a range request to storage, whose result must be passed to `scanned`."""
         self._records = records
         self._ask = ask
         self._number = 0
-        self._asked: dict[int, _Wanted] = {}
-        self._waiting: deque[_Wanted] = deque()
+        self._asked: dict[int, _PageRequest] = {}
+        self._waiting: deque[_PageRequest] = deque()
         self._saved: dict[int, Found] = {}
-        self.ready: deque[tuple[int, _Wanted, Sequence[tuple[bytes, bytes]], bytes | None]] = deque()
-        """What storage has brought, for `advance` to go through."""
+        self.ready: deque[tuple[int, _PageRequest, Sequence[tuple[bytes, bytes]], bytes | None]] = deque()
+        """Results from storage that wait for `advance`."""
         self._used_at = 0.0
         self._was_in_memory = False
-        """All of the last page was."""
+        """Whether every record of the last page was resident."""
 
     def saved(self, start: bytes, found: Found, limit: int | None = None) -> None:
-        """The same of what storage has, alone: cheaper, and blind for keys that were never saved."""
+        """Request a page of stored keys only. This is cheaper than `page`, but misses unsaved keys."""
         if len(self._saved) >= _PAGES_MAX:
             return  # The disk hangs.
         self._number += 1
@@ -212,24 +211,25 @@ class LocalPages:
         limit: int | None = None,
         heads: bool = False,
     ) -> None:
-        """Have `found` called with the page that begins at `start`, of at most `limit` keys, or never while the disk
-        hangs. `heads`: of what storage has, the first HEAD_BYTES are enough."""
+        """Call `found` with up to `limit` keys from `start` on. If the disk hangs, it may never be called.
+
+        With `heads`, stored records may be cut to HEAD_BYTES.
+        """
         self._used_at = now
         if len(self._waiting) >= _PAGES_WAITING_MAX:
             return
         hopeful = self._was_in_memory and not heads and limit is not None and limit <= FEW_KEYS
-        self._waiting.append(_Wanted(start, end, limit, found, heads, hopeful))
+        self._waiting.append(_PageRequest(start, end, limit, found, heads, hopeful))
         self._begin()
 
     def _begin(self) -> None:
-        """Ask storage for the pages that wait, unless the order has to be made anew before, for which those that are
-        under way have to end: they need the one that there is."""
+        """Send waiting requests to storage. An index rebuild first waits for the requests that use the old index."""
         records = self._records
         order = records.order
         if order is None or self._is_bloated(order):
             if self._asked or self.ready:
                 return
-            # Before storage is asked: what is saved while it answers is in the order then.
+            # Built before the request, so that it covers keys saved while storage answers.
             order = records.order = KeyOrder(records.unsaved())
         while self._waiting and len(self._asked) < _PAGES_MAX:
             wanted = self._waiting.popleft()
@@ -239,11 +239,11 @@ class LocalPages:
             self._ask(Scan(wanted.start, wanted.end, b"", self._number, wanted.limit, wanted.heads or wanted.hopeful))
 
     def _is_bloated(self, order: KeyOrder) -> bool:
-        """Most of its keys have been saved since."""
+        """Whether most keys in the index have been saved."""
         return order.size > 2 * _RUN_KEYS + 2 * self._records.unsaved_count
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], beyond: bytes | None) -> None:
-        """Storage has answered."""
+        """Accept the result of a range request."""
         alone = self._saved.pop(number, None)
         if alone is not None:
             alone(sorted([key for key, _ in records]), dict(records), None if beyond is None else after(beyond))
@@ -253,7 +253,7 @@ class LocalPages:
             self.ready.append((number, asked, records, beyond))
 
     def advance(self) -> None:
-        """Once a turn."""
+        """Merge results from storage with the unsaved keys and deliver the pages. Call once per iteration."""
         order = self._records.order
         if not self.ready or order is None or not order.advance():
             return
@@ -268,7 +268,7 @@ class LocalPages:
             unsaved: list[bytes] = []
             for key in memory:
                 if key in resident or order.was_saved(key, number):
-                    # What storage had may be older than a record that was saved, and has left memory, meanwhile.
+                    # The scanned record may be stale: a newer one may have been saved and evicted meanwhile.
                     blobs.pop(key, None)
                     unsaved.append(key)
             self._was_in_memory = all(map(resident.__contains__, blobs))
@@ -276,7 +276,7 @@ class LocalPages:
                 self._waiting.appendleft(wanted._replace(hopeful=False))
                 continue
             goes_on = until if beyond is not None else None
-            # No key is in both, and both are in order, which the sort makes use of.
+            # The two lists are disjoint and sorted, so this is a merge.
             keys = sorted([*unsaved, *blobs])
             if len(memory) == most:
                 goes_on = after(memory[-1])
@@ -289,7 +289,7 @@ class LocalPages:
             self._begin()
 
     def tick(self, now: float) -> None:
-        """Forget the order when nobody scans any more, or the next page would make it anew anyway."""
+        """Drop the index when it is unused or due for a rebuild."""
         order = self._records.order
         if order is None or self._asked or self.ready:
             return
@@ -298,7 +298,7 @@ class LocalPages:
 
 
 class InternalReply:
-    """What a get that an engine asks of itself carries as `reply`."""
+    """The `reply` of a read that the engine itself issued: a callback for the result."""
 
     __slots__ = ("answered",)
 
@@ -307,7 +307,7 @@ class InternalReply:
 
 
 class PageBuilder:
-    """A page on its way: keys whose value is known already, and others that take a get."""
+    """Builds one page of a client scan, reading the keys whose values are not known yet."""
 
     def __init__(
         self,
@@ -318,8 +318,10 @@ class PageBuilder:
         get: Callable[[Operation], None],
         answer: Callable[[Operation, Result], None],
     ) -> None:
-        """`keys`: in order, each with value, version and expiry if these are known. Past `page_bytes` the page ends.
-        `get` takes a get whose `reply` is an `InternalReply`; `answer` is told of the result once."""
+        """`keys` is sorted and gives value, version and expiry where known. The page ends after `page_bytes`.
+
+        `get` submits an internal read. `answer` is called once with the result.
+        """
         self._operation = operation
         self._left = deque(keys)
         self._following = following
@@ -330,10 +332,10 @@ class PageBuilder:
         self._gets_max = _GETS_FIRST
         self._items: list[Item] = []
         self._size = 0
-        """Of those, and a share of the values that were fetched and not wanted."""
+        """Size of the items, plus a fraction of the values fetched for a keys-only scan."""
 
     def advance(self) -> None:
-        """Go on, until gets are to be waited for or the page is done."""
+        """Continue until the page is complete or must wait for reads."""
         operation = self._operation
         if operation.done:
             return
@@ -368,7 +370,7 @@ class PageBuilder:
             self._size += len(value)
 
     def _end(self) -> None:
-        """Answer as much as a page holds; the last gets may have brought many times that."""
+        """Answer the scan, cutting the page to size: the last reads may have far exceeded it."""
         operation, items = self._operation, sorted(self._items)
         size = 0
         for index, item in enumerate(items if self._size > self._page_bytes else ()):
@@ -398,9 +400,9 @@ class PageBuilder:
 
 
 def next_limit(limit: int, found: int, left: int) -> int:
-    """Of how many keys a scan's next page is made that wants `left` more, after one of `limit` that had `found`.
+    """Return the next page's limit, given that the last returned `found` of `limit` keys and `left` are still needed.
 
-    Deleted keys that are not yet forgotten count. Where there were some, twice as many are asked for as before, or else
-    a scan that wants one key would look at one deleted key in each round trip.
+    Tombstones count towards the limit, so it doubles after a short page. Otherwise a scan for one key would skip only
+    one tombstone per round trip.
     """
     return min(left if found == limit else max(left, 2 * limit), PAGE_KEYS_MAX)

@@ -1,4 +1,4 @@
-"""Which keys storage may have a record of."""
+"""A Bloom filter of the stored keys, which saves disk reads for new keys."""
 
 from array import array
 from collections.abc import Iterable, Sequence
@@ -8,12 +8,12 @@ from zlib import crc32
 
 _WORDS_MIN: Final = 128
 _KEYS_OF_A_WORD: Final = 2
-# A prime, so that the choice does not go along with that of the word.
+# Prime, so that the bit pattern is independent of the word index.
 _PATTERNS_COUNT: Final = 4093
 
 
 def _patterns() -> list[int]:
-    """Words with up to six bits."""
+    """Return 64-bit patterns with up to six bits set."""
     draw = Random(0).getrandbits
     return [
         1 << draw(6) | 1 << draw(6) | 1 << draw(6) | 1 << draw(6) | 1 << draw(6) | 1 << draw(6)
@@ -25,17 +25,17 @@ _PATTERNS: Final = _patterns()
 
 
 class BloomFilter:
-    """Knows all keys that it was given, and takes few others for known: one of 1,000 for each layer that is full.
+    """A growable, blocked Bloom filter with a false positive rate of 1 in 1,000 per full layer.
 
-    Few they have to be, since a whole batch waits for the disk if one of its keys does. A layer is a Bloom filter with
-    four bytes for a key, all of whose bits are in one word, so that one hash and one look suffice. When it is full, a
-    larger one is added: a layer cannot grow, since nobody can tell where its keys would be.
+    The rate must be low, because one false positive makes a whole batch wait for the disk. A layer uses four bytes per
+    key and keeps a key's bits in one word, so a lookup takes one hash and one access. A full layer cannot be rehashed,
+    so a larger one is added.
     """
 
     def __init__(self, expected: int = 0) -> None:
-        """The first layer has room for so many keys."""
+        """Size the first layer for `expected` keys."""
         self.count = 0
-        """About how many different keys it was given."""
+        """Approximate number of distinct keys added."""
         self._expected = expected
         self._layers: list[array[int]] = []
         self._room = 0
@@ -47,7 +47,7 @@ class BloomFilter:
         self._room += words * _KEYS_OF_A_WORD
 
     def add(self, keys: Iterable[bytes]) -> None:
-        """Know these keys."""
+        """Add keys to the filter."""
         for key in keys:
             if key not in self:
                 if self.count == self._room:
@@ -66,13 +66,13 @@ class BloomFilter:
 
 
 class StoredKeys:
-    """What is known of the keys in storage: those that it has listed, and what it was given meanwhile or since.
+    """Tracks which keys may be in storage: those it has listed, and those written since the listing began.
 
-    A filter cannot forget. So where keys come and go, storage lists its keys again now and then, into a new one.
+    A Bloom filter cannot delete, so after many deletions it is rebuilt from a new listing.
     """
 
     def __init__(self, stored: int, spare: int) -> None:
-        """Storage has so many keys. Filters have room for `spare` more, and so many removed ones do not matter."""
+        """Size the filter for `stored` + `spare` keys. Up to `spare` deletions never cause a rebuild."""
         self._spare = spare
         self._known: BloomFilter | None = None
         self._next: BloomFilter | None = BloomFilter(stored + spare)
@@ -80,18 +80,18 @@ class StoredKeys:
 
     @property
     def wants_list(self) -> bool:
-        """Until one that was begun since has ended."""
+        """Whether a new filter is waiting for a complete key listing."""
         return self._next is not None
 
     def listed(self, keys: Iterable[bytes], is_all: bool) -> None:
-        """A part of that list."""
+        """Add part of the listing. `is_all` marks the last part."""
         assert self._next is not None
         self._next.add(keys)
         if is_all:
             self._known, self._next = self._next, None
 
     def saving(self, keys: Sequence[bytes], removed: int) -> None:
-        """Storage is about to get records of these keys, and to remove so many others."""
+        """Record that storage is about to write `keys` and delete `removed` other records."""
         self._removed += removed
         if self._known is not None:
             self._known.add(keys)
@@ -99,12 +99,12 @@ class StoredKeys:
             self._next.add(keys)
 
     def renew_if_stale(self) -> None:
-        """Only while nothing is on its way to storage: that could be in neither the list nor the new filter."""
+        """Start a rebuild after many deletions. No write may be in flight, or the new filter could miss its keys."""
         known = self._known
         if known is not None and self._next is None and self._removed > max(self._spare, known.count // 2):
             self._next = BloomFilter(max(known.count - self._removed, 0) + self._spare)
             self._removed = 0
 
     def lacks(self, key: bytes) -> bool:
-        """Storage certainly has no record of the key, nor is one on its way there."""
+        """Whether the key is certainly neither stored nor being written."""
         return self._known is not None and key not in self._known

@@ -1,8 +1,7 @@
-"""The records of one node: those in memory, which of them storage does not have yet, and which may leave.
+"""The write-back record cache. Each engine supplies its own record type.
 
-Memory holds changed and recently used records. A record is dirty from its first change until a checkpoint has
-written it; only clean ones are evicted, by second chance: a record that was used since the clock's hand last came by
-stays for another round. Both engines keep theirs so; what a record is, each knows for itself.
+A record is dirty from its first change until a checkpoint writes it. Only clean records are evicted, by the CLOCK
+(second chance) algorithm. A negative entry records that a key has no record.
 """
 
 from collections import Counter, deque
@@ -15,56 +14,56 @@ from paxoskv.core.scan import KeyOrder
 from paxoskv.records.bloom import StoredKeys
 from paxoskv.records.sizes import LARGE_RECORD_BYTES, StoredSizes
 
-# States of a record, in the order of how much would be lost with it.
+# Record states. Those above CLEAN cannot be evicted.
 BLANK: Final = 0
 CLEAN: Final = 1
 DIRTY: Final = 2
 FOLDING: Final = 3
 BLANK_MAX: Final = 16_384
-"""More records that say nothing are not kept, though there is room, if they are a quarter of all."""
-# The filter of stored keys has room for as many new ones as memory has: before that it is hardly needed.
+"""Negative entries beyond this number are evicted once they make up a quarter of the cache."""
+# The Bloom filter has spare room for as many keys as fit into the cache.
 _SMALL_RECORD_BYTES: Final = 360
 _SPARE_KEYS_MAX: Final = 4_000_000
-# How far the clock's hand moves in a turn.
+# How far the clock hand moves in one iteration.
 _HAND_RECORDS: Final = 1024
 _HAND_RECORDS_MAX: Final = 65_536
-_CROWDED_BYTES: Final = 2 * 1024 * 1024
+_PRESSURE_BYTES: Final = 2 * 1024 * 1024
 ORDER_KEYS: Final = 4096
-"""So many keys are sorted at a time, in about a millisecond; all at once, 300,000 held the node up for 0.2 s."""
+"""Keys sorted per step, which takes about a millisecond. Sorting 300,000 at once would block for 0.2 s."""
 
 
 class CachedRecord(Protocol):
-    """What the cache asks of a record."""
+    """The interface that the cache requires of a record."""
 
     key: bytes
     state: int
-    """BLANK while it only says that the key has no record; CLEAN, DIRTY, or FOLDING while a checkpoint writes it."""
+    """NEGATIVE, CLEAN, DIRTY, or FLUSHING while a checkpoint writes the record."""
     used: bool
 
     @property
     def busy(self) -> bool:
-        """It must not be evicted now."""
+        """Whether the record is pinned in memory."""
 
     @property
     def is_void(self) -> bool:
-        """There is nothing to say of the key, so that storage need not have a record."""
+        """Whether the record holds no state, so that storage can delete it."""
 
     @property
     def cached_bytes(self) -> int:
-        """What it costs in memory, its key and all."""
+        """Memory used by the record, including its key."""
 
     def to_blob(self) -> bytes:
-        """The record as storage keeps it."""
+        """Encode the record for storage."""
 
 
 RecordT = TypeVar("RecordT", bound=CachedRecord)
 
 
 class RecordCache(Generic[RecordT]):
-    """All records of one node, as far as they are in memory. Who changes one's size tells `bytes`.
+    """One node's resident records. Code that changes a record's size must update `bytes`.
 
-    `complete` says that a key which is not resident has no record at all, so that nothing need be loaded; it holds
-    from an empty store until a record is evicted that says something. Those of forgotten keys, which do not, go first.
+    While `complete` is true, a key that is not resident has no record and needs no load. That holds from an empty store
+    until a real record is evicted, so negative entries are evicted first.
     """
 
     def __init__(self, cache_bytes: int, stored: int | None = None) -> None:
@@ -77,37 +76,36 @@ class RecordCache(Generic[RecordT]):
         self.resident: dict[bytes, RecordT] = {}
         self.bytes = 0
         self.blank = 0
-        """How many of the resident ones are BLANK."""
+        """Number of negative entries."""
         self.evictions = 0
         self.loads = 0
         self.sizes = StoredSizes(self.complete)
         self.awaited: Counter[bytes] = Counter()
-        """Keys whose records must not be evicted, since something waits until more of them are here: how many do."""
+        """Pin counts of the keys that messages need while they wait for other records to load."""
         self.dirty: dict[bytes, RecordT] = {}
         self.writing: set[bytes] = set()
-        """Keys in slices that are on their way to storage."""
+        """Keys in checkpoint slices that are being written."""
         self.order: KeyOrder | None = None
-        """The keys of dirty records, while somebody scans."""
+        """Sorted index of the dirty keys, kept only while scans are running."""
         self._clock: deque[RecordT] = deque()
         self._off_clock: set[bytes] = set()
-        """Keys of changed records that the hand has met. They cannot leave until they are written, and where nearly all
-        are such, each turn would look at them in vain."""
-        # A checkpoint's keys: not sorted yet; in sorted runs; merged from these.
+        """Dirty keys taken off the clock until they are written, so that the hand does not keep visiting them."""
+        # The current checkpoint's keys: unsorted, in sorted runs, and merged.
         self._unordered: list[bytes] = []
         self._runs: list[list[bytes]] = []
         self._folding: Iterator[bytes] = iter(())
 
     def decode(self, key: bytes, blob: bytes | None) -> RecordT:
-        """The record in a blob, or that of a key which has none. Raises ValueError when the bytes are no record."""
+        """Decode a stored record, or make a negative entry for None. Raise ValueError for invalid bytes."""
         raise NotImplementedError
 
     @property
     def unsaved_count(self) -> int:
-        """How many keys there are of which storage has nothing, or something old, or may have."""
+        """Number of keys whose stored record may be missing or stale."""
         return len(self.dirty) + len(self.writing)
 
     def unsaved(self) -> list[bytes]:
-        """Those keys."""
+        """Return the keys whose stored record may be missing or stale."""
         return [*self.dirty, *sorted(self.writing)]
 
     def missing(self, keys: Sequence[bytes]) -> list[bytes]:
@@ -123,21 +121,21 @@ class RecordCache(Generic[RecordT]):
 
     @property
     def mean_bytes(self) -> int:
-        """What a resident record costs in the mean."""
+        """Mean size of a resident record."""
         return self.bytes // max(1, len(self.resident))
 
     @property
     def stored_bytes(self) -> int:
-        """What to expect of one that has to be loaded. Many small ones that are in use say little of those."""
+        """Estimated size of a record on disk, which may be much larger than the resident ones."""
         return max(self.sizes.mean, self.mean_bytes)
 
     def stored_bytes_of(self, key: bytes) -> int:
-        """The same of a certain one."""
+        """Estimate the size of one key's record on disk."""
         size = self.sizes.of(key)
         return self.stored_bytes if size is None else size
 
     def admit(self, key: bytes, blob: bytes | None) -> RecordT:
-        """Make a record that storage brought resident. A resident one is newer and stays."""
+        """Cache a loaded record, unless the key is already resident and therefore at least as new."""
         record = self.resident.get(key)
         if record is None:
             self.loads += 1
@@ -156,7 +154,7 @@ class RecordCache(Generic[RecordT]):
         return record
 
     def mark_dirty(self, record: RecordT) -> None:
-        """The record differs from what storage has."""
+        """Include the record in the next checkpoint."""
         if record.state != DIRTY:
             if record.state == BLANK:
                 self.blank -= 1
@@ -166,11 +164,11 @@ class RecordCache(Generic[RecordT]):
                 self.order.add(record.key)
 
     def evict(self) -> None:
-        """While memory is over its bound, or much of it is blank: move the clock's hand, a turn's worth."""
+        """Do a bounded amount of eviction while the cache is over its limit or has too many negative entries."""
         clock = self._clock
-        # One turn can bring thousands of records, and a hand with a pace of its own would never catch up.
+        # One iteration can add thousands of records, so the pace grows with the excess.
         too_many = max(0, self.bytes - self.cache_bytes) // (self.mean_bytes or 1)
-        # Within bounds, records that say something are spared while there are others.
+        # Near the limit, evict negative entries first to keep the cache complete.
         spares = self.complete and self.bytes * 8 < self.cache_bytes * 9
         for _ in range(min(_HAND_RECORDS + too_many // 2, _HAND_RECORDS_MAX, len(clock))):
             if self.bytes <= self.cache_bytes:
@@ -200,30 +198,27 @@ class RecordCache(Generic[RecordT]):
 
     @property
     def wants_checkpoint(self) -> bool:
-        """Memory is over its bound, and changed records take a good part of it."""
+        """Whether the cache is over its limit and more than a quarter of its records are dirty."""
         return self.bytes > self.cache_bytes and len(self.dirty) * 4 > len(self.resident)
 
     @property
     def is_under_memory_pressure(self) -> bool:
-        """They keep it well over its bound: checkpoints fall behind."""
-        return self.exceeds(_CROWDED_BYTES)
+        """Whether dirty records keep the cache well over its limit."""
+        return self.exceeds(_PRESSURE_BYTES)
 
     def exceeds(self, margin_bytes: int) -> bool:
-        """They keep it over its bound by more than an eighth and so much."""
+        """Whether dirty records keep the cache over its limit by more than an eighth plus `margin_bytes`."""
         return self.bytes > self.cache_bytes * 9 // 8 + margin_bytes and self.unsaved_count * 4 > len(self.resident)
 
     def begin_checkpoint(self) -> int:
-        """Fix the records that this checkpoint writes. Changes from now on belong to the next one, too."""
+        """Select the dirty records and return their number. Later changes also go into the next checkpoint."""
         if not self.writing:
             self.stored.renew_if_stale()
         self._unordered, self._runs, self._folding = list(self.dirty), [], iter(())
         return len(self._unordered)
 
     def order_checkpoint(self) -> bool:
-        """Bring some of those records into the order of their keys, so that neighbours share pages.
-
-        False when there is no more to order. `checkpoint_slice` does what is left.
-        """
+        """Sort part of the checkpoint's keys, so that adjacent writes share pages. Return False when all are sorted."""
         if not self._unordered:
             return False
         run = self._unordered[-ORDER_KEYS:]
@@ -237,10 +232,10 @@ class RecordCache(Generic[RecordT]):
         return False
 
     def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
-        """The next records, at most `limit`, and fewer of large ones; None for one that storage need not have any more.
+        """Return the checkpoint's next records. None means delete the record.
 
-        A record is written as it is now, though part of that may not be journaled durably yet. A disk that is ahead
-        of what was acknowledged is that of a node whose answer got lost, and no more.
+        A record is written in its current state, which may be ahead of the durable journal. That is safe: to other
+        nodes it looks like a lost reply.
         """
         while self.order_checkpoint():
             pass
@@ -259,7 +254,7 @@ class RecordCache(Generic[RecordT]):
         return blobs
 
     def folded(self, keys: Sequence[bytes]) -> None:
-        """A slice is on disk: what has not changed since is clean."""
+        """Mark the records of a durable slice clean, unless they have changed since."""
         self.writing.difference_update(keys)
         if self.order is not None:
             self.order.save(keys)
@@ -269,8 +264,10 @@ class RecordCache(Generic[RecordT]):
                 self._clean(record)
 
     def discard(self, record: RecordT) -> bool:
-        """Spare storage a record that has become void before it was ever written: it is as if a checkpoint had removed
-        it, so the same has to be allowed. False if it is no such record."""
+        """Drop an empty record that was never written, and return whether it was one.
+
+        This has the effect of a checkpoint deleting the record, so call it only when that would be safe.
+        """
         if record.state != DIRTY or not record.is_void or not self.stored.lacks(record.key):
             return False
         del self.dirty[record.key]

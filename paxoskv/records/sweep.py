@@ -1,8 +1,7 @@
-"""The sweep: what has expired or was deleted, and no agenda has, is found in the order of the keys.
+"""A background scan for expired keys and tombstones that no timer wheel tracks.
 
-It goes through this node's own keys, those in memory and those in storage alike, by the pages that scans are made of.
-So storage needs no index of expiries, which every write would have to keep. A pass over keys of which none expires is
-followed by a long pause, so that who does not use expiry pays next to nothing.
+It pages through this node's keys, so storage needs no expiry index that every write would have to maintain. A pass that
+finds nothing is followed by a long pause.
 """
 
 from collections.abc import Callable
@@ -10,26 +9,26 @@ from typing import Final, NamedTuple
 
 from paxoskv.core.scan import LocalPages
 
-# They hold a node up for some milliseconds.
+# A page of this size blocks the node for a few milliseconds.
 _PAGE_KEYS: Final = 512
-# Between two pages; hardly any after one in which so many were found.
+# Pause between pages, and the shorter pause after a page with at least _BUSY_KEYS findings.
 _PAGE_S: Final = 0.125
 _BUSY_S: Final = 0.01
 _BUSY_KEYS: Final = 32
-# Between two passes, when there will be more to find, and when not.
+# Pause between passes, with and without findings.
 _PASS_S: Final = 1.0
 _IDLE_S: Final = 60.0
-# A page that never comes, since the disk hangs, is waited for this long.
-_PATIENCE_S: Final = 10.0
+# Timeout for a page when the disk hangs.
+_TIMEOUT_S: Final = 10.0
 
 
 class Findings(NamedTuple):
-    """Of a page."""
+    """What the sweep found in one page."""
 
     keys: int
-    """How many are now on their way out, and were not before."""
+    """Number of keys newly scheduled for removal."""
     expiring: bool
-    """Some have an expiry."""
+    """Whether any key has an expiry."""
 
 
 class Sweep:
@@ -38,7 +37,7 @@ class Sweep:
     def __init__(
         self, pages: LocalPages, look: Callable[[list[bytes], dict[bytes, bytes]], Findings], pace: float = 1.0
     ) -> None:
-        """`look` takes a page's keys, and what storage has of some. All pauses are `pace` times as long."""
+        """`look` inspects a page's keys and their stored records. `pace` scales all pauses."""
         self.counters = {"sweeps": 0}
         self._pages = pages
         self._look = look
@@ -46,14 +45,13 @@ class Sweep:
         self._start = b""
         self._wake = 0.0
         self._number = 0
-        """Of the last page that was asked for."""
+        """Number of the last page requested."""
         self._is_of_use = False
-        """This pass has found something, or what the next one may."""
+        """Whether this pass has found keys to remove or keys that will expire."""
         self._now = 0.0
 
     def tick(self, now: float, with_memory: bool, is_behind: bool) -> None:
-        """Take the next page, if it is time, unless who sees to the findings `is_behind`; with keys that were never
-        saved only if some of those may expire."""
+        """Request the next page if it is due and the consumer is not behind. `with_memory` includes unsaved keys."""
         self._now = now
         if now < self._wake:
             return
@@ -61,7 +59,7 @@ class Sweep:
             self._wake = now + _BUSY_S
             return
         number = self._number = self._number + 1
-        self._wake = now + _PATIENCE_S
+        self._wake = now + _TIMEOUT_S
 
         def found(keys: list[bytes], blobs: dict[bytes, bytes], following: bytes | None) -> None:
             if self._number == number:
@@ -83,5 +81,5 @@ class Sweep:
         self._wake = self._now + pause * self._pace
 
     def deadline(self) -> float:
-        """When the next tick is of use."""
+        """Return when the next tick is due."""
         return self._wake

@@ -1,10 +1,10 @@
-"""Keys that are to be looked at again, each at its time."""
+"""A memory-bounded timer wheel of keys."""
 
 from heapq import heappop, heappush
 from math import ceil
 from typing import Final
 
-# What a key costs here beyond its own bytes: two slots of dictionaries, and its header once its record has left memory.
+# Overhead per key: two dictionary slots, and the object header once its record is evicted.
 ENTRY_BYTES: Final = 128
 _SHRINK_AT: Final = frozenset((0, 4, 16, 64, 256, 1024, 4096))
 _NEVER: Final = float("inf")
@@ -18,14 +18,14 @@ class TimerWheel:
         self._bytes_left = bytes_max
         self._slots: dict[int, dict[bytes, None]] = {}
         self._order: list[int] = []
-        """A heap of their numbers."""
+        """Heap of slot numbers."""
         self._slot_of: dict[bytes, dict[bytes, None]] = {}
 
     def __contains__(self, key: bytes) -> bool:
         return key in self._slot_of
 
     def add(self, key: bytes, moment: float, in_any_case: bool = False) -> None:
-        """Have the key due then, and at no other time; a new one only if there is room, or `in_any_case`."""
+        """Schedule or reschedule a key. When the wheel is full, a new key is dropped unless `in_any_case`."""
         number = ceil(moment / self._slot_s)
         slot, before = self._slots.get(number), self._slot_of.get(key)
         if before is not None:
@@ -45,7 +45,7 @@ class TimerWheel:
         self._slot_of[key] = slot
 
     def take(self, now: float, count: int) -> list[bytes]:
-        """Remove keys that are due, at most so many, the earliest slots first."""
+        """Remove and return up to `count` due keys, earliest first."""
         keys: list[bytes] = []
         while len(keys) < count and self.deadline() <= now:
             slot = self._slots[self._order[0]]
@@ -59,12 +59,12 @@ class TimerWheel:
         return keys
 
     def deadline(self) -> float:
-        """Nothing is due before."""
+        """Return the earliest time at which a key may be due."""
         return self._order[0] * self._slot_s if self._order else _NEVER
 
 
 def _shrink(slot: dict[bytes, None]) -> None:
-    """A dictionary keeps the size that it had, and keys that are put off again and again pass through every slot."""
+    """Release a slot's unused capacity. Keys that are rescheduled repeatedly would otherwise inflate every slot."""
     keys = dict.fromkeys(list(slot))
     slot.clear()
     slot.update(keys)
