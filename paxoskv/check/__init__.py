@@ -13,6 +13,7 @@ from paxoskv.check.counterexample import Counterexample
 from paxoskv.check.formats import Unreadable, read, write, write_jsonl
 from paxoskv.check.history import Fault, History, Operation
 from paxoskv.check.model import Model, ModelError, ModelHistory, ModelOperation
+from paxoskv.check.model_recorder import ModelCall, ModelRecorder
 from paxoskv.check.recorder import Call, Recorder
 from paxoskv.check.report import write_html
 from paxoskv.check.verdict import KeyVerdict, Result, Verdict, Way
@@ -25,9 +26,11 @@ __all__ = [
     "History",
     "KeyVerdict",
     "Model",
+    "ModelCall",
     "ModelError",
     "ModelHistory",
     "ModelOperation",
+    "ModelRecorder",
     "NotLinearizable",
     "Operation",
     "Recorder",

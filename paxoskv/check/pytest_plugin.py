@@ -1,4 +1,4 @@
-"""The pytest plugin: a fixture that records a history, and one that asserts that it is linearizable."""
+"""The pytest plugin: fixtures that record a history, and one that asserts that it is linearizable."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -6,14 +6,17 @@ from typing import TYPE_CHECKING, Protocol
 import pytest
 
 if TYPE_CHECKING:
-    from paxoskv.check.history import History
+    from paxoskv.check.assertion import Checkable
+    from paxoskv.check.model_recorder import ModelRecorder
     from paxoskv.check.recorder import Recorder
 
 
 class AssertLinearizable(Protocol):
     """What the fixture gives."""
 
-    def __call__(self, history: "History | Recorder", *, budget: int = ...) -> None: ...
+    def __call__(
+        self, history: "Checkable", *, budget: int = ..., timeout: float | None = ..., jobs: int = ...
+    ) -> None: ...
 
 
 @pytest.fixture(name="history")
@@ -24,16 +27,24 @@ def history_fixture() -> "Recorder":
     return Recorder()
 
 
+@pytest.fixture(name="model_history")
+def model_history_fixture() -> "type[ModelRecorder]":
+    """Creates recorders for user-defined models: `history = model_history(MyModel())`."""
+    from paxoskv.check.model_recorder import ModelRecorder
+
+    return ModelRecorder
+
+
 @pytest.fixture(name="assert_linearizable")
 def assert_linearizable_fixture(tmp_path: Path) -> AssertLinearizable:
     """`assert_linearizable(history)` fails with a sentence, and with the path of a report in the test's `tmp_path`."""
     from paxoskv.check import BUDGET, NotLinearizable, assert_linearizable
 
-    def check(history: "History | Recorder", *, budget: int = BUDGET) -> None:
+    def check(history: "Checkable", *, budget: int = BUDGET, timeout: float | None = None, jobs: int = 1) -> None:
         __tracebackhide__ = True
         sentences = ""
         try:
-            assert_linearizable(history, tmp_path, budget)
+            assert_linearizable(history, tmp_path, budget, timeout=timeout, jobs=jobs)
         except NotLinearizable as error:
             sentences = str(error)
         # Not above, or the sentences would be printed twice, the second time as what happened during the first.

@@ -4,8 +4,9 @@ import contextlib
 import threading
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from types import TracebackType
-from typing import Final
+from typing import Final, Generic, Self, TypeVar
 
 from paxoskv.check.history import (
     KIND_NUMBERS,
@@ -19,6 +20,7 @@ from paxoskv.check.history import (
     Operation,
     Value,
 )
+from paxoskv.check.model import ModelOperation
 
 Data = bytes | bytearray | memoryview | str
 
@@ -30,23 +32,64 @@ class _Unset:
 _UNSET: Final = _Unset()
 
 
-class Call:
-    """One call that is under way: `with`, or `async with`, from just before it is sent until it is answered.
+Recorded = TypeVar("Recorded", bound=Operation | ModelOperation)
 
-    Say what came of it with one of the methods. Left without a word, or by an exception, it may or may not have
-    happened; reads that end so prove nothing and do no harm.
-    """
 
-    def __init__(self, recorder: "Recorder", operation: Operation) -> None:
+class BaseRecorder(Generic[Recorded]):
+    """A thread-safe log of calls and faults. Times are measured from its creation."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._origin = clock()
+        self._lock = threading.Lock()
+        self._operations: list[Recorded] = []
+        """In order of their numbers. A call in progress is stored as unanswered."""
+        self._open: set[int] = set()
+        self._faults: list[Fault] = []
+
+    def now(self) -> float:
+        """Seconds since this recorder was created."""
+        return self._clock() - self._origin
+
+    @contextlib.contextmanager
+    def fault(self, kind: str, node: int | str | None = None, text: str = "") -> Iterator[None]:
+        """Mark an injected fault for the duration of the block. It appears in reports and does not affect verdicts."""
+        if node is not None:
+            check_name(node, "node")
+        to_bytes(kind, "the kind of a fault")
+        to_bytes(text, "the text of a fault")
+        start = self.now()
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._faults.append(Fault(kind, start, self.now(), node, text))
+
+    def _begin(self, create: Callable[[int, float], Recorded]) -> Recorded:
+        """Log the operation that `create` builds from its number and start time."""
+        with self._lock:
+            operation = create(len(self._operations) + 1, self.now())
+            self._operations.append(operation)
+            self._open.add(operation.number)
+        return operation
+
+    def _end(self, operation: Recorded) -> None:
+        with self._lock:
+            if operation.number not in self._open:
+                raise RuntimeError("a call was left twice")
+            self._open.remove(operation.number)
+            self._operations[operation.number - 1] = operation
+
+
+class BaseCall(Generic[Recorded]):
+    """The `with` or `async with` block around one call. Leaving it logs the outcome."""
+
+    def __init__(self, recorder: BaseRecorder[Recorded], operation: Recorded) -> None:
         self._recorder = recorder
         self._operation = operation
-        self._outcome = "unknown"
-        self._result: Answer = None
-        self._version: int | None = None
-        self._finish: float | None = None
         self._inside = False
 
-    def __enter__(self) -> "Call":
+    def __enter__(self) -> Self:
         self._inside = True
         return self
 
@@ -54,15 +97,28 @@ class Call:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self._inside = False
-        self._recorder._done(self._operation, self._outcome, self._finish, self._result, self._version)
+        self._recorder._end(self._operation)
 
-    async def __aenter__(self) -> "Call":
+    async def __aenter__(self) -> Self:
         return self.__enter__()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.__exit__(kind, error, traceback)
+
+    def _finish_time(self) -> float:
+        if not self._inside:
+            # The outcome would be lost, and an unanswered call hides violations.
+            raise RuntimeError("a call's outcome must be recorded inside of its block: with history.call(...) as call")
+        return self._recorder.now()
+
+
+class Call(BaseCall[Operation]):
+    """A key-value call in progress. Record its outcome with one of the methods.
+
+    If the block ends without an outcome, for example by an exception, the call may or may not have taken effect.
+    """
 
     def returned(self, result: Data | int | bool | None = None, *, version: int | None = None) -> None:
         """It was answered. `result`, by kind: get, the value, None if there was none; swap, the value before; delete,
@@ -79,7 +135,7 @@ class Call:
             raise TypeError(f"{kind} returns a number, not {result!r}")
         elif isinstance(result, int) and kind not in ("put", "cas"):
             answer = result
-        self._say("ok", answer, version)
+        self._complete("ok", answer, version)
 
     def refused(self, found: Data | None, *, version: int | None = None, because: str = "condition-failed") -> None:
         """The store looked and left the key as it was, telling what it `found`. `because`: "condition-failed",
@@ -97,40 +153,23 @@ class Call:
             )
         if because == "condition-failed" and kind != "cas" and self._operation.condition is None:
             raise ValueError(f"{kind} was called without if_version, so it has no condition that could fail")
-        self._say(because, _value(found, "what was found"), version)
+        self._complete(because, _value(found, "what was found"), version)
 
     def failed(self) -> None:
         """It certainly did not happen and never will, and nothing was learnt."""
-        self._say("failed", None, None)
+        self._complete("failed", None, None)
 
-    def _say(self, outcome: str, result: Answer, version: int | None) -> None:
-        finish = self._recorder.now()
-        if not self._inside:
-            # Nobody would hear it, and a call that was never answered proves nothing.
-            raise RuntimeError("what came of a call must be said inside of its block: with history.call(...) as call")
-        self._version = _version(version, "version")
-        self._finish, self._outcome, self._result = finish, outcome, result
+    def _complete(self, outcome: str, result: Answer, version: int | None) -> None:
+        finish, version = self._finish_time(), _version(version, "version")
+        self._operation = replace(self._operation, finish=finish, outcome=outcome, result=result, version=version)
 
 
-class Recorder:
-    """A history in the making. Safe for threads and for tasks; times are seconds since it was made.
-
-    Recording a call costs a few microseconds. One process only: the clock is this one's.
-    """
+class Recorder(BaseRecorder[Operation]):
+    """Records a key-value history. Safe for the threads and tasks of one process; a call costs a few microseconds."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
-        self._origin = clock()
-        self._lock = threading.Lock()
-        self._operations: list[Operation] = []
-        self._faults: list[Fault] = []
+        super().__init__(clock)
         self._initial: dict[bytes, tuple[Value, int | None]] = {}
-        self._open: dict[int, Operation] = {}
-        self._opened = 0
-
-    def now(self) -> float:
-        """Seconds since this recorder was made."""
-        return self._clock() - self._origin
 
     def call(
         self,
@@ -156,7 +195,7 @@ class Recorder:
         if kind in ("put", "cas", "swap", "append"):
             if value is None:
                 raise ValueError(f"{kind} needs a value")
-            argument = _bytes(value, "value")
+            argument = to_bytes(value, "value")
         elif kind == "incr":
             argument = 1 if by is None else by
             if isinstance(argument, bool) or not isinstance(argument, int):
@@ -173,64 +212,24 @@ class Recorder:
             condition = _version(if_version, "if_version")
         else:
             condition = _value(expected, "expected")
-        place = _bytes(key, "key")
-        _check_name(client, "client")
-        with self._lock:
-            self._opened += 1
-            number = self._opened
-            operation = Operation(number, client, kind, place, self.now(), None, "unknown", argument, condition)
-            self._open[number] = operation
+        place = to_bytes(key, "key")
+        check_name(client, "client")
+        operation = self._begin(
+            lambda number, now: Operation(number, client, kind, place, now, None, "unknown", argument, condition)
+        )
         return Call(self, operation)
-
-    def _done(
-        self, operation: Operation, outcome: str, finish: float | None, result: Answer, version: int | None
-    ) -> None:
-        with self._lock:
-            if self._open.pop(operation.number, None) is None:
-                raise RuntimeError("a call was left twice")
-            self._operations.append(
-                Operation(
-                    operation.number,
-                    operation.client,
-                    operation.kind,
-                    operation.key,
-                    operation.start,
-                    finish,
-                    outcome,
-                    operation.argument,
-                    operation.condition,
-                    result,
-                    version,
-                )
-            )
-
-    @contextlib.contextmanager
-    def fault(self, kind: str, node: int | str | None = None, text: str = "") -> Iterator[None]:
-        """Something is broken on purpose meanwhile; only reports show it."""
-        if node is not None:
-            _check_name(node, "node")
-        _bytes(kind, "the kind of a fault")
-        _bytes(text, "the text of a fault")
-        start = self.now()
-        try:
-            yield
-        finally:
-            with self._lock:
-                self._faults.append(Fault(kind, start, self.now(), node, text))
 
     def initially(self, key: Data, value: Data | None, version: int | None = None) -> None:
         """What a key held before the first call, if not nothing."""
         held = _value(value, "value")
         if held is not None and version == 0:
             raise ValueError("version must not be 0 where the key is there; leave it out if the store tells none")
-        self._initial[_bytes(key, "key")] = held, _version(version, "version")
+        self._initial[to_bytes(key, "key")] = held, _version(version, "version")
 
     def history(self) -> History:
         """What was recorded so far. A call that is still under way counts as one that was never answered."""
         with self._lock:
-            recorded = [*self._operations, *self._open.values()]
-            recorded.sort(key=lambda operation: operation.number)
-            history = History(recorded, self._faults)
+            history = History(self._operations, self._faults)
             history.initial.update(self._initial)
         return history
 
@@ -238,7 +237,7 @@ class Recorder:
 # Refused where they are said, or they would be noticed only when the history is checked or written, if at all.
 
 
-def _bytes(data: object, what: str) -> bytes:
+def to_bytes(data: object, what: str) -> bytes:
     """Data as they are now: a bytearray may change later."""
     if isinstance(data, str):
         try:
@@ -252,7 +251,7 @@ def _bytes(data: object, what: str) -> bytes:
 
 def _value(data: object, what: str) -> Value:
     if isinstance(data, str | bytes | bytearray | memoryview):
-        return _bytes(data, what)
+        return to_bytes(data, what)
     if data is not None:
         raise TypeError(f"{what} must be bytes, text or None, not {data!r}")
     return None
@@ -266,8 +265,9 @@ def _version(version: object, what: str) -> int | None:
     return version
 
 
-def _check_name(name: object, what: str) -> None:
+def check_name(name: object, what: str) -> None:
+    """Raise unless `name` is an integer or valid text."""
     if isinstance(name, str):
-        _bytes(name, what)
+        to_bytes(name, what)
     elif isinstance(name, bool) or not isinstance(name, int):
         raise TypeError(f"{what} must be a number or a text, not {name!r}")

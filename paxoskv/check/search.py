@@ -11,6 +11,7 @@ the first thing not yet placed was answered. Beyond that:
 - A node is given up if one with the same state and the same answered operations placed, and with no other unknown
   operations used up, was visited before: what may never have happened is an asset.
 - A value or version is not left behind while somebody still has to see it and nobody can bring it back.
+- Reads of unwritten values are found before the search, and appends must lead to what is read later (`reachability`).
 
 Sources: Wing and Gong, Testing and Verifying Concurrent Objects (1993); Lowe, Testing for Linearizability (2017).
 """
@@ -18,12 +19,14 @@ Sources: Wing and Gong, Testing and Verifying Concurrent Objects (1993); Lowe, T
 import bisect
 import copy
 import math
-from collections.abc import Iterator
-from typing import Final, NamedTuple
+from collections.abc import Hashable, Iterator
+from typing import Final, NamedTuple, cast
 
 from paxoskv.check.alike import Alike
+from paxoskv.check.growing import kinds_of
 from paxoskv.check.history import APPEND, CAS, CONDITION_FAILED, DELETE, INCR, PUT, SWAP, Argument, Columns, Value
 from paxoskv.check.normal import Finding, NormalForm, Tick
+from paxoskv.check.reachability import Prefixes, Writes, can_grow_into
 from paxoskv.check.semantics import REFUSED, can_make, effect, text_of
 from paxoskv.check.sentences import Speaker, quote
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, Verdict, Way
@@ -147,7 +150,7 @@ class _Node(NamedTuple):
     trail: "tuple[object, int] | None"
 
 
-_Place = tuple[tuple[int, ...], int, State]
+_Place = tuple[tuple[int, ...], int, Hashable]
 """A node, but for what was used up to get there."""
 
 
@@ -186,9 +189,10 @@ def _order_of(node: _Node) -> list[int]:
     return order
 
 
-def _remember(visited: dict[_Place, list[int]], node: _Node) -> bool:
+def _remember(visited: dict[_Place, list[int]], node: _Node, prefixes: Prefixes | None) -> bool:
     """Remember a node, unless one that is as good was visited before. Whether it was worth it."""
-    place = node.pending, node.following, node.state
+    state = node.state if prefixes is None else (prefixes.identity(node.state.value), *node.state[1:])
+    place = node.pending, node.following, state
     before = visited.get(place)
     if before is None:
         visited[place] = [node.used]
@@ -270,6 +274,12 @@ class Search:
         """Of unknown mutations that leave their argument; the others are in"""
         self._computing_classes: list[_Class] = []
         self._sort_unknowns()
+        self._observed = {at: cast(Value, need) for at, need in enumerate(self._needs) if need is not _ANYTHING}
+        self._prefixes: Prefixes | None = None
+        if kinds_of(form) & {APPEND, INCR} == {APPEND}:
+            self._prefixes = Prefixes(form, self._rows, self._observed, self._by_argument, self._bits_by_argument)
+        self._unreachable: dict[int, None] = {}
+        """Observers whose value ruled out a move where the search got furthest."""
         self._bytes = 0
         """What the states visited so far take, about."""
         self._furthest = -math.inf
@@ -371,6 +381,8 @@ class Search:
 
     def run(self) -> Finding:
         """The verdict."""
+        if unwritten := self._find_unwritten():
+            return unwritten
         visited: dict[_Place, list[int]] = {}
         states = 0
         # What was visited, with the moves still to be tried there. The nodes to which these lead would take much more
@@ -381,7 +393,7 @@ class Search:
             node = self._look_around(node)
             if not node.pending:
                 return Finding(Verdict.OK, Way.SEARCH, _order_of(node), states=states)
-            if _remember(visited, node):
+            if _remember(visited, node, self._prefixes):
                 states += 1
                 if not states & 0x3FF:
                     self._tick(0x400)
@@ -401,6 +413,16 @@ class Search:
                 return self._explain(states)
             before, moves = untried[-1]
             node = self._move(before, moves.pop())
+
+    def _find_unwritten(self) -> Finding | None:
+        """The first operation that observed a value before any call could have written it."""
+        writes = Writes(self._form)
+        for at, value in self._observed.items():
+            if writes.earliest(value) > self._finishes[at]:
+                missing = "deleted the key" if value is None else f"written {quote(value)}"
+                sentence = f"{self._say.saw(self._rows[at])}, but no operation could have {missing} by then."
+                return Finding(Verdict.ILLEGAL, Way.SEARCH, None, sentence, (self._rows[at],))
+        return None
 
     def _look_around(self, node: _Node) -> _Node:
         """Let in what has begun, and place whatever only looks and likes what it sees."""
@@ -469,6 +491,7 @@ class Search:
             self._furthest = limit
             self._urgent = urgent
             self._stuck = {}
+            self._unreachable = {}
             self._victim = None
         if limit == self._furthest and len(self._stuck) < _SHOWN_MAX:
             self._stuck[state.value] = None
@@ -481,6 +504,7 @@ class Search:
                 best[call] = at
         moves: list[tuple[tuple[int, float], _Move]] = []
         needy = [at for at in pending if self._needs[at] == state.value]
+        wanted = list(self._prefixes.constraints(pending, node.following, used)) if self._prefixes else []
         blind = set()
         for at in best.values():
             kind, argument, condition, result, version = calls[at]
@@ -491,6 +515,8 @@ class Search:
                 if at == self._urgent:
                     self._victim = self._loser
                     self._grew = after.value == state.value or self._needs[self._loser] != state.value
+                continue
+            if wanted and not self._stays_prefix(wanted, after, at, limit):
                 continue
             if result is None and version is None and not sees[at]:
                 blind.add((kind, self._alike.of_argument(kind, argument), condition))
@@ -511,10 +537,21 @@ class Search:
             spent = used | 1 << (offset + count)
             if not self._may_leave(node, needy, after, spent, -1):
                 continue
+            if wanted and not self._stays_prefix(wanted, after, -1, limit):
+                continue
             rank = 2 if after.value == lacking else 3
             moves.append(((rank, columns.starts[row]), group))
         moves.sort(key=lambda move: move[0], reverse=True)
         return [move[1] for move in moves]
+
+    def _stays_prefix(self, wanted: list[tuple[int, Value]], after: State, mover: int, limit: float) -> bool:
+        """Whether appends can still lead from `after` to the value that each observer in `wanted` saw."""
+        for at, value in wanted:
+            if at != mover and not can_grow_into(after.value, value):
+                if limit == self._furthest:
+                    self._unreachable[at] = None
+                return False
+        return True
 
     def _may_leave(self, node: _Node, needy: list[int], after: State, used: int, mover: int) -> bool:
         """Whether nobody who is still to come needs what would be gone for good. `needy`: whoever is open and needs the
@@ -549,6 +586,10 @@ class Search:
         say, rows = self._say, self._rows
         assert self._urgent is not None
         stuck = rows[self._urgent]
+        if self._unreachable and self._victim is None:
+            observers = [rows[at] for at in self._unreachable][: WITNESS_OPERATIONS_MAX - 1]
+            text = f"{say.saw(observers[0])}, but no order of the writes and appends explains both that and the rest."
+            return Finding(Verdict.ILLEGAL, Way.SEARCH, None, text, tuple(dict.fromkeys([*observers, stuck])), states)
         held = " or ".join(
             "a value that nobody found" if self._alike.stands_for_others(value) else quote(value)
             for value in list(self._stuck)[: _SHOWN_MAX - 1]

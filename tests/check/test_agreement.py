@@ -17,7 +17,7 @@ import pytest
 
 from check import model
 from check.generator import KEY, SETS, Shape, invented_history, random_history, random_shape
-from paxoskv.check import checker
+from paxoskv.check import key_value
 from paxoskv.check.checker import check
 from paxoskv.check.formats import read, write
 from paxoskv.check.gaps import moves
@@ -486,7 +486,7 @@ def test_without_memory_the_verdict_is_unknown(monkeypatch: pytest.MonkeyPatch) 
     def fail(*_: object) -> NoReturn:
         raise MemoryError
 
-    monkeypatch.setattr(checker, "_decide", fail)
+    monkeypatch.setattr(key_value, "_decide", fail)
     assert check(History([Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a")])).verdict is Verdict.UNKNOWN
 
 

@@ -107,6 +107,27 @@ MUTANTS = (
         "columns.results[row] is not False and ",
         "",
     ),
+    Mutant(
+        "unanswered writes do not count as writes",
+        "reachability",
+        "paxoskv.check.reachability:Writes.__init__",
+        "[*form.mutations, *form.unknowns]",
+        "form.mutations",
+    ),
+    Mutant(
+        "an unanswered write cannot reset an appended value",
+        "reachability",
+        "paxoskv.check.reachability:Prefixes._can_write",
+        "if self._unanswered_writers.get(value, 0) & ~used:",
+        "if False:",
+    ),
+    Mutant(
+        "a later write cannot reset an appended value",
+        "reachability",
+        "paxoskv.check.reachability:Prefixes._can_write",
+        "return at < len(writers) and",
+        "return False and",
+    ),
 )
 SEEDS = 20_000
 # Where the search begins, so that it is short; the others are tried after that.
