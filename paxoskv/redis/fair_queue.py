@@ -1,10 +1,10 @@
-"""Pipelines take turns: in one round of the event loop a node begins some hundreds of their commands, not all.
+"""Fair scheduling of pipelined commands across the connections of one node.
 
-Whatever is begun together is one turn of the engine, and everybody waits for its end. Thousands at once also meet each
-other on their keys, and have left the processor's caches before they are sent.
+Commands that start together form one engine iteration, and every client waits for it to end. Very large batches also
+contend for keys and overflow the CPU caches. Each event-loop iteration therefore has a budget of commands.
 
-They also share what may be under way. More than a cluster does in an operation's time would end in doubt, and here it
-only waits. Each has a share of its own, so that nobody waits for another's slow keys.
+Commands in flight are limited too: in an overloaded cluster they would time out with an unknown outcome, whereas here
+they only wait. Each connection has its own share, so one client's slow keys do not block another.
 """
 
 import asyncio
@@ -12,44 +12,44 @@ from collections import OrderedDict
 from typing import Final, Protocol
 
 COMMANDS_PER_ITERATION: Final = 512
-"""Past so many no further pipeline begins any."""
+"""Once this many commands have started in an event-loop iteration, further connections wait."""
 CALLS_SHARED: Final = 4096
-"""Commands under way, of all pipelines that have more;"""
+"""Limit on commands in flight, divided among the backlogged connections."""
 CALLS_MIN: Final = 16
-"""but so many of each at least."""
+"""Minimum share of one connection."""
 
 
 class Connection(Protocol):
-    """A connection with several commands to begin."""
+    """A connection with queued commands."""
 
     def run_slot(self) -> None:
-        """Begin some."""
+        """Start a batch of commands: the connection has reached the front of the queue."""
 
 
 class FairQueue:
-    """Those of one node that wait, in the order in which they came."""
+    """Connections waiting to start commands, in arrival order."""
 
     def __init__(self) -> None:
         self._waiting: OrderedDict[Connection, None] = OrderedDict()
         self._budget = COMMANDS_PER_ITERATION
         self._scheduled = False
         self.backlogged: set[Connection] = set()
-        """Those that have commands which are not begun, for whatever reason."""
+        """Connections that have queued commands, for any reason."""
 
     @property
     def share(self) -> int:
-        """How many commands each may have under way."""
+        """How many commands each connection may have in flight."""
         return max(CALLS_MIN, CALLS_SHARED // (len(self.backlogged) or 1))
 
     def try_admit(self, connection: Connection) -> bool:
-        """Whether it may begin commands now. If not, it is given its turn later."""
+        """Return True if the connection may start commands now. Otherwise queue it for a later `run_slot`."""
         if self._budget > 0 and not self._waiting:
             return True
         self._waiting[connection] = None
         return False
 
     def charge(self, commands: int) -> None:
-        """So many were begun."""
+        """Deduct started commands from this iteration's budget."""
         self._budget -= commands
         self._serve_soon()
 
@@ -62,7 +62,7 @@ class FairQueue:
         self._scheduled = False
         self._budget = COMMANDS_PER_ITERATION
         if self._waiting:
-            # First, so that what one of them raises does not leave the others waiting.
+            # Scheduled first, so that an exception in one connection does not strand the others.
             self._serve_soon()
         while self._budget > 0 and self._waiting:
             self._waiting.popitem(last=False)[0].run_slot()

@@ -1,4 +1,4 @@
-"""What the door needs of the node that it belongs to."""
+"""The interface between the Redis-compatible API and its node."""
 
 from collections.abc import Sequence
 from typing import Any, Protocol
@@ -10,48 +10,51 @@ from paxoskv.net.partial_requests import PartialRequests
 
 
 class Host(Protocol):
-    """A node, as the door sees it."""
+    """The node that executes the operations of Redis commands."""
 
     @property
     def id(self) -> int:
-        """Its number in the cluster."""
+        """The node's id in the cluster."""
 
     @property
     def key_bytes_max(self) -> int:
-        """The longest key."""
+        """Maximum key size."""
 
     @property
     def value_bytes_max(self) -> int:
-        """The longest value."""
+        """Maximum value size."""
 
     @property
     def clients_max(self) -> int:
-        """How many connections the node takes."""
+        """Maximum number of client connections."""
 
     @property
     def stopping(self) -> bool:
-        """It takes no more operations."""
+        """Whether the node is shutting down and refuses new operations."""
 
     @property
     def unread(self) -> set[OutputBacklog]:
-        """Connections that do not read as fast as they are answered."""
+        """Output backlogs of the connections whose clients read too slowly."""
 
     @property
     def unfinished(self) -> PartialRequests:
-        """Requests of which a part has come."""
+        """Memory accounting for partially received requests."""
 
     def now(self) -> float:
-        """Seconds, never decreasing."""
+        """Return monotonic time in seconds."""
 
     def wall_ms(self) -> int:
-        """What its clock shows, in milliseconds since the epoch."""
+        """Return wall-clock time in milliseconds since the epoch."""
 
     def submit(self, operations: Sequence[Operation]) -> None:
-        """Take operations whose `reply` is (connection, what it waits with); `connection.completed` is called with that
-        for each."""
+        """Queue operations whose `reply` is `(connection, waiter)`.
+
+        The host later calls `connection.completed(waiter, result)` for each, and then `connection.flush()` if that
+        returned True. It calls neither before `submit` returns.
+        """
 
     def scan(self, operation: ScanOperation) -> None:
-        """Take a scan, as `submit` takes operations."""
+        """Queue a scan. Its result is delivered as for `submit`."""
 
     def status(self) -> dict[str, Any]:
-        """What `paxoskv status` shows."""
+        """Return the data that `paxoskv status` shows."""

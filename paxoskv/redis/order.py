@@ -1,13 +1,13 @@
-"""When each command of one connection may begin.
+"""Ordering rules for the commands of one connection.
 
-Redis does one after the other. Here that would be a round trip to a majority for each, so they run side by side, but:
+Redis runs commands serially. Here that would cost a quorum round trip each, so they run concurrently under two rules:
 
-- On one key they keep their order, and a client sees its own writes. Unconditional changes go together all the same,
-  since an engine makes them in the order in which it is given them; reads that have waited together are one read.
-- A deletion waits for all earlier commands but deletions, since it may release a lock that guards them; unless
-  its key is given a value unconditionally next, as no lock is.
+- Commands on one key keep their order, so a client reads its own writes. Unconditional writes are still submitted
+  together, because the engine applies them in submission order. Consecutive blocked reads share one operation.
+- A deletion waits for all earlier commands except deletions, because it may release a lock that guards them. It stops
+  waiting if an unconditional write to its key follows, since locks are not acquired that way.
 
-A command of one key that waits is overtaken by those on other keys. Nothing waits for a later command.
+Commands on other keys may overtake a blocked single-key command. No command waits for a later one.
 """
 
 from collections import deque
@@ -17,38 +17,37 @@ from typing import Final
 from paxoskv.core.operations import EXPIRE, EXPIRY_MAX, GET, RENEW, Operation
 from paxoskv.core.results import Result
 from paxoskv.redis.commands.expiry import FIRST_MS
-from paxoskv.redis.commands.table import Call, One, Plan
+from paxoskv.redis.commands.table import Call, Plan, SingleCall
 from paxoskv.redis.host import Host
 
 OPERATION_S_MAX: Final = 3.0
-"""An operation that is not decided by then is answered with an error: redis-py takes five seconds of silence
-for a reason to send it again."""
+"""Operation timeout. It is below five seconds, after which redis-py resends a command."""
 EXCLUSIVE: Final = -1
 _SHARED_BYTES: Final = 1024 * 1024
 IN_FLIGHT: Final = Operation(GET, b"")
-"""What a call has in place of an operation that is begun."""
+"""Placeholder for a call's operation after it has started."""
 
 
 class Order:
-    """Of the `calls` of a `connection`, which is told the results."""
+    """Decides when each of `calls` starts. Results are addressed to `connection`."""
 
     def __init__(self, connection: object, calls: deque[Call], host: Host) -> None:
         self.busy: dict[bytes, int] = {}
-        """Keys that commands have, and how many unconditional changes these are; or EXCLUSIVE."""
-        self.blocked: dict[bytes, deque[One]] = {}
-        """Commands that wait for a busy key, in their order."""
-        self.deletions: dict[bytes, One] = {}
-        """That have their key, and wait for earlier commands."""
+        """For each key in use, the number of unconditional writes in flight, or EXCLUSIVE."""
+        self.blocked: dict[bytes, deque[SingleCall]] = {}
+        """Calls waiting for a busy key, oldest first."""
+        self.deletions: dict[bytes, SingleCall] = {}
+        """Deletions that have acquired their key and wait for earlier commands."""
         self.ready: list[Operation] = []
-        """For the engine."""
+        """Operations to submit to the host."""
         self._connection = connection
         self._calls = calls
         self._host = host
-        self._waiting_since_ms: dict[One, int] = {}
-        """Of those with a time to live, by the wall clock."""
+        self._waiting_since_ms: dict[SingleCall, int] = {}
+        """Wall-clock time at which each call with a relative expiry was blocked."""
 
-    def add(self, call: One, now: float) -> None:
-        """Begin the latest of the calls, or have it wait."""
+    def add(self, call: SingleCall, now: float) -> None:
+        """Start the newest call, or block it on its key."""
         if call.key in self.blocked or not self._try_acquire(call, now):
             self.blocked.setdefault(call.key, deque()).append(call)
             if call.has_ttl:
@@ -67,7 +66,7 @@ class Order:
         self.busy.update(reserved)
         return True
 
-    def _try_acquire(self, call: One, now: float) -> bool:
+    def _try_acquire(self, call: SingleCall, now: float) -> bool:
         operation = call.operation
         count = self.busy.get(call.key, 0)
         is_change = operation.condition is None and operation.kind != GET and not call.deletes
@@ -86,7 +85,7 @@ class Order:
         self._start(call, call, now)
         return True
 
-    def _start(self, call: One, waiting: One | list[One], now: float) -> None:
+    def _start(self, call: SingleCall, waiting: SingleCall | list[SingleCall], now: float) -> None:
         operation = call.operation
         if call.has_ttl and call in self._waiting_since_ms:
             assert operation.expiry is not None
@@ -94,12 +93,12 @@ class Order:
             operation.expiry = min(max(operation.expiry + waited_ms, FIRST_MS), EXPIRY_MAX)
         operation.deadline = now + OPERATION_S_MAX
         operation.reply = (self._connection, waiting)
-        # In a circle, the two would live until the collector comes: a tenth of all work under load.
+        # Breaks a reference cycle. Collecting these cycles would take a tenth of the CPU time under load.
         call.operation = IN_FLIGHT
         self.ready.append(operation)
 
-    def share(self, reads: list[One], result: Result) -> list[One]:
-        """Which of these the result is for. Each makes a copy: where those would be large, the rest wait again."""
+    def share(self, reads: list[SingleCall], result: Result) -> list[SingleCall]:
+        """Return the reads that get this result. Each reply copies the value, so large values serve fewer reads."""
         value = result.value
         count = max(1, _SHARED_BYTES // len(value)) if type(value) is bytes and value else len(reads)
         if count < len(reads) and self._connection is not None:
@@ -107,15 +106,15 @@ class Order:
         return reads[:count]
 
     def release(self, key: bytes) -> None:
-        """A command gives the key back."""
+        """Release one call's hold on a key, and start the calls that this unblocks."""
         count = self.busy.pop(key)
         if count > 1:
             self.busy[key] = count - 1
         elif key in self.blocked:
             self._start_blocked(key, self.blocked[key], self._host.now())
 
-    def _start_blocked(self, key: bytes, waiting: deque[One], now: float) -> None:
-        reads: list[One] = []
+    def _start_blocked(self, key: bytes, waiting: deque[SingleCall], now: float) -> None:
+        reads: list[SingleCall] = []
         while waiting and waiting[0].operation.kind == GET:
             reads.append(waiting.popleft())
         if reads:
@@ -127,21 +126,21 @@ class Order:
             del self.blocked[key]
 
     def _may_delete(self) -> bool:
-        """Whether a deletion that comes now has nothing to wait for."""
+        """Whether every unfinished call is a deletion."""
         return all([call.deletes or call.reply is not None for call in self._calls])
 
     def start_deletions(self) -> None:
-        """Those that have nothing to wait for any more."""
+        """Start the deletions that no longer wait for an earlier command."""
         now = self._host.now()
         for call in self._calls:
             if not call.deletes and call.reply is None:
                 return
-            if type(call) is One and self.deletions.get(call.key) is call:
+            if type(call) is SingleCall and self.deletions.get(call.key) is call:
                 del self.deletions[call.key]
                 self._start(call, call, now)
 
     def close(self) -> None:
-        """What is under way goes on; nothing else is begun for somebody who is gone."""
+        """Drop the calls that have not started, because the client has disconnected."""
         self.blocked.clear()
         self.deletions.clear()
-        self._connection = None  # Which need not wait for the garbage collector.
+        self._connection = None  # Breaks a reference cycle.

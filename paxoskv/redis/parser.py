@@ -1,7 +1,7 @@
-"""Commands out of a stream of bytes, as Redis reads them: arrays of bulk strings, or lines typed by hand.
+"""Incremental parser for Redis commands: arrays of bulk strings, and inline commands.
 
-Source: the RESP specification, and Redis 7's networking.c (`processMultibulkBuffer`, `processInlineBuffer`), whose
-error texts these are. Not hiredis, which reads replies: docs/design.md has what that would give and take.
+Source: the RESP specification. Error messages match Redis 7's networking.c (`processMultibulkBuffer`,
+`processInlineBuffer`). hiredis is not used because it parses replies, not requests.
 """
 
 from typing import Final
@@ -12,19 +12,19 @@ ARRAY_ELEMENTS_MAX: Final = 2**31 - 1
 COMMAND_BYTES_MAX: Final = 64 * 1024 * 1024
 INLINE_BYTES_MAX: Final = 64 * 1024
 _ELEMENTS_AT_ONCE: Final = 1024
-"""Past so many, of one command, others have their turn."""
+"""Maximum elements of one command to parse before yielding to other connections."""
 # One lookup instead of a check, a conversion and a comparison.
 _LINES: Final = {b"*%d" % count: 1 + 2 * count for count in range(1, 64)}
 _HEADERS: Final = [b"$%d" % length for length in range(1024)]
 _LENGTHS: Final = {header: length for length, header in enumerate(_HEADERS)}
-# What the interpreter needs for an element, besides its bytes.
+# The interpreter's memory overhead per element.
 _ELEMENT_BYTES: Final = 48
 DISCARDED: Final = [b""]
-"""This very list stands for a command of which nothing was kept."""
+"""Sentinel for a discarded command, compared by identity."""
 
 
 class RespError(Exception):
-    """The bytes are no commands; says what Redis would say. `commands` are those that came before."""
+    """A protocol error, with Redis' message. `commands` holds the valid commands before it."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message)
@@ -32,45 +32,45 @@ class RespError(Exception):
 
 
 class Parser:
-    """Takes bytes as they come and gives whole commands.
+    """Turns a byte stream into complete commands.
 
-    A bulk string has at most `bulk_bytes_max` bytes, a command at most `command_bytes_max`. No memory is taken for what
-    a header claims: bytes are kept as they arrive, and no element is parsed twice.
+    A bulk string has at most `bulk_bytes_max` bytes, a command at most `command_bytes_max`. Memory is allocated as
+    bytes arrive, never from a length in a header. No element is parsed twice.
     """
 
     def __init__(self, bulk_bytes_max: int, command_bytes_max: int = COMMAND_BYTES_MAX) -> None:
         self._bulk_bytes_max = bulk_bytes_max
         self._command_bytes_max = command_bytes_max
-        self._is_quick = bulk_bytes_max >= len(_LENGTHS)
+        self._has_fast_path = bulk_bytes_max >= len(_LENGTHS)
         self._command: list[bytes] = []
-        """The elements that have arrived of a command,"""
+        """The elements received so far of the current command."""
         self._command_bytes = 0
-        """how much that is,"""
+        """Encoded size of `_command`."""
         self._left = 0
-        """and how many are to come."""
+        """Number of elements that the current command still lacks."""
         self._rest = b""
         self._parts: list[bytes] = []
-        """Bytes that certainly do not end the command yet."""
+        """Received chunks of an incomplete element."""
         self._parts_bytes = 0
         self._missing = 0
-        """How many bytes more are needed at least before it is worth while to look again."""
+        """Minimum number of further bytes before parsing can continue."""
         self._discards = False
         self._skipped = 0
-        """Bytes that are still to come of an element of the command that is discarded."""
-        self._cut = False
-        """The header of an array has not all arrived."""
+        """Bytes still to skip in an element of a discarded command."""
+        self._header_incomplete = False
+        """Whether the input ends inside an array header."""
         self.has_more = False
-        """Of a command of very many elements some were taken; `feed` goes on, with b"" too."""
+        """Parsing paused inside a long command. Call `feed` again, with b"" if there is no new input."""
 
     def kept_bytes(self) -> int:
-        """The memory that it takes for an array of which a part has come."""
+        """Return the memory held for a partially received array."""
         if not self._left:
             return 0
         objects = len(self._command) + len(self._parts)
         return self._command_bytes + len(self._rest) + self._parts_bytes + _ELEMENT_BYTES * objects
 
     def discard(self) -> None:
-        """Keep nothing of that array. When the rest of it has come, `feed` gives DISCARDED in its place."""
+        """Free the partially received array. Once its remainder arrives, `feed` returns DISCARDED in its place."""
         assert self._left
         self._discards = True
         self._command, self._command_bytes = [], 0
@@ -79,22 +79,22 @@ class Parser:
             self._rest, self._parts, self._parts_bytes = b"", [], 0
 
     def feed(self, data: bytes) -> list[list[bytes]]:
-        """The commands that these bytes complete. Empty ones are passed over. Raises RespError."""
+        """Return the commands that these bytes complete, skipping empty ones. Raises RespError."""
         commands: list[list[bytes]] = []
         at = 0
-        is_quick = self._is_quick
-        if is_quick and not self._rest and not self._left:
-            # Nearly always whole commands come, and nothing else.
-            at = _short(data, commands)
+        try_fast_path = self._has_fast_path
+        if try_fast_path and not self._rest and not self._left:
+            # Common case: the input holds only complete commands.
+            at = _parse_short_commands(data, commands)
             if at == len(data):
                 return commands
-            is_quick = False
+            try_fast_path = False
         self.has_more = False
         if self._skipped:
             if self._skipped > len(data):
                 self._skipped -= len(data)
                 return []
-            # An empty element is counted in its place.
+            # An empty element stands in for the skipped one.
             data, self._skipped = b"$0\r\n\r\n" + data[self._skipped :], 0
         if self._missing > len(data):
             self._parts.append(data)
@@ -108,15 +108,15 @@ class Parser:
         elif self._rest:
             data = self._rest + data
         self._missing = 0
-        self._cut = False
+        self._header_incomplete = False
         try:
             while at < len(data):
                 if self._left:
                     at = self._elements(data, at)
                 elif data[at] == 42:
-                    if is_quick:
-                        is_quick = False
-                        at += _short(data[at:] if at else data, commands)
+                    if try_fast_path:
+                        try_fast_path = False
+                        at += _parse_short_commands(data[at:] if at else data, commands)
                         continue
                     at = self._array(data, at)
                 else:
@@ -125,7 +125,7 @@ class Parser:
                         break
                     at = end
                     continue
-                if self._left or self._cut:
+                if self._left or self._header_incomplete:
                     break
                 if self._command:
                     commands.append(DISCARDED if self._discards else self._command)
@@ -140,20 +140,20 @@ class Parser:
         return commands
 
     def _array(self, data: bytes, at: int) -> int:
-        """Begin an array; where its elements go on that have not arrived."""
-        # To the first CR and one byte beyond, whatever that is: so Redis has it.
+        """Parse an array header and the available elements. Return the offset of the first unparsed byte."""
+        # As in Redis, the header ends one byte after the first CR, whatever that byte is.
         line = data.find(b"\r", at)
         if line < 0 or line + 1 == len(data):
             if line < 0 and len(data) - at > INLINE_BYTES_MAX:
                 raise RespError("Protocol error: too big mbulk count string")
-            self._cut = True
+            self._header_incomplete = True
             return at
         count = _integer(data[at + 1 : line], ARRAY_ELEMENTS_MAX, "Protocol error: invalid multibulk length")
         self._left = max(count, 0)
         return self._elements(data, line + 2) if self._left else line + 2
 
     def _elements(self, data: bytes, at: int) -> int:
-        """Take the elements that have arrived; where the first begins that has not."""
+        """Parse the available elements. Return the offset of the first unparsed byte."""
         find = data.find
         command = self._command
         lengths, size = _LENGTHS.get, len(data)
@@ -205,11 +205,10 @@ class Parser:
         return line + 1
 
 
-def _short(data: bytes, commands: list[list[bytes]]) -> int:
-    """Take whole commands of few and short elements without a line break in them, as long as there are only such.
+def _parse_short_commands(data: bytes, commands: list[list[bytes]]) -> int:
+    """Parse leading commands that have few, short elements without line breaks. Return the bytes consumed.
 
-    Answers how many bytes they have; whatever comes next is for those who look closer. Nearly all commands are like
-    this, and cutting all lines at once takes less than half the time of looking for each.
+    Nearly all commands qualify, and one split takes less than half the time of searching for each line.
     """
     lines = data.split(b"\r\n")
     at, last = 0, len(lines) - 1
@@ -233,9 +232,9 @@ def _short(data: bytes, commands: list[list[bytes]]) -> int:
     return len(data) if at == last and not lines[last] else sum(map(len, lines[:at])) + 2 * at
 
 
-def _integer(text: bytes, largest: int, refusal: str) -> int:
-    """A length from a header."""
+def _integer(text: bytes, largest: int, error_text: str) -> int:
+    """Parse a length in a header."""
     digits = text[1:] if text[:1] == b"-" else text
     if not digits.isdigit() or len(digits) > 19 or (digits[:1] == b"0" and text != b"0") or int(text) > largest:
-        raise RespError(refusal)
+        raise RespError(error_text)
     return int(text)

@@ -20,8 +20,8 @@ from paxoskv.core.scan import ScanOperation
 from paxoskv.redis import replies
 from paxoskv.redis.commands import find
 from paxoskv.redis.commands.client import NO_DATABASE
-from paxoskv.redis.commands.strings import answer_ok, answer_value
-from paxoskv.redis.commands.table import Call, Command, One, Plan, Refusal, failure, wrong_number
+from paxoskv.redis.commands.strings import ok_reply, value_reply
+from paxoskv.redis.commands.table import Call, Command, CommandError, Plan, SingleCall, arity_error, failure
 from paxoskv.redis.commands.transactions import ALLOWED_IN_TRANSACTION, REFUSED_IN_TRANSACTION, abort
 from paxoskv.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Order
 from paxoskv.redis.parser import DISCARDED
@@ -45,7 +45,7 @@ _ERROR: Final = ord("-")
 _NO_RESULT: Final = Result(0, None, 0)
 _ABANDONED: Final = "given up half-way: the client closed the connection, or its own half of it"
 
-Waiter = One | list[One] | tuple[Plan, int]
+Waiter = SingleCall | list[SingleCall] | tuple[Plan, int]
 """What waits for a result: one call, reads that share an operation, or a plan and the index of its operation."""
 
 
@@ -147,7 +147,7 @@ class Pipeline:
         if key in order.busy or not 0 < len(key) <= self._validator.key_bytes_max:
             return False
         self._session.last_command = name
-        call = One(IN_FLIGHT, answer_value if kind == GET else answer_ok)
+        call = SingleCall(IN_FLIGHT, value_reply if kind == GET else ok_reply)
         call.key = key
         call.protocol = self._session.protocol
         self._calls.append(call)
@@ -166,22 +166,22 @@ class Pipeline:
             if len(command) > _SLICE_ARGUMENTS and spec.last_key < 0:
                 return self._try_long_command(command, spec)
             return self._try_handler(command, spec, now)
-        except Refusal as refusal:
-            self._refuse(command, str(refusal))
+        except CommandError as error:
+            self._refuse(command, str(error))
             return True
 
     def _admit(self, command: list[bytes]) -> Command:
-        """Return the command's table entry. Raises Refusal if the session may not run it."""
+        """Return the command's table entry. Raises CommandError if the session may not run it."""
         if not command:
             self.ended = True
-            raise Refusal(self._protocol_error)
+            raise CommandError(self._protocol_error)
         if command is DISCARDED:
-            raise Refusal(f"TRYAGAIN {self._host.unfinished.reason}")
+            raise CommandError(f"TRYAGAIN {self._host.unfinished.reason}")
         spec = find(command)
         if self._session.in_transaction and spec.name not in ALLOWED_IN_TRANSACTION:
-            raise Refusal(REFUSED_IN_TRANSACTION)
+            raise CommandError(REFUSED_IN_TRANSACTION)
         if self._session.select_failed and spec.accesses_data:
-            raise Refusal(NO_DATABASE)
+            raise CommandError(NO_DATABASE)
         return spec
 
     def _refuse(self, command: list[bytes], reason: str) -> None:
@@ -214,7 +214,7 @@ class Pipeline:
             self._validator.check_values(arguments[1::2])
         previous_command, session.last_command = session.last_command, spec.name
         outcome = spec.handler(session, arguments)
-        if isinstance(outcome, One):
+        if isinstance(outcome, SingleCall):
             self._start_single(outcome, now)
         elif isinstance(outcome, bytes):
             self.ended = session.closing
@@ -224,7 +224,7 @@ class Pipeline:
             return False
         return True
 
-    def _start_single(self, call: One, now: float) -> None:
+    def _start_single(self, call: SingleCall, now: float) -> None:
         self._validator.check_operation(call.operation)
         expiry = call.operation.expiry
         if expiry is not None and 0 < expiry <= self._host.wall_ms():
@@ -240,7 +240,7 @@ class Pipeline:
         if self._order.busy:
             return False
         if (len(command) - spec.words) % spec.key_step:
-            raise Refusal(wrong_number(spec.name))
+            raise CommandError(arity_error(spec.name))
         start, self._validated_arguments = self._validated_arguments or spec.words, 0
         end = start + _SLICE_ARGUMENTS
         self._validator.check_keys(command[start : end : spec.key_step])
@@ -311,7 +311,7 @@ class Pipeline:
 
     def record_result(self, waiter: Waiter, result: Result) -> None:
         """Record an operation's result. This may complete replies and make other operations ready."""
-        if isinstance(waiter, One):
+        if isinstance(waiter, SingleCall):
             waiter.reply = failure(result) or waiter.finish(result, waiter.protocol)
             self._order.release(waiter.key)
         elif isinstance(waiter, list):

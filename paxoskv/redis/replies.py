@@ -1,6 +1,6 @@
-"""Replies as bytes, in RESP2 and RESP3. Source: the RESP specification.
+"""Encodes replies in RESP2 and RESP3. Source: the RESP specification.
 
-Most replies are the same bytes in both; what differs takes the protocol's number, 2 or 3.
+Where the two encodings differ, the function takes the protocol version, 2 or 3.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,14 +15,14 @@ _NULLS: Final = {2: b"$-1\r\n", 3: b"_\r\n"}
 
 
 def simple(text: str) -> bytes:
-    """A status, one line."""
+    """A simple string."""
     return b"+%b\r\n" % text.encode()
 
 
 def error(text: str) -> bytes:
     """An error whose first word is its code."""
     try:
-        # What the client said is shown to it byte by byte, as it was taken for text.
+        # Quoted arguments were decoded as Latin-1, so this restores their bytes.
         line = text.encode("latin-1")
     except UnicodeEncodeError:
         line = text.encode(errors="replace")
@@ -51,7 +51,7 @@ def array(replies: Sequence[bytes]) -> bytes:
 
 
 def joined(count: int, parts: Sequence[bytes]) -> bytes:
-    """An array of so many replies, of which each part has some."""
+    """An array of `count` replies. Each part may hold several."""
     return b"*%d\r\n%b" % (count, b"".join(parts))
 
 
@@ -61,7 +61,7 @@ def bulks(values: Iterable[bytes]) -> bytes:
 
 
 def each_bulk(values: Iterable[bytes]) -> list[bytes]:
-    """Bulk strings, for an array to come."""
+    """Bulk strings without an array header."""
     return [b"$%d\r\n%b\r\n" % (len(value), value) for value in values]
 
 
@@ -71,12 +71,12 @@ def set_of(replies: Sequence[bytes], protocol: int) -> bytes:
 
 
 def mapping(pairs: Sequence[tuple[bytes, bytes]], protocol: int) -> bytes:
-    """A map of replies to replies; in RESP2 an array of keys and values in turn."""
+    """A map; in RESP2 an array of alternating keys and values."""
     body = b"".join([key + value for key, value in pairs])
     return b"*%d\r\n%b" % (2 * len(pairs), body) if protocol == 2 else b"%%%d\r\n%b" % (len(pairs), body)
 
 
 def verbatim(text: str, protocol: int) -> bytes:
-    """Text for people; a bulk string in RESP2."""
+    """A verbatim string; a bulk string in RESP2."""
     encoded = text.encode()
     return bulk(encoded) if protocol == 2 else b"=%d\r\ntxt:%b\r\n" % (len(encoded) + 4, encoded)

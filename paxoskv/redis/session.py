@@ -1,4 +1,4 @@
-"""What a connection has said about itself, and who is connected."""
+"""Per-connection settings, and the registry of a node's Redis connections."""
 
 import itertools
 from collections.abc import Awaitable, Callable
@@ -12,7 +12,7 @@ ON: Final = "on"
 OFF: Final = "off"
 SKIP_NEXT: Final = "skip next"
 SKIP: Final = "skip"
-# Of CLIENT LIST, what Redis knows of its buffers; clients' libraries look for the fields.
+# Buffer statistics in CLIENT LIST. They are always 0, but client libraries expect the fields.
 _MEMORY: Final = ("qbuf", "qbuf-free", "argv-mem", "multi-mem", "rbs", "rbp", "obl", "oll", "omem", "tot-mem")
 
 
@@ -35,16 +35,16 @@ class Session:
     last_command: str = "NULL"
     last_command_at: float = 0.0
     pending: Callable[[], int] = int
-    """How many of its commands wait for their answers."""
+    """Returns the number of unanswered commands."""
     in_transaction: bool = False
-    """MULTI was answered, and what would end it not yet."""
+    """True between MULTI and EXEC, DISCARD or RESET."""
     select_failed: bool = False
     """The client asked for a database other than 0. Data commands are refused until SELECT 0 or RESET."""
     closing: bool = False
-    """QUIT was answered."""
+    """Set by QUIT."""
 
     def reset(self) -> None:
-        """As when it had just connected."""
+        """Apply RESET."""
         self.protocol = 2
         self.name = b""
         self.no_touch = False
@@ -84,7 +84,7 @@ class Session:
 
 
 class Closable(Protocol):
-    """A connection, for who wants to end it."""
+    """The part of a connection that the node uses at shutdown."""
 
     def leave(self) -> Awaitable[None]: ...
 
@@ -92,18 +92,18 @@ class Closable(Protocol):
 
 
 class Sessions:
-    """Those who are connected through the door."""
+    """The Redis connections of one node, and the state they share."""
 
     def __init__(self, serial: bool = False) -> None:
         self.serial = serial
-        """Each command of a connection begins when the one before it is done."""
+        """Whether each command waits for the previous one on its connection to finish."""
         self.open: dict[int, Session] = {}
         self.connections: set[Closable] = set()
         self.fair_queue = FairQueue()
         self.commands_processed = 0
         self.error_replies = 0
         self.unparsed_bytes = 0
-        """What clients have sent ahead, and is not parsed yet."""
+        """Buffered input of all connections."""
         self.connections_received = 0
         self._ids = itertools.count(1)
 

@@ -1,4 +1,4 @@
-"""Splits a line into arguments, as Redis does for commands that were typed by hand (sds.c, `sdssplitargs`)."""
+"""Splits an inline command into arguments, as Redis does (sds.c, `sdssplitargs`)."""
 
 import re
 from typing import Final
@@ -9,12 +9,12 @@ _ESCAPE: Final = re.compile(rb"\\(x[0-9a-fA-F]{2}|.)", re.DOTALL)
 _QUOTED: Final = re.compile(rb'"((?:[^"\\]|\\.)*)"(?=\s|\Z)', re.DOTALL)
 _VERBATIM: Final = re.compile(rb"'((?:\\'|[^'])*+)'(?=\s|\Z)", re.DOTALL)
 _WHITE: Final = b" \n\r\t\v\f\0"
-# Within an argument two of these are as any other byte.
+# Vertical tab and form feed do not end an argument.
 _ENDS: Final = b" \n\r\t\0"
 
 
 class UnbalancedQuotes(ValueError):
-    """A quotation mark without its partner, or with something right behind it."""
+    """A quote is not closed, or its closing mark is not followed by whitespace."""
 
 
 def split(line: bytes) -> list[bytes]:
@@ -28,7 +28,7 @@ def split(line: bytes) -> list[bytes]:
             return arguments
         argument = b""
         is_quoted = False
-        # What was quoted to its end is the end of an argument, too.
+        # A closing quote also ends the argument.
         while not is_quoted and at < size and line[at] not in _ENDS:
             if line[at] == 34:
                 match = _QUOTED.match(line, at)

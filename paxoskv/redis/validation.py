@@ -1,9 +1,9 @@
-"""Checks that a command must pass before its operations are submitted. Each check raises Refusal."""
+"""Checks that a command must pass before its operations are submitted. Each check raises CommandError."""
 
 from collections.abc import Sequence
 
 from paxoskv.core.operations import SETRANGE, Operation
-from paxoskv.redis.commands.table import Refusal, too_large
+from paxoskv.redis.commands.table import CommandError, too_large
 from paxoskv.redis.host import Host
 
 
@@ -18,18 +18,18 @@ class Validator:
     def check_keys(self, keys: Sequence[bytes]) -> None:
         for key in keys:
             if not 0 < len(key) <= self.key_bytes_max:
-                raise Refusal(f"ERR a key has 1 to {self.key_bytes_max} bytes, this one {len(key)}")
+                raise CommandError(f"ERR a key has 1 to {self.key_bytes_max} bytes, this one {len(key)}")
 
     def check_values(self, values: Sequence[bytes]) -> None:
         self._check_value(max(values, key=len, default=b""))
 
     def check_operation(self, operation: Operation) -> None:
         if self._host.stopping:
-            raise Refusal("TRYAGAIN the node is stopping; use another one")
+            raise CommandError("TRYAGAIN the node is stopping; use another one")
         if operation.kind != SETRANGE:
             self._check_value(operation.argument)
         self._check_value(operation.condition)
 
     def _check_value(self, value: object) -> None:
         if type(value) is bytes and len(value) > self.value_bytes_max:
-            raise Refusal(too_large(self.value_bytes_max, len(value)))
+            raise CommandError(too_large(self.value_bytes_max, len(value)))

@@ -1,1 +1,1 @@
-"""A live cluster under faults, and the verdict on what its clients saw."""
+"""Runs clients against a live cluster under faults, and checks their history for linearizability."""

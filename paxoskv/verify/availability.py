@@ -1,4 +1,4 @@
-"""What clients noticed of the faults."""
+"""Measures how long clients were without service during faults."""
 
 import bisect
 import time
@@ -11,23 +11,22 @@ from paxoskv.verify.clients import ClientLog
 from paxoskv.verify.nemesis import Incident
 
 SEVERAL: Final = "several"
-"""In place of a kind of fault: more than one, which together may leave no majority."""
+"""The kind reported for overlapping faults, which together may leave no quorum."""
 
 
 @dataclass(slots=True)
 class Availability:
-    """What clients noticed of one kind of fault: the longest time without a success, in seconds."""
+    """The longest gaps between successful operations during one kind of fault, in seconds."""
 
     incidents: int = 0
     others_gap_s: float = 0.0
-    """Among clients that prefer a node which it did not befall."""
+    """For clients that prefer an unaffected node."""
     own_gap_s: float = 0.0
-    """Among clients that prefer one which it did."""
+    """For clients that prefer an affected node."""
 
 
 def availability(incidents: Sequence[Incident], logs: Sequence[ClientLog], began: float) -> dict[str, Availability]:
-    """By kind of fault, the longest time that a client went without a success while it lasted. What met more than one
-    fault counts for SEVERAL alone."""
+    """Return the longest gaps by fault kind. A gap that overlaps several faults counts only under SEVERAL."""
     now = time.monotonic()
     spans = [(each.start - began, (now if each.finish is None else each.finish) - began) for each in incidents]
     found: dict[str, Availability] = {}
@@ -53,8 +52,7 @@ def availability(incidents: Sequence[Incident], logs: Sequence[ClientLog], began
 
 
 def _gaps(successes: Sequence[float], start: float, finish: float) -> Iterator[tuple[float, float]]:
-    """The times without a success that lie at least in part between `start` and `finish`. The last one of a client that
-    never succeeds again ends at `finish`."""
+    """Return the gaps between successes that overlap `start` to `finish`. An open gap ends at `finish`."""
     first, last = bisect.bisect_left(successes, start), bisect.bisect_right(successes, finish)
     before = successes[first - 1] if first else 0.0
     return pairwise([before, *successes[first:last], successes[last] if last < len(successes) else finish])

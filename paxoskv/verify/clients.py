@@ -1,4 +1,4 @@
-"""Clients that ask for operations drawn from a seed, and write down when they asked and what they were told."""
+"""Clients that run a seeded workload and record each call and its result."""
 
 import asyncio
 import random
@@ -15,20 +15,20 @@ from paxoskv.workload import Request, Workload
 _TIMEOUTS_S: Final = (0.3, 2.0)
 _THINK_S: Final = 0.01
 _PAUSE_AFTER_ERROR_S: Final = 0.02
-_LOOK_TIMEOUT_S: Final = 5.0
+_INITIAL_TIMEOUT_S: Final = 5.0
 _FINAL_TIMEOUT_S: Final = 20.0
 
 
 @dataclass(slots=True)
 class ClientLog:
-    """One client: the node that it prefers, and when it was answered."""
+    """A client's preferred node and the times of its successful operations."""
 
     node: int
     successes: list[float] = field(default_factory=list)
 
 
 class CallRecorder:
-    """The history, on one clock: seconds since the recorder was made."""
+    """Records a history. Times are seconds since the recorder was created."""
 
     def __init__(self) -> None:
         self.history = History()
@@ -40,12 +40,12 @@ class CallRecorder:
         return time.monotonic() - self.began
 
     def new_client(self) -> int:
-        """A number nobody has had. A client that does not know an outcome goes on under a new one."""
+        """Return an unused client id. A client takes a new id after an unknown outcome."""
         self._clients += 1
         return self._clients
 
     async def call(self, kv: paxoskv.Client, client: int, request: Request, timeout: float) -> Operation:
-        """Make one call; what was recorded of it."""
+        """Perform one call, record it and return the record."""
         outcome, result, version = "unknown", None, None
         start, finish = self.now(), None
         try:
@@ -91,7 +91,7 @@ class CallRecorder:
 
 
 def _seen(operation: Operation) -> tuple[bytes | None, int] | None:
-    """Value and version of the key as far as an answer tells them."""
+    """Return the key's value and version, if the result reveals them."""
     if operation.version is None or isinstance(operation.result, bool):
         return None
     if operation.outcome == "ok" and operation.kind in ("put", "cas", "swap"):
@@ -135,7 +135,7 @@ async def _perform(
 
 
 class Clients:
-    """Closed loops through all coordinators."""
+    """Closed-loop clients, spread over all coordinators."""
 
     def __init__(
         self,
@@ -155,10 +155,9 @@ class Clients:
         self._count = count
         self._seed = seed
 
-    async def look_before(self) -> str:
-        """Note what the keys hold that are there already; the cluster's mode. Raises PaxosKVError where that cannot be
-        told."""
-        kv = paxoskv.connect(list(self._endpoints.values()), timeout=_LOOK_TIMEOUT_S)
+    async def record_initial_state(self) -> str:
+        """Record the initial values of existing keys and return the cluster's mode. Raises PaxosKVError."""
+        kv = paxoskv.connect(list(self._endpoints.values()), timeout=_INITIAL_TIMEOUT_S)
         try:
             for key in self.workload.keys:
                 entry = await kv.get(key)
@@ -170,7 +169,7 @@ class Clients:
             await kv.close()
 
     async def run(self, until: float) -> None:
-        """Until that moment of the monotonic clock."""
+        """Run all clients until the given monotonic time."""
         numbers = list(self._endpoints)
         async with asyncio.TaskGroup() as group:
             for index in range(self._count):
@@ -201,7 +200,7 @@ class Clients:
             await kv.close()
 
     async def read_everything(self) -> int:
-        """Read every key through every node, as writes that nobody reads prove nothing; how many reads failed."""
+        """Read every key through every node to expose lost writes. Return the number of failed reads."""
         failed = 0
         for endpoint in self._endpoints.values():
             kv = paxoskv.connect(list(self._endpoints.values()), prefer=endpoint, timeout=_FINAL_TIMEOUT_S)

@@ -1,4 +1,4 @@
-"""What goes wrong during a verification, and when: drawn from a seed."""
+"""Injects faults on a seeded random schedule."""
 
 import asyncio
 import contextlib
@@ -21,14 +21,14 @@ SLOW_LINK: Final = "slow-link"
 DISK_STALL: Final = "disk-stall"
 CLOCK: Final = "clock"
 FAULTS: Final = (KILL, PAUSE, PARTITION, SLOW_LINK, DISK_STALL, CLOCK)
-# Those that need nothing but a client connection, so that a cluster which somebody else started can have them.
+# Faults that need only a client connection, and so work on an external cluster.
 WITHOUT_PROCESSES: Final = (DISK_STALL, CLOCK)
 
 _PAUSE_S: Final = (0.2, 1.2)
 _LASTS_S: Final = (0.3, 2.5)
 # Probability that the next fault begins while the last one still lasts.
 _OVERLAP: Final = 0.35
-# Probabilities that a stall of a disk is one of all disks, and that it ends with the death of its node.
+# Probabilities that a disk stall affects all nodes, and that it ends by killing the node.
 _POWER_FAILS: Final = 0.3
 _DIES_STALLED: Final = 0.4
 _FAULT_REQUEST_S: Final = 2.0
@@ -37,12 +37,12 @@ _UNDO_ATTEMPTS: Final = 50
 
 @dataclass(slots=True)
 class Incident:
-    """A fault that happened. Times are those of the history's clock."""
+    """An injected fault. Times are from the monotonic clock."""
 
     kind: str
     text: str
     nodes: tuple[int, ...]
-    """Whom it befell: clients of other nodes should hardly notice."""
+    """The affected nodes."""
     start: float
     finish: float | None = None
 
@@ -51,7 +51,7 @@ Undo = Callable[[], Awaitable[None]]
 
 
 class Nemesis:
-    """Breaks a cluster and mends it again."""
+    """Injects faults into a cluster and heals them."""
 
     def __init__(
         self,
@@ -64,14 +64,14 @@ class Nemesis:
     ) -> None:
         self.incidents: list[Incident] = []
         self.unmended: list[str] = []
-        """What could not be put right again, in sentences: nodes that do not come back, most of all."""
+        """Descriptions of faults that could not be healed, such as a node that did not restart."""
         self._kinds = list(kinds)
         self._rng = random.Random(f"{seed} nemesis")
         self._endpoints = endpoints
         self._cluster = cluster
         self._links = links or {}
         self._say = say
-        self._lasting: dict[asyncio.Task[None], None] = {}
+        self._active: dict[asyncio.Task[None], None] = {}
         self._down: set[int] = set()
         self._begin: dict[str, Callable[[Incident], Awaitable[Undo]]] = {
             KILL: self._kill,
@@ -82,21 +82,20 @@ class Nemesis:
             CLOCK: self._clock,
         }
 
-    async def ask_leave(self) -> None:
-        """Raise ConfigurationError if a node of somebody's cluster does not take the faults that only it can make: they
-        would not happen, and the test of them would be passed."""
+    async def check_fault_injection(self) -> None:
+        """Raise ConfigurationError if a node refuses fault injection. The run would otherwise pass without faults."""
         if not self._kinds:
             return
         for number in self._endpoints:
             try:
-                await self._inject(number, "disk-stall", False)  # So it is already.
+                await self._inject(number, "disk-stall", False)  # A no-op on a healthy node.
             except ProtocolError as error:
                 raise ConfigurationError(f"{error}; start all nodes with it, or give --faults none") from None
             except (NotReached, TimeoutError):
                 continue  # It is down, and may come back.
 
     async def run(self, until: float) -> None:
-        """Break things until that moment, then wait until everything is mended."""
+        """Inject faults until the given monotonic time, then wait for all to heal."""
         rng = self._rng
         try:
             while self._kinds and time.monotonic() < until:
@@ -104,27 +103,27 @@ class Nemesis:
                 lasts_s = min(rng.uniform(*_LASTS_S), until - time.monotonic())
                 if lasts_s <= 0:
                     break
-                task = asyncio.create_task(self._strike(rng.choice(self._kinds), lasts_s))
-                self._lasting[task] = None
+                task = asyncio.create_task(self._run_fault(rng.choice(self._kinds), lasts_s))
+                self._active[task] = None
                 task.add_done_callback(self._ended)
                 if rng.random() >= _OVERLAP:
                     await asyncio.wait({task})
         finally:
-            if self._lasting:
-                await asyncio.wait(set(self._lasting))
+            if self._active:
+                await asyncio.wait(set(self._active))
 
     def _ended(self, task: asyncio.Task[None]) -> None:
-        self._lasting.pop(task, None)
+        self._active.pop(task, None)
         if not task.cancelled() and (error := task.exception()) is not None:
-            # A fault that was not made, or not undone, is no test passed.
+            # The run must not pass if injecting or healing a fault failed.
             self.unmended.append(f"the nemesis itself failed: {error!r}")
 
-    async def _strike(self, kind: str, lasts_s: float) -> None:
+    async def _run_fault(self, kind: str, lasts_s: float) -> None:
         incident = Incident(kind, "", (), time.monotonic())
         try:
             undo = await self._begin[kind](incident)
         except (NotReached, ProtocolError, TimeoutError):
-            return  # Its node is down or cut off by another fault just now.
+            return  # Another fault has made the node unreachable.
         self.incidents.append(incident)
         self._say(incident.text)
         try:
@@ -186,7 +185,7 @@ class Nemesis:
             "in": [(other, number) for other in others],
             "link": [(number, rng.choice(others))],
         }[way]
-        # Some cuts are noticed, since connections break; through others nothing comes, and nobody is told.
+        # A partition either resets connections or silently stalls them.
         silent = rng.random() < 0.5
         words = {
             "both": f"partition: node {number} alone",
@@ -201,7 +200,7 @@ class Nemesis:
 
         async def undo() -> None:
             for pair in links:
-                self._links[pair].flow() if silent else self._links[pair].mend()
+                self._links[pair].resume() if silent else self._links[pair].heal()
 
         return undo
 
@@ -226,7 +225,7 @@ class Nemesis:
     async def _disk_stall(self, incident: Incident) -> Undo:
         rng = self._rng
         may_die = KILL in self._kinds and self._cluster is not None
-        # What was acknowledged and is on no disk shows when those die who claimed it: all at once, as if power failed.
+        # Killing all nodes at once, as in a power failure, exposes writes acknowledged before they were durable.
         numbers = sorted(self._endpoints) if may_die and rng.random() < _POWER_FAILS else [self._node()]
         dies = len(numbers) > 1 or (may_die and rng.random() < _DIES_STALLED)
         if self._down.intersection(numbers):
@@ -272,7 +271,7 @@ class Nemesis:
         await self._inject(number, "clock-jump", seconds)
 
         async def undo() -> None:
-            """It stays where it is: nothing may depend on it."""
+            """The clock stays shifted: correctness must not depend on it."""
 
         return undo
 

@@ -1,7 +1,7 @@
-"""A TCP proxy for one direction between two nodes: it cuts, stalls, delays and breaks what goes through it.
+"""A TCP proxy that injects network faults between two nodes.
 
-Nodes connect to their peers through these instead of directly. A connection between peers carries messages in one
-direction, from who made it, so a proxy for each ordered pair of nodes can cut one way.
+A peer connection carries messages only from the node that opened it, so one proxy per ordered pair of nodes allows
+one-way partitions.
 """
 
 import asyncio
@@ -10,12 +10,12 @@ import random
 from typing import Final
 
 _CHUNK_BYTES: Final = 65_536
-# What may wait in a proxy before it reads no more: a link that stalls fills up, as a real one does.
+# Buffer limit, so that a stalled link applies backpressure.
 _HELD_BYTES_MAX: Final = 1024 * 1024
 
 
 class LinkProxy:
-    """Listens on loopback and carries every connection on to `target`. All switches may be turned at any time."""
+    """Listens on loopback and forwards each connection to the target. Faults may change at any time."""
 
     def __init__(self, target_host: str, target_port: int, rng: random.Random) -> None:
         self.port = 0
@@ -40,47 +40,47 @@ class LinkProxy:
         """Close everything."""
         if self._server is not None:
             self._server.close()
-        # Not by cancelling: asyncio's streams report a cancelled handler as an error of theirs.
+        # Abort instead of cancelling, because asyncio logs a cancelled stream handler as an error.
         self._flowing.set()
         for writer in list(self._writers):
             writer.transport.abort()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    # Switches. Each fault undoes only what it did, so faults may overlap.
+    # Faults. Each is undone independently, so they may overlap.
 
     def cut(self) -> None:
-        """Break every connection, and take no new one until as many `mend`."""
+        """Reset all connections and refuse new ones until the matching `heal`."""
         self._cuts += 1
         for writer in list(self._writers):
             writer.transport.abort()
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """Undo one `cut`."""
         self._cuts -= 1
 
     def stall(self) -> None:
-        """Carry nothing any more, and lose nothing, until as many `flow`: packets that are dropped and sent again."""
+        """Hold all data until the matching `resume`, like packet loss followed by retransmission."""
         self._stalls += 1
         self._flowing.clear()
 
-    def flow(self) -> None:
+    def resume(self) -> None:
         """Undo one `stall`."""
         self._stalls -= 1
         if not self._stalls:
             self._flowing.set()
 
     def delay(self, seconds: float) -> None:
-        """Carry everything so much later; negative to undo it."""
+        """Add latency. A negative value removes it."""
         self._delay_s = max(0.0, self._delay_s + seconds)
 
     def lose(self, share: float) -> None:
-        """Break the connection at that share of the chunks that go through it, which loses what was on its way."""
+        """Reset the connection with this probability per chunk, losing the data in flight."""
         self._break_share = max(0.0, self._break_share + share)
 
     # Connections.
 
     async def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # Of a task that was cancelled asyncio's streams print a traceback.
+        # asyncio prints a traceback for a cancelled stream handler.
         with contextlib.suppress(asyncio.CancelledError):
             await self._connect(reader, writer)
 
@@ -97,8 +97,8 @@ class LinkProxy:
             self._writers.add(upstream)
             async with asyncio.TaskGroup() as group:
                 ended = [
-                    group.create_task(self._carry(reader, upstream)),
-                    group.create_task(self._carry(from_target, writer)),
+                    group.create_task(self._forward(reader, upstream)),
+                    group.create_task(self._forward(from_target, writer)),
                 ]
                 await asyncio.wait(ended, return_when=asyncio.FIRST_COMPLETED)
                 for carrying in ended:
@@ -112,8 +112,8 @@ class LinkProxy:
                     self._writers.discard(end)
                     end.transport.abort()
 
-    async def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One direction. Reading goes on while what was read waits for its time, so a delay costs no throughput."""
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Forward one direction. Reading continues while chunks are delayed, so latency does not limit throughput."""
         loop = asyncio.get_running_loop()
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_HELD_BYTES_MAX // _CHUNK_BYTES)
 

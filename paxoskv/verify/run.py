@@ -34,15 +34,15 @@ TRACE_NAME: Final = "trace.jsonl"
 _TRACES_NAME: Final = "traces"
 CLUSTER_NAME: Final = "cluster"
 FOREIGN_PREFIX: Final = b"paxoskv-verify/"
-"""Of the keys that are used in a cluster which runs already."""
-# Between the last fault and the reading of every key.
+"""Prefix of the keys used in an external cluster."""
+# Pause between the last fault and the final reads.
 _CALM_S: Final = 1.0
 _PROGRESS_S: Final = 5.0
 
 
 @dataclass(slots=True)
 class Plan:
-    """What to do."""
+    """The parameters of a verification run."""
 
     out: Path
     nodes: int = 3
@@ -54,7 +54,7 @@ class Plan:
     faults: Sequence[str] = nemesis.FAULTS
     seed: int = 1
     endpoints: Sequence[str] = ()
-    """Of a cluster that runs already; none: start one."""
+    """Addresses of an external cluster. If empty, a local cluster is started."""
     base_port: int | None = None
     trace: bool = False
     """Whether the nodes write traces, to be merged into one."""
@@ -62,23 +62,23 @@ class Plan:
 
 @dataclass(slots=True)
 class Recording:
-    """What happened, before it is judged."""
+    """The observations of a run, before they are checked."""
 
     plan: Plan
     mode: str
-    """Of the cluster, which may be one that was there."""
+    """The cluster's actual mode. An external cluster may differ from the plan."""
     history: History
     availability: dict[str, Availability]
     busy: float
-    """The share of the time under load for which this process ran: all clients, and the proxies between the nodes."""
+    """CPU utilization of this process, which runs all clients and proxies, during the load."""
     unread: int
-    """Reads after the faults that got no answer."""
+    """Number of final reads that failed."""
     unmended: list[str]
-    """What the faults left broken: then there is no verdict of ok, whatever the history says."""
+    """Faults that could not be healed. Any entry rules out the verdict ok."""
     incidents: list[Incident]
     interrupted: bool
     began: float
-    """By the monotonic clock."""
+    """Monotonic start time."""
 
 
 @dataclass(slots=True)
@@ -93,7 +93,7 @@ class Report:
 
     @property
     def verdict(self) -> check.Verdict:
-        """That on the history, but unknown in place of ok where something was left broken."""
+        """The checker's verdict, with ok downgraded to unknown if a fault was not healed."""
         if self.recording.unmended and self.result.verdict is check.Verdict.OK:
             return check.Verdict.UNKNOWN
         return self.result.verdict
@@ -133,9 +133,9 @@ class Report:
 
 
 async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
-    """Run the plan and write the history to its folder, which is there. Raises ConfigurationError and NotReached.
+    """Run the plan and write the history to the existing directory `plan.out`, even if interrupted.
 
-    When it is interrupted, what was recorded so far is written all the same.
+    Raises ConfigurationError and NotReached.
     """
     if (plan.out / CLUSTER_NAME).exists() or (plan.out / HISTORY_NAME).exists():
         raise ConfigurationError(f"{plan.out} holds a former verification; give another --out, or remove it")
@@ -149,14 +149,14 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         endpoints = dict(zip(cluster.config.nodes, cluster.endpoints, strict=True))
         say(f"{len(endpoints)} nodes ready, every link between them through a proxy")
     recorder = CallRecorder()
-    # In somebody's cluster, keys of our own; they may be there since the last time.
+    # In an external cluster, use a separate key range. It may hold keys from an earlier run.
     prefix = FOREIGN_PREFIX if plan.endpoints else b""
     clients = Clients(endpoints, plan.clients, plan.keys, plan.seed, recorder, plan.workload, prefix)
     mode = plan.mode
     adversary = Nemesis(plan.faults, plan.seed, endpoints, cluster, links, say)
     if plan.endpoints:
-        mode = await clients.look_before()
-        await adversary.ask_leave()
+        mode = await clients.record_initial_state()
+        await adversary.check_fault_injection()
     interrupted = False
     unread = 0
     loaded_at, ran_s = time.monotonic(), time.process_time()
@@ -178,7 +178,7 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
         try:
             await asyncio.shield(ending)
         except asyncio.CancelledError:
-            await ending  # A signal now spares the check, and loses nothing.
+            await ending  # A signal here skips the check but keeps the history.
             raise
     return Recording(
         plan,
@@ -214,7 +214,7 @@ async def _end(
 
 
 def _write_history(out: Path, recorder: CallRecorder, incidents: Sequence[Incident]) -> None:
-    """With the faults. All of it or nothing: a part of a linearizable history need not be one."""
+    """Write the history and faults atomically: a truncated history may not be linearizable."""
     history = recorder.history
     history.faults = [
         Fault(
@@ -258,7 +258,7 @@ def judge(recording: Recording, say: Callable[[str], None]) -> Report:
 
 
 def _write_trace(out: Path, incidents: Sequence[Incident]) -> None:
-    """One trace of what all nodes wrote, and of the faults that they could not know of."""
+    """Merge the nodes' traces with the faults injected from outside."""
     # The older half of a long trace comes first.
     paths = sorted((out / _TRACES_NAME).iterdir(), reverse=True)
     faults = [event for incident in incidents for event in _fault_events(incident)]
@@ -268,10 +268,10 @@ def _write_trace(out: Path, incidents: Sequence[Incident]) -> None:
 
 
 def _fault_events(incident: Incident) -> Iterator[Event]:
-    # Of its disk a node tells by itself.
+    # These faults are injected inside the node.
     if incident.kind in (nemesis.DISK_STALL, nemesis.CLOCK):
         return
-    # How much of a node's links is cut, only the words tell.
+    # Only the description distinguishes full isolation from a partial partition.
     kind = "network" if incident.kind == nemesis.PARTITION and "alone" not in incident.text else incident.kind
     for number in incident.nodes[:1]:
         fault = {"kind": kind, "node": number, "peer": incident.nodes[-1], "text": incident.text}
@@ -300,7 +300,7 @@ async def _start(plan: Plan) -> tuple[LocalCluster, proxy.Links]:
         for link in links.values():
             await link.stop()
         if not cluster.nodes:
-            # None was started, so there are no logs to tell why.
+            # No node started, so there are no logs to keep.
             shutil.rmtree(folder)
             shutil.rmtree(plan.out / _TRACES_NAME, ignore_errors=True)
         raise
@@ -308,7 +308,7 @@ async def _start(plan: Plan) -> tuple[LocalCluster, proxy.Links]:
 
 
 def _write_view(configuration: ClusterConfig, number: int, links: proxy.Links) -> Path:
-    """The cluster.toml of one node: every other node's peer port is that of the proxy on the way there."""
+    """Write one node's cluster.toml, with each peer address replaced by that of its proxy."""
     entries = []
     for other, node in configuration.nodes.items():
         peer = str(node.peer) if other == number else f"127.0.0.1:{links[number, other].port}"

@@ -21,7 +21,7 @@ def ports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 
 @pytest.fixture
-def door(ports: list[int]) -> Iterator[redis.Redis]:
+def redis_client(ports: list[int]) -> Iterator[redis.Redis]:
     """A client of the first node, all keys gone."""
     with redis.Redis(port=ports[0]) as client:
         client.flushall()

@@ -20,7 +20,7 @@ from paxoskv.net.output_backlog import OutputBacklog
 from paxoskv.net.partial_requests import PartialRequests
 from paxoskv.redis import connection as connections
 from paxoskv.redis.commands import keyspace
-from paxoskv.redis.commands.table import One, Plan
+from paxoskv.redis.commands.table import Plan, SingleCall
 from paxoskv.redis.connection import RedisConnection, _address, has_hung_up
 from paxoskv.redis.fair_queue import CALLS_SHARED, COMMANDS_PER_ITERATION
 from paxoskv.redis.order import OPERATION_S_MAX
@@ -106,8 +106,8 @@ class Host:
         return {}
 
 
-class Door:
-    """A server of the door's protocol, and clients of it."""
+class Server:
+    """A RESP server and its clients."""
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -156,11 +156,11 @@ async def eventually(condition: Callable[[], bool]) -> None:
 
 
 @pytest.fixture
-async def door() -> AsyncIterator[Door]:
-    door = Door(Host())
-    await door.start()
-    yield door
-    await door.stop()
+async def server() -> AsyncIterator[Server]:
+    server = Server(Host())
+    await server.start()
+    yield server
+    await server.stop()
 
 
 def test_addresses_are_written_as_redis_writes_them() -> None:
@@ -170,11 +170,11 @@ def test_addresses_are_written_as_redis_writes_them() -> None:
 SET_BEGUN = b"*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$450000\r\n"
 
 
-async def test_of_unfinished_commands_that_take_too_much_the_stalest_is_given_up(door: Door) -> None:
-    """Eighteen connections that never finished an MSET took a gigabyte. What is left of a value is no command."""
-    unfinished = door.host.unfinished = PartialRequests(lambda reason: None, 1024 * 1024)
-    door.host.held_keys.add(b"k")
-    (slow_reader, slow), (stale_reader, stale), (last_reader, last) = [await door.connect() for _ in range(3)]
+async def test_the_stalest_partial_request_is_discarded_under_memory_pressure(server: Server) -> None:
+    """The remainder of a discarded value must not be parsed as commands."""
+    unfinished = server.host.unfinished = PartialRequests(lambda reason: None, 1024 * 1024)
+    server.host.held_keys.add(b"k")
+    (slow_reader, slow), (stale_reader, stale), (last_reader, last) = [await server.connect() for _ in range(3)]
     for writer, data, total in [
         (slow, SET_BEGUN + bytes(300_000), 300_000),
         (stale, b"INCR k\r\n" + SET_BEGUN + bytes(400_000), 700_000),
@@ -183,23 +183,23 @@ async def test_of_unfinished_commands_that_take_too_much_the_stalest_is_given_up
         writer.write(data)
         await eventually(lambda total=total: unfinished.bytes > total)
     last.write(SET_BEGUN + bytes(400_000))
-    await eventually(lambda: door.connections[1]._parser._discards)
+    await eventually(lambda: server.connections[1]._parser._discards)
     stale.write(b"\r\nSET within value\r\n".ljust(50_000) + b"\r\nINCR k\r\nQUIT\r\n")
     slow.write(bytes(100_000) + b"\r\n")
     assert await slow_reader.readline() == b"+OK\r\n"
     last.write(bytes(50_000) + b"\r\n")
     assert await last_reader.readline() == b"+OK\r\n"
-    door.host.release()
+    server.host.release()
     assert await stale_reader.read() == f":1\r\n-TRYAGAIN {unfinished.reason}\r\n:2\r\n+OK\r\n".encode()
-    assert door.host.values.keys() == {b"k", b"v"}
+    assert server.host.values.keys() == {b"k", b"v"}
     assert unfinished.bytes == 0
 
 
 @pytest.mark.parametrize("end", [b"", b"?\r\n"], ids=["closed", "a protocol error"])
-async def test_an_unfinished_command_counts_with_its_elements_and_not_past_its_end(door: Door, end: bytes) -> None:
-    """One alone may take more than all are allowed."""
-    unfinished = door.host.unfinished = PartialRequests(lambda reason: None, 1024 * 1024)
-    _, writer = await door.connect()
+async def test_a_partial_request_is_accounted_for_until_its_connection_ends(server: Server, end: bytes) -> None:
+    """A single request may exceed the shared limit."""
+    unfinished = server.host.unfinished = PartialRequests(lambda reason: None, 1024 * 1024)
+    _, writer = await server.connect()
     writer.write(b"*50000\r\n$3\r\nDEL\r\n" + b"$2\r\nab\r\n" * 40_000)
     await eventually(lambda: unfinished.bytes > 2_000_000)
     if end:
@@ -209,12 +209,12 @@ async def test_an_unfinished_command_counts_with_its_elements_and_not_past_its_e
     await eventually(lambda: unfinished.bytes == 0)
 
 
-async def blocked_client(door: Door, command: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def blocked_client(server: Server, command: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """A client whose only command, on the key "k", waits in the engine."""
-    door.host.held_keys.add(b"k")
-    reader, writer = await door.connect()
+    server.host.held_keys.add(b"k")
+    reader, writer = await server.connect()
     writer.write(command)
-    await eventually(lambda: bool(door.host.held))
+    await eventually(lambda: bool(server.host.held))
     return reader, writer
 
 
@@ -227,39 +227,39 @@ GET_K = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n"
     [(SET_K, GET_K, b"+OK\r\n$1\r\nv\r\n"), (GET_K, SET_K, b"$-1\r\n+OK\r\n")],
 )
 async def test_what_follows_a_single_command_on_its_key_waits_for_it(
-    door: Door, first: bytes, second: bytes, answers: bytes
+    server: Server, first: bytes, second: bytes, answers: bytes
 ) -> None:
-    reader, writer = await blocked_client(door, first)
-    [session] = door.sessions.open.values()
+    reader, writer = await blocked_client(server, first)
+    [session] = server.sessions.open.values()
     assert session.pending() == 1
     writer.write(second)
-    await eventually(lambda: door.sessions.commands_processed == 2)
-    assert (door.host.submitted, session.pending()) == (1, 2)
-    door.host.release()
+    await eventually(lambda: server.sessions.commands_processed == 2)
+    assert (server.host.submitted, session.pending()) == (1, 2)
+    server.host.release()
     assert await reader.readexactly(len(answers)) == answers
 
 
-async def test_a_single_command_is_answered_to_who_has_no_more_to_say(door: Door) -> None:
-    reader, writer = await blocked_client(door, SET_K)
+async def test_a_single_command_is_answered_after_a_half_close(server: Server) -> None:
+    reader, writer = await blocked_client(server, SET_K)
     writer.write_eof()
-    await eventually(lambda: door.connections[0]._half_closed)
-    door.host.release()
+    await eventually(lambda: server.connections[0]._half_closed)
+    server.host.release()
     assert await reader.read() == b"+OK\r\n"
 
 
-async def test_a_single_command_is_answered_though_the_node_leaves(door: Door) -> None:
-    reader, _ = await blocked_client(door, SET_K)
-    await door.connections[0].leave()
-    door.host.release()
+async def test_a_command_in_flight_is_answered_during_shutdown(server: Server) -> None:
+    reader, _ = await blocked_client(server, SET_K)
+    await server.connections[0].leave()
+    server.host.release()
     assert await reader.readline() == b"+OK\r\n"
 
 
-async def test_a_single_command_that_fails_says_so_and_is_counted(door: Door) -> None:
-    reader, _ = await blocked_client(door, SET_K)
-    door.host.judge = lambda _: Result(errors.OutcomeUnknown.status, b"in doubt", 0)
-    door.host.release()
+async def test_a_single_command_that_fails_says_so_and_is_counted(server: Server) -> None:
+    reader, _ = await blocked_client(server, SET_K)
+    server.host.judge = lambda _: Result(errors.OutcomeUnknown.status, b"in doubt", 0)
+    server.host.release()
     assert await reader.readline() == b"-UNKNOWN in doubt\r\n"
-    assert door.sessions.error_replies == 1
+    assert server.sessions.error_replies == 1
 
 
 def plain(name: bytes, *keys: bytes) -> bytes:
@@ -268,71 +268,71 @@ def plain(name: bytes, *keys: bytes) -> bytes:
     return b"".join([command.replace(b"$1\r\nk", b"$%d\r\n%b" % (len(key), key)) for key in keys])
 
 
-async def test_a_pipeline_is_answered_up_to_the_key_that_waits_and_what_follows_keeps_its_order(door: Door) -> None:
-    reader, writer = await blocked_client(door, plain(b"SET", b"a", b"k", b"b"))
+async def test_a_pipeline_is_answered_up_to_the_key_that_waits_and_what_follows_keeps_its_order(server: Server) -> None:
+    reader, writer = await blocked_client(server, plain(b"SET", b"a", b"k", b"b"))
     assert await reader.readline() == b"+OK\r\n"
-    [session] = door.sessions.open.values()
+    [session] = server.sessions.open.values()
     assert session.pending() == 2
     writer.write(plain(b"GET", b"k", b"c"))
-    await eventually(lambda: door.sessions.commands_processed == 5)
-    assert (door.host.submitted, session.pending()) == (4, 4)
-    door.host.release()
+    await eventually(lambda: server.sessions.commands_processed == 5)
+    assert (server.host.submitted, session.pending()) == (4, 4)
+    server.host.release()
     writer.write_eof()
     assert await reader.read() == b"+OK\r\n+OK\r\n$1\r\nv\r\n$-1\r\n"
 
 
-async def test_a_failure_within_a_pipeline_has_its_place(door: Door) -> None:
-    door.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"k" else None
-    reader, _ = await blocked_client(door, plain(b"GET", b"a", b"k", b"b"))
-    door.host.release()
+async def test_a_failure_within_a_pipeline_has_its_place(server: Server) -> None:
+    server.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"k" else None
+    reader, _ = await blocked_client(server, plain(b"GET", b"a", b"k", b"b"))
+    server.host.release()
     assert [await reader.readline() for _ in range(3)] == [b"$-1\r\n", b"-UNKNOWN in doubt\r\n", b"$-1\r\n"]
-    assert door.sessions.error_replies == 1
+    assert server.sessions.error_replies == 1
 
 
-async def test_a_failure_that_waits_in_a_pipeline_is_counted_once(door: Door) -> None:
-    door.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"b" else None
-    reader, writer = await blocked_client(door, plain(b"GET", b"k", b"b"))
+async def test_a_failure_that_waits_in_a_pipeline_is_counted_once(server: Server) -> None:
+    server.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"b" else None
+    reader, writer = await blocked_client(server, plain(b"GET", b"k", b"b"))
     writer.write(b"QUIT\r\n")
-    await eventually(lambda: door.sessions.commands_processed == 3)
-    door.host.release()
+    await eventually(lambda: server.sessions.commands_processed == 3)
+    server.host.release()
     assert await reader.read() == b"$-1\r\n-UNKNOWN in doubt\r\n+OK\r\n"
-    assert door.sessions.error_replies == 1
+    assert server.sessions.error_replies == 1
 
 
 @pytest.mark.parametrize("second", [b"k", b"", b"x" * 1001])
-async def test_a_repeated_or_invalid_key_is_not_submitted_with_the_first(door: Door, second: bytes) -> None:
-    door.host.key_bytes_max = 1000
-    await blocked_client(door, plain(b"GET", b"k", second))
-    assert door.host.submitted == 1
+async def test_a_repeated_or_invalid_key_is_not_submitted_with_the_first(server: Server, second: bytes) -> None:
+    server.host.key_bytes_max = 1000
+    await blocked_client(server, plain(b"GET", b"k", second))
+    assert server.host.submitted == 1
 
 
 @pytest.mark.parametrize("then", [b"", b"PING\r\n"])
 @pytest.mark.parametrize("ends", [False, True])
-async def test_a_pipeline_that_waits_in_line_is_answered_whatever_comes_meanwhile(
-    door: Door, then: bytes, ends: bool
+async def test_a_pipeline_in_the_fair_queue_survives_more_input_and_eof(
+    server: Server, then: bytes, ends: bool
 ) -> None:
-    reader, _ = await door.connect()
-    await eventually(lambda: bool(door.sessions.open))
-    [connection] = door.connections
-    door.sessions.fair_queue.charge(COMMANDS_PER_ITERATION)
+    reader, _ = await server.connect()
+    await eventually(lambda: bool(server.sessions.open))
+    [connection] = server.connections
+    server.sessions.fair_queue.charge(COMMANDS_PER_ITERATION)
     connection.data_received(plain(b"SET", b"a", b"b"))
     if then:
         connection.data_received(then)
     if ends:
         assert connection.eof_received()
-    assert door.host.submitted == 0
+    assert server.host.submitted == 0
     answers = b"+OK\r\n+OK\r\n" + b"+PONG\r\n" * bool(then)
     assert await (reader.read() if ends else reader.readexactly(len(answers))) == answers
-    assert not door.sessions.fair_queue.backlogged
+    assert not server.sessions.fair_queue.backlogged
 
 
-async def test_answers_keep_their_order_while_a_key_waits_and_nobody_else_waits_for_it(door: Door) -> None:
-    host = door.host
+async def test_answers_keep_their_order_while_a_key_waits_and_nobody_else_waits_for_it(server: Server) -> None:
+    host = server.host
     host.held_keys.add(b"slow")
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"SET quick 1\r\nGET slow\r\nGET quick\r\nPING\r\n")
     assert await reader.readline() == b"+OK\r\n"
-    others, another = await door.connect()
+    others, another = await server.connect()
     another.write(b"GET quick\r\nPING\r\n")
     assert await others.readexactly(14) == b"$1\r\n1\r\n+PONG\r\n"
     assert [operation.key for operation in host.held] == [b"slow"]
@@ -342,11 +342,11 @@ async def test_answers_keep_their_order_while_a_key_waits_and_nobody_else_waits_
     assert await reader.readexactly(19) == b"$-1\r\n$1\r\n1\r\n+PONG\r\n"
 
 
-async def test_commands_on_other_keys_overtake_one_that_waits_for_its_key(door: Door) -> None:
-    """A pipeline of SET and GET in turns, each pair of another key, had taken a round trip for each pair."""
-    host = door.host
+async def test_commands_on_other_keys_overtake_one_that_waits_for_its_key(server: Server) -> None:
+    """Otherwise each SET and GET pair would cost its own round trip."""
+    host = server.host
     host.held_keys |= {b"a", b"b", b"c"}
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"SET a 1\r\nGET a\r\nSET a 2\r\nINCR a\r\nGET a\r\nSET b 5\r\nGET b\r\nSET c 7\r\nMGET a c\r\n")
     await eventually(lambda: len(host.held) == 3)
     assert [operation.key for operation in host.held] == [b"a", b"b", b"c"]
@@ -355,23 +355,23 @@ async def test_commands_on_other_keys_overtake_one_that_waits_for_its_key(door: 
         await asyncio.sleep(0)
     expected = b"+OK\r\n$1\r\n1\r\n+OK\r\n:3\r\n$1\r\n3\r\n+OK\r\n$1\r\n5\r\n+OK\r\n*2\r\n$1\r\n3\r\n$1\r\n7\r\n"
     assert await reader.readexactly(len(expected)) == expected
-    assert not door.connections[0]._pipeline._order.busy
-    assert not door.connections[0]._pipeline._order.blocked
+    assert not server.connections[0]._pipeline._order.busy
+    assert not server.connections[0]._pipeline._order.blocked
 
 
 @pytest.mark.parametrize("command", [b"MGET a a", b"EXISTS a b a", b"MSET a 1 a 2"])
-async def test_a_key_that_a_command_names_twice_is_waited_for_all_the_same(door: Door, command: bytes) -> None:
-    """Its second mention took the mark of the command that was begun next, so the one behind that was begun, too."""
-    host = door.host
+async def test_a_repeated_key_is_released_once(server: Server, command: bytes) -> None:
+    """A second release would drop the next command's reservation."""
+    host = server.host
     host.held_keys.add(b"a")
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(command + b"\r\nSETNX a x\r\nGET a\r\nPING\r\n")
     await eventually(lambda: bool(host.held))
     while host.held[0].condition is None:
         host.answer([host.held.pop(0)])
         await eventually(lambda: bool(host.held))
     # Whatever else was begun with it is there by the time that somebody else is answered.
-    others, another = await door.connect()
+    others, another = await server.connect()
     another.write(b"PING\r\n")
     await others.readline()
     assert [operation.condition for operation in host.held] == [0]
@@ -379,42 +379,41 @@ async def test_a_key_that_a_command_names_twice_is_waited_for_all_the_same(door:
     await reader.readuntil(b"+PONG\r\n")
 
 
-async def test_who_is_left_gets_all_answers_whatever_is_on_its_way(door: Door) -> None:
-    """A node that stopped reset connections on which something was unread, and asyncio's streams then withheld the
-    answer to an increment that had been made."""
-    reader, writer = await door.connect()
+async def test_draining_delivers_all_replies_despite_unread_input(server: Server) -> None:
+    """Closing with unread input resets the connection, and the client can lose replies."""
+    reader, writer = await server.connect()
     writer.write(b"INCR a\r\n")
-    await eventually(lambda: door.sessions.commands_processed == 1)
+    await eventually(lambda: server.sessions.commands_processed == 1)
     writer.write(b"INCR a\r\n" * 100)
-    over = door.connections[0].leave()
+    over = server.connections[0].leave()
     assert await reader.read() == b":1\r\n"
     assert not over.done()
     writer.close()
     await over
-    assert not door.sessions.connections
+    assert not server.sessions.connections
 
 
-async def test_who_asks_for_nothing_is_left_at_once(door: Door, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_draining_closes_an_idle_connection_immediately(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients keep connections that they do not use, and do not notice that one has ended."""
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"PING\r\n")
     assert await reader.readline() == b"+PONG\r\n"
-    monkeypatch.setattr(door.host, "now", lambda: time.monotonic() + 10)
-    await door.connections[0].leave()
+    monkeypatch.setattr(server.host, "now", lambda: time.monotonic() + 10)
+    await server.connections[0].leave()
     assert await reader.read() == b""
 
 
-async def test_what_waits_for_a_key_is_not_begun_for_somebody_who_is_gone(door: Door) -> None:
-    host = door.host
+async def test_blocked_commands_do_not_start_after_a_disconnect(server: Server) -> None:
+    host = server.host
     host.held_keys.add(b"a")
-    _, writer = await door.connect()
+    _, writer = await server.connect()
     writer.write(b"SET a 1\r\nGET a\r\nSET a 2\r\n")
     await eventually(lambda: len(host.held) == 1)
-    # Not the end of what it has to say, after which it would still get its answers, but of the connection.
+    # Reset the connection. After a half-close the commands would still run.
     line = writer.get_extra_info("socket")
     line.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     writer.transport.abort()
-    await eventually(lambda: not door.sessions.connections)
+    await eventually(lambda: not server.sessions.connections)
     host.release()
     assert host.submitted == 1
 
@@ -423,17 +422,17 @@ async def test_what_waits_for_a_key_is_not_begun_for_somebody_who_is_gone(door: 
 @pytest.mark.parametrize("is_reset", [False, True], ids=["closed", "reset"])
 @pytest.mark.parametrize("command", [b"FLUSHALL", b"DBSIZE"])
 async def test_a_command_over_all_keys_ends_with_its_connection(
-    door: Door, command: bytes, is_reset: bool, behind: bytes
+    server: Server, command: bytes, is_reset: bool, behind: bytes
 ) -> None:
-    """FLUSHALL went on for a client that had given up, and deleted what others wrote from then on."""
-    host = door.host
+    """An abandoned FLUSHALL must not keep deleting what other clients write."""
+    host = server.host
     host.values |= {b"%05d" % number: (b"v", 1, 0) for number in range(5000)}
     host.page_keys_max = 100
     host.held_keys.add(b"00100")
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(command + b"\r\n" + behind)
     await eventually(lambda: bool(host.held))
-    [owner] = door.connections
+    [owner] = server.connections
     if is_reset:
         line = writer.get_extra_info("socket")
         line.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -445,11 +444,11 @@ async def test_a_command_over_all_keys_ends_with_its_connection(
         host.ahead_s = OPERATION_S_MAX
     host.release()
     if not is_reset:
-        # Whoever has only no more to say still hears what has become of it.
+        # A half-closed client still receives the outcome.
         word = b"UNKNOWN" if command == b"FLUSHALL" else b"ERR"
         assert (await reader.readline()).startswith(b"-%b given up half-way: " % word)
         assert await reader.read() == (b"+PONG\r\n" if behind else b"")
-    await eventually(lambda: not door.sessions.connections)
+    await eventually(lambda: not server.sessions.connections)
     assert len(host.limits) == 2
     assert sum(value is None for value, _, _ in host.values.values()) == (100 if command == b"FLUSHALL" else 0)
 
@@ -458,27 +457,29 @@ async def test_a_command_over_all_keys_ends_with_its_connection(
     ("command", "answer"),
     [(b"DBSIZE", b":1\r\n"), (b"KEYS *", b"*1\r\n$1\r\nz\r\n"), (b"SCAN 0", b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nz\r\n")],
 )
-async def test_who_has_no_more_to_say_gets_what_takes_a_few_pages_to_read(
-    door: Door, monkeypatch: pytest.MonkeyPatch, command: bytes, answer: bytes
+async def test_a_short_scan_completes_after_a_half_close(
+    server: Server, monkeypatch: pytest.MonkeyPatch, command: bytes, answer: bytes
 ) -> None:
-    """`echo SCAN 0 | nc -N` of three keys, behind twenty deleted ones, was answered -UNKNOWN."""
-    host = door.host
+    """For example, `echo SCAN 0 | nc -N` with tombstones before the first live key."""
+    host = server.host
     monkeypatch.setattr(host, "now", lambda: 0.0)
     host.values |= {b"%02d" % number: (None, 1, 0) for number in range(20)} | {b"z": (b"v", 1, 0)}
     host.page_keys_max = 5
     host.held_keys.add(b"")
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(command + b"\r\n")
     writer.write_eof()
-    await eventually(lambda: bool(host.held) and door.connections[0]._half_closed)
+    await eventually(lambda: bool(host.held) and server.connections[0]._half_closed)
     host.release()
     assert await reader.read() == answer
 
 
-async def test_a_command_waits_for_an_earlier_one_on_its_key_but_for_changes_that_follow_changes(door: Door) -> None:
-    host = door.host
+async def test_only_unconditional_writes_to_one_key_run_concurrently(
+    server: Server,
+) -> None:
+    host = server.host
     host.held_keys.add(b"k")
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"SET k 1\r\nINCR k\r\nAPPEND k 0\r\nGET k\r\nINCR k\r\nSET k 5 NX\r\nMGET k other\r\n")
     await eventually(lambda: len(host.held) == 3)
     assert host.submitted == 3
@@ -489,34 +490,34 @@ async def test_a_command_waits_for_an_earlier_one_on_its_key_but_for_changes_tha
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("bound", ["_UNPARSED_BYTES_MAX", "_ALL_UNPARSED_BYTES_MAX"])
-async def test_who_reads_no_answers_is_read_no_further_and_finally_closed(
-    door: Door, monkeypatch: pytest.MonkeyPatch, bound: str
+async def test_a_client_that_does_not_read_is_throttled_then_disconnected(
+    server: Server, monkeypatch: pytest.MonkeyPatch, bound: str
 ) -> None:
     monkeypatch.setattr(connections, "UNREAD_S_MAX", 0.2)
     monkeypatch.setattr(connections, bound, 1024 * 1024)
-    _, writer = await door.connect(receive_bytes=4096)
+    _, writer = await server.connect(receive_bytes=4096)
     writer.write(b"ECHO %b\r\n" % (b"x" * 1000) * 20_000)
-    await eventually(lambda: bool(door.connections))
-    [owner] = door.connections
+    await eventually(lambda: bool(server.connections))
+    [owner] = server.connections
     seen = 0
 
     def is_closed() -> bool:
         nonlocal seen
-        assert door.sessions.unparsed_bytes < 2 * 1024 * 1024
+        assert server.sessions.unparsed_bytes < 2 * 1024 * 1024
         if owner._transport is not None:
             seen = max(seen, owner._transport.get_write_buffer_size())
-        return not door.sessions.connections
+        return not server.sessions.connections
 
     await eventually(is_closed)
     assert 1024 * 1024 < seen < 3 * 1024 * 1024
-    assert door.sessions.commands_processed < 10_000
-    assert door.sessions.unparsed_bytes == 0
+    assert server.sessions.commands_processed < 10_000
+    assert server.sessions.unparsed_bytes == 0
 
 
 @pytest.mark.parametrize("half_closes", [False, True])
-async def test_a_pipeline_can_be_sent_whole_before_anything_is_read(door: Door, half_closes: bool) -> None:
-    """As redis-py does. From some megabytes on each side waited for the other, until it sent everything again."""
-    reader, writer = await door.connect()
+async def test_a_pipeline_can_be_sent_whole_before_anything_is_read(server: Server, half_closes: bool) -> None:
+    """redis-py does this. Pausing reads too early would deadlock until it resends."""
+    reader, writer = await server.connect()
     values = [b"%010d" % number * 1000 for number in range(4000)]
     writer.write(b"".join(b"SET k %b\r\nGET k\r\n" % value for value in values))
     expected = b"".join(b"+OK\r\n$10000\r\n%b\r\n" % value for value in values)
@@ -526,7 +527,7 @@ async def test_a_pipeline_can_be_sent_whole_before_anything_is_read(door: Door, 
             writer.write_eof()
         is_right = await (reader.read() if half_closes else reader.readexactly(len(expected))) == expected
     assert is_right
-    assert door.sessions.unparsed_bytes == 0
+    assert server.sessions.unparsed_bytes == 0
 
 
 LARGE = b"x" * 1024 * 1024
@@ -535,19 +536,19 @@ LARGE_ANSWER_BYTES = len(b"$1048576\r\n") + len(LARGE) + 2
 
 @pytest.mark.interpreted
 async def test_large_answers_that_nobody_reads_end_the_connection_and_no_more_are_made(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connections, "UNREAD_S_MAX", 0.2)
-    door.host.values |= {b"k%d" % number: (LARGE, 1, 0) for number in range(100)}
-    _, writer = await door.connect(receive_bytes=4096)
+    server.host.values |= {b"k%d" % number: (LARGE, 1, 0) for number in range(100)}
+    _, writer = await server.connect(receive_bytes=4096)
     writer.write(b"".join(b"GET k%d\r\n" % number for number in range(100)) * 10)
-    await eventually(lambda: bool(door.connections) and not door.sessions.connections)
-    assert door.host.submitted <= 256
+    await eventually(lambda: bool(server.connections) and not server.sessions.connections)
+    assert server.host.submitted <= 256
 
 
-async def test_who_reads_gets_all_of_many_large_answers(door: Door) -> None:
-    door.host.values |= {b"k%d" % number: (LARGE, 1, 0) for number in range(20)}
-    reader, writer = await door.connect()
+async def test_a_reading_client_receives_many_large_replies(server: Server) -> None:
+    server.host.values |= {b"k%d" % number: (LARGE, 1, 0) for number in range(20)}
+    reader, writer = await server.connect()
     answer = b"$1048576\r\n%b\r\n" % LARGE
     for _ in range(5):
         writer.write(b"".join(b"GET k%d\r\n" % number for number in range(20)))
@@ -555,13 +556,13 @@ async def test_who_reads_gets_all_of_many_large_answers(door: Door) -> None:
             assert await reader.readexactly(len(answer)) == answer
 
 
-async def test_who_has_asked_for_much_at_once_gets_it_all(door: Door) -> None:
-    """A hundred megabytes in one turn, more than the client can have taken by then: it was cut off."""
+async def test_a_burst_of_large_replies_is_delivered(server: Server) -> None:
+    """100 MB of replies become ready before the client can read any."""
     answers = [b"%03d" % number + LARGE[3:] for number in range(100)]
-    host = door.host
+    host = server.host
     host.values |= {b"k%d" % number: (value, 1, 0) for number, value in enumerate(answers)}
     host.held_keys |= host.values.keys()
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"".join(b"GET k%d\r\n" % number for number in range(100)))
     await eventually(lambda: len(host.held) == 100)
     host.release()
@@ -569,22 +570,22 @@ async def test_who_has_asked_for_much_at_once_gets_it_all(door: Door) -> None:
         assert await reader.readexactly(len(value) + 12) == b"$1048576\r\n%b\r\n" % value
 
 
-async def others_turn(door: Door) -> None:
-    """Whatever the node does at once with what it has received is done."""
-    reader, writer = await door.connect()
+async def sync_with_server(server: Server) -> None:
+    """Wait until the server has processed the input it has received."""
+    reader, writer = await server.connect()
     writer.write(b"PING\r\n")
     assert await reader.readline() == b"+PONG\r\n"
 
 
-async def test_so_many_commands_of_several_keys_are_under_way_on_one_connection(door: Door) -> None:
+async def test_multi_key_commands_in_flight_are_limited(server: Server) -> None:
     """Each may come to have an answer of 64 MiB."""
-    host = door.host
+    host = server.host
     keys = [b"%d" % number for number in range(40)]
     host.held_keys |= set(keys)
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"".join(b"MGET %b %b\r\n" % (keys[n], keys[n + 1]) for n in range(0, 40, 2)) + b"PING\r\n")
     await eventually(lambda: len(host.held) >= 32)
-    await others_turn(door)
+    await sync_with_server(server)
     assert len(host.held) == 32
     host.release()
     expected = b"*2\r\n$-1\r\n$-1\r\n" * 20 + b"+PONG\r\n"
@@ -592,67 +593,67 @@ async def test_so_many_commands_of_several_keys_are_under_way_on_one_connection(
     assert host.submitted == 40
 
 
-async def test_fewer_commands_are_under_way_while_answers_are_large(door: Door) -> None:
-    """256 values of a megabyte would lie here for each client, whether it reads them or not."""
-    host = door.host
+async def test_large_replies_lower_the_in_flight_limit(server: Server) -> None:
+    """Otherwise the node could buffer 256 MB per client."""
+    host = server.host
     host.values |= {b"large": (LARGE, 1, 0)}
     keys = [b"%d" % number for number in range(100)]
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     for asked, most in ((b"GET large\r\n", 16), (b"GET small\r\n", 100)):
         writer.write(asked)
         await reader.readexactly(LARGE_ANSWER_BYTES if most == 16 else 5)
         host.held_keys |= set(keys)
         writer.write(b"".join(b"GET %b\r\n" % key for key in keys))
         await eventually(lambda most=most: len(host.held) >= most)  # type: ignore[misc]
-        await others_turn(door)
+        await sync_with_server(server)
         assert len(host.held) == most
         host.release()
         assert await reader.readexactly(500) == b"$-1\r\n" * 100
 
 
-async def test_a_command_that_waits_for_its_key_is_not_the_last_that_was_carried_out(door: Door) -> None:
-    host = door.host
+async def test_client_list_does_not_show_a_queued_command(server: Server) -> None:
+    host = server.host
     host.held_keys.add(b"k")
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"GET k\r\nMGET k\r\n")
     await eventually(lambda: bool(host.held))
-    await others_turn(door)
-    session = door.connections[0]._session
+    await sync_with_server(server)
+    session = server.connections[0]._session
     assert " cmd=get " in session.describe()
     host.release()
     await reader.readexactly(14)
     assert " cmd=mget " in session.describe()
 
 
-async def test_a_scan_that_goes_on_asks_for_twice_as_many_keys(door: Door) -> None:
+async def test_a_continued_scan_doubles_its_page_size(server: Server) -> None:
     """A page of a few keys costs a round trip to a quorum, as one of many does."""
     names = [b"%05d" % number for number in range(9000)]
-    door.host.values |= dict.fromkeys(names, (b"v", 1, 0))
+    server.host.values |= dict.fromkeys(names, (b"v", 1, 0))
     found: list[list[bytes]] = []
-    async with redis.asyncio.Redis(port=door.port) as client:
+    async with redis.asyncio.Redis(port=server.port) as client:
         cursor = 0
         while cursor or not found:
             cursor, page = await client.scan(cursor, count=10)
             found.append(page)
     asked = [10 * 2**number for number in range(8)]
-    assert door.host.limits[: len(asked) + 2] == [*asked, PAGE_KEYS_MAX, PAGE_KEYS_MAX]
-    assert [len(page) for page in found[:-1]] == door.host.limits[:-1]
+    assert server.host.limits[: len(asked) + 2] == [*asked, PAGE_KEYS_MAX, PAGE_KEYS_MAX]
+    assert [len(page) for page in found[:-1]] == server.host.limits[:-1]
     assert [name for page in found for name in page] == names
 
 
-async def test_a_scan_among_deleted_keys_looks_at_twice_as_many_at_a_time(door: Door) -> None:
+async def test_a_scan_over_tombstones_doubles_its_page_size(server: Server) -> None:
     """Or it would look at one in each round trip, where one key was asked for."""
-    host = door.host
+    host = server.host
     host.values |= {b"%03d" % number: (None, 0, 0) for number in range(100)} | {b"last": (b"v", 1, 0)}
-    async with redis.asyncio.Redis(port=door.port) as client:
+    async with redis.asyncio.Redis(port=server.port) as client:
         assert await client.scan(0, count=1) == (0, [b"last"])
     assert host.limits == [1, 2, 4, 8, 16, 32, 64]
 
 
 @pytest.mark.interpreted
-async def test_a_scan_looks_for_its_pattern_page_by_page(door: Door, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All pages at once, with a pattern that takes its time, kept the node busy for 21 seconds."""
-    host, looked_at = door.host, 0
+async def test_a_scan_looks_for_its_pattern_page_by_page(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Matching all pages at once would block the event loop."""
+    host, looked_at = server.host, 0
     host.values |= {b"%05d" % number: (b"v", 1, 0) for number in range(5000)}
 
     def matches(key: bytes) -> bool:
@@ -669,19 +670,19 @@ async def test_a_scan_looks_for_its_pattern_page_by_page(door: Door, monkeypatch
         scan(operation)
 
     monkeypatch.setattr(host, "scan", note)
-    async with redis.asyncio.Redis(port=door.port) as client:
+    async with redis.asyncio.Redis(port=server.port) as client:
         cursor, found = await client.scan(0, match="*7", count=4500)
     assert (cursor > 0, found) == (True, [b"%05d" % number for number in range(7, 4500, 10)])
     assert asked == [0, PAGE_KEYS_MAX, 2 * PAGE_KEYS_MAX]
 
 
-async def test_a_long_pipeline_leaves_the_others_their_turn(door: Door) -> None:
-    reader, writer = await door.connect()
-    other_reader, other_writer = await door.connect()
+async def test_a_long_pipeline_yields_to_other_clients(server: Server) -> None:
+    reader, writer = await server.connect()
+    other_reader, other_writer = await server.connect()
     writer.write(b"PING\r\n" * 20_000)
     other_writer.write(b"PING\r\n")
     assert await other_reader.readline() == b"+PONG\r\n"
-    assert door.sessions.commands_processed < 20_000
+    assert server.sessions.commands_processed < 20_000
     for _ in range(20_000):
         assert await reader.readline() == b"+PONG\r\n"
 
@@ -706,21 +707,21 @@ def failing(status: int, key: bytes) -> Judge:
         (errors.Overloaded.status, b"MSET bad 1", b"TRYAGAIN"),
     ],
 )
-async def test_an_error_says_whether_it_happened(door: Door, status: int, command: bytes, code: bytes) -> None:
-    door.host.values[b"full"] = (b"v", 1, 0)
-    door.host.judge = failing(status, b"bad")
-    reader, writer = await door.connect()
+async def test_an_error_says_whether_it_happened(server: Server, status: int, command: bytes, code: bytes) -> None:
+    server.host.values[b"full"] = (b"v", 1, 0)
+    server.host.judge = failing(status, b"bad")
+    reader, writer = await server.connect()
     writer.write(command + b"\r\nPING\r\n")
     answer = await reader.readline()
     assert answer.startswith(b"-%b " % code)
     assert answer.endswith(b"because\r\n")
     assert await reader.readline() == b"+PONG\r\n"
-    assert door.sessions.error_replies == 1
+    assert server.sessions.error_replies == 1
 
 
-async def test_a_command_of_many_keys_fails_as_unknown_when_some_were_changed_before(door: Door) -> None:
-    door.host.judge = failing(errors.Unavailable.status, b"k1999")
-    reader, writer = await door.connect()
+async def test_a_command_of_many_keys_fails_as_unknown_when_some_were_changed_before(server: Server) -> None:
+    server.host.judge = failing(errors.Unavailable.status, b"k1999")
+    reader, writer = await server.connect()
     writer.write(b"MSET " + b" ".join(b"k%d v" % number for number in range(2000)) + b"\r\n")
     assert (await reader.readline()).startswith(b"-UNKNOWN some of the keys were changed, and others not: ")
     writer.write(b"DEL " + b" ".join(b"k%d" % number for number in range(2000)) + b"\r\n")
@@ -733,9 +734,9 @@ def encoded(*arguments: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("name", [b"EXISTS", b"DEL", b"MGET", b"MSET"])
-async def test_a_command_of_very_many_keys_leaves_the_others_their_turn(door: Door, name: bytes) -> None:
-    """All of its operations were made before the first of them was begun: a second for a million keys."""
-    host = door.host
+async def test_a_long_command_yields_to_other_clients(server: Server, name: bytes) -> None:
+    """Operations are built one window at a time."""
+    host = server.host
     keys = [b"%06d" % number for number in range(20_000)]
     most_alive = most_submitted = 0
 
@@ -751,7 +752,7 @@ async def test_a_command_of_very_many_keys_leaves_the_others_their_turn(door: Do
             most_alive = max(most_alive, alive() - of_other_tests)
 
     host.judge = judge
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(encoded(name, *keys) + encoded(b"QUIT"))
     answer = asyncio.ensure_future(reader.read())
     before = 0
@@ -767,10 +768,8 @@ async def test_a_command_of_very_many_keys_leaves_the_others_their_turn(door: Do
 
 @pytest.mark.parametrize("wrong", [b"", b"k" * 1025])
 @pytest.mark.parametrize("name", [b"DEL", b"MSET"])
-async def test_nothing_is_done_of_a_command_of_very_many_keys_of_which_one_is_wrong(
-    door: Door, name: bytes, wrong: bytes
-) -> None:
-    reader, writer = await door.connect()
+async def test_one_invalid_argument_rejects_a_whole_long_command(server: Server, name: bytes, wrong: bytes) -> None:
+    reader, writer = await server.connect()
     writer.write(encoded(name, *[b"k"] * 10_000, wrong, b"k") + encoded(b"MSET", *[b"k"] * 10_001, LARGE + b"x"))
     writer.write(encoded(b"MSET", *[b"k", b"v"] * 10_000) + encoded(b"GET", b"k"))
     assert await reader.readline() == b"-ERR a key has 1 to 1024 bytes, this one %d\r\n" % len(wrong)
@@ -778,29 +777,29 @@ async def test_nothing_is_done_of_a_command_of_very_many_keys_of_which_one_is_wr
     assert await reader.readexactly(12) == b"+OK\r\n$1\r\nv\r\n"
 
 
-async def test_a_long_command_that_is_refused_is_not_taken_for_one_of_a_browser(door: Door) -> None:
-    """Its first key was, once the name had been taken off."""
-    reader, writer = await door.connect()
+async def test_a_refused_long_command_is_not_mistaken_for_http(server: Server) -> None:
+    """The first key must not be taken for the command name."""
+    reader, writer = await server.connect()
     writer.write(encoded(b"MSET", *[b"post"] * 10_001) + encoded(b"PING"))
     assert await reader.readline() == b"-ERR wrong number of arguments for 'mset' command\r\n"
     assert await reader.readline() == b"+PONG\r\n"
 
 
-async def test_an_answer_of_too_many_bytes_is_refused(door: Door) -> None:
-    door.host.values[b"k"] = (LARGE, 1, 0)
-    reader, writer = await door.connect()
+async def test_an_answer_of_too_many_bytes_is_refused(server: Server) -> None:
+    server.host.values[b"k"] = (LARGE, 1, 0)
+    reader, writer = await server.connect()
     writer.write(b"MGET" + b" k" * 5000 + b"\r\nEXISTS" + b" k" * 5000 + b"\r\n")
     assert (await reader.readline()).startswith(b"-ERR the answer has more than 67108864 bytes")
     assert await reader.readline() == b":5000\r\n"
-    assert door.host.submitted <= 256 + 5000
+    assert server.host.submitted <= 256 + 5000
 
 
 TRANSACTION = b"MULTI\r\nSET a 1\r\nINCR n\r\nEXEC\r\nPING\r\n"
 
 
 @pytest.mark.parametrize("cut", range(0, len(TRANSACTION) + 1, 7))
-async def test_nothing_of_a_transaction_is_done(door: Door, cut: int) -> None:
-    reader, writer = await door.connect()
+async def test_a_transaction_runs_no_commands(server: Server, cut: int) -> None:
+    reader, writer = await server.connect()
     writer.write(TRANSACTION[:cut])
     await asyncio.sleep(0)
     writer.write(TRANSACTION[cut:])
@@ -809,12 +808,12 @@ async def test_nothing_of_a_transaction_is_done(door: Door, cut: int) -> None:
         assert (await reader.readline()).startswith(b"-ERR not carried out, and nothing else of this transaction: ")
     assert (await reader.readline()).startswith(b"-EXECABORT Transaction discarded because of previous errors. ")
     assert await reader.readline() == b"+PONG\r\n"
-    assert not door.host.submitted
+    assert not server.host.submitted
 
 
-async def test_nothing_of_a_transaction_is_done_when_its_client_waits_for_each_answer(door: Door) -> None:
-    """After a fifth of a second of silence it was taken to be over, and the rest was carried out."""
-    reader, writer = await door.connect()
+async def test_an_unpipelined_transaction_runs_no_commands(server: Server) -> None:
+    """The transaction stays open between reads."""
+    reader, writer = await server.connect()
     writer.write(b"MULTI\r\n")
     assert await reader.readline() == b"+OK\r\n"
     writer.write(b"SET a 1\r\nEXEC\r\nGET a\r\n")
@@ -824,8 +823,8 @@ async def test_nothing_of_a_transaction_is_done_when_its_client_waits_for_each_a
 
 
 @pytest.mark.parametrize(("end", "answer"), [(b"DISCARD", b"+OK"), (b"RESET", b"+RESET")])
-async def test_a_transaction_may_be_long_and_ends_without_exec_too(door: Door, end: bytes, answer: bytes) -> None:
-    reader, writer = await door.connect()
+async def test_a_transaction_may_be_long_and_ends_without_exec_too(server: Server, end: bytes, answer: bytes) -> None:
+    reader, writer = await server.connect()
     writer.write(b"MULTI\r\n" + b"INCR n\r\n" * 10_000 + end + b"\r\nGET n\r\n")
     assert await reader.readline() == b"+OK\r\n"
     for _ in range(10_000):
@@ -834,29 +833,29 @@ async def test_a_transaction_may_be_long_and_ends_without_exec_too(door: Door, e
     assert await reader.readline() == b"$-1\r\n"
 
 
-async def test_ten_thousand_commands_that_need_no_engine_are_answered(door: Door) -> None:
-    reader, writer = await door.connect()
+async def test_ten_thousand_commands_that_need_no_engine_are_answered(server: Server) -> None:
+    reader, writer = await server.connect()
     writer.write(b"PING\r\n" * 10_000)
     assert await reader.readexactly(70_000) == b"+PONG\r\n" * 10_000
 
 
-async def test_who_has_no_more_to_say_still_gets_all_answers_and_is_closed(door: Door) -> None:
-    """As of `printf ... | nc`."""
-    door.host.held_keys.add(b"slow")
-    reader, writer = await door.connect()
+async def test_a_half_closed_connection_gets_all_replies_then_closes(server: Server) -> None:
+    """For example, `printf ... | nc`."""
+    server.host.held_keys.add(b"slow")
+    reader, writer = await server.connect()
     writer.write(b"SET k 1\r\nGET slow\r\nGET k\r\n" + b"PING\r\n" * 1000)
     writer.write_eof()
-    await eventually(lambda: len(door.host.held) == 1)
-    door.host.release()
+    await eventually(lambda: len(server.host.held) == 1)
+    server.host.release()
     assert await reader.read(-1) == b"+OK\r\n$-1\r\n$1\r\n1\r\n" + b"+PONG\r\n" * 1000
 
 
-async def test_what_was_answered_leaves_nothing_for_the_collector(door: Door) -> None:
-    """Under load, looking for circles took a tenth of a node's time, and stopped it for 70 ms at a time."""
-    reader, writer = await door.connect()
+async def test_finished_calls_leave_no_reference_cycles(server: Server) -> None:
+    """Cycle collection costs CPU time and causes pauses under load."""
+    reader, writer = await server.connect()
 
     def left() -> int:
-        return sum(type(each) in (Operation, One, Plan) for each in gc.get_objects())
+        return sum(type(each) in (Operation, SingleCall, Plan) for each in gc.get_objects())
 
     gc.collect()
     before = left()
@@ -869,21 +868,21 @@ async def test_what_was_answered_leaves_nothing_for_the_collector(door: Door) ->
         gc.enable()
 
 
-async def test_a_pipeline_can_be_sent_whole_while_its_first_commands_wait(door: Door) -> None:
-    """redis.asyncio gives the sending five seconds, and then sends all again: one INCR counted eleven times."""
-    door.host.held_keys.add(b"k")
-    reader, writer = await door.connect()
+async def test_a_pipeline_can_be_sent_whole_while_its_first_commands_wait(server: Server) -> None:
+    """redis.asyncio resends a pipeline if sending takes five seconds, which would repeat its writes."""
+    server.host.held_keys.add(b"k")
+    reader, writer = await server.connect()
     writer.write(b"SET k %b\r\n" % (b"x" * 10_000) * 3000)
     async with asyncio.timeout(60):
         await writer.drain()
-        door.host.release()
+        server.host.release()
         assert await reader.readexactly(5 * 3000) == b"+OK\r\n" * 3000
-    assert door.sessions.unparsed_bytes == 0
+    assert server.sessions.unparsed_bytes == 0
 
 
-async def test_what_others_have_sent_ahead_stops_nobody(door: Door) -> None:
-    door.sessions.unparsed_bytes = 1 << 40
-    reader, writer = await door.connect()
+async def test_buffered_input_of_other_clients_does_not_block_a_connection(server: Server) -> None:
+    server.sessions.unparsed_bytes = 1 << 40
+    reader, writer = await server.connect()
     writer.write(b"SET k %b\r\n" % (b"x" * 100) * 10_000)
     async with asyncio.timeout(60):
         assert await reader.readexactly(5 * 10_000) == b"+OK\r\n" * 10_000
@@ -891,12 +890,14 @@ async def test_what_others_have_sent_ahead_stops_nobody(door: Door) -> None:
 
 @pytest.mark.parametrize("before", [b"SET data 1", b"GET data", b"MSET data 1 more 2"])
 @pytest.mark.parametrize("release", [b"DEL lock", b"UNLINK lock other", b"GETDEL lock", b"DELV lock 1"])
-async def test_a_lock_is_not_released_before_what_it_guards_is_done(door: Door, before: bytes, release: bytes) -> None:
-    """Of 445 increments under a lock, each in one pipeline with its release, 385 were left."""
-    host = door.host
+async def test_a_lock_is_not_released_before_what_it_guards_is_done(
+    server: Server, before: bytes, release: bytes
+) -> None:
+    """Clients pipeline a guarded write together with the release of the lock."""
+    host = server.host
     host.values[b"lock"] = b"token", 1, 0
     host.held_keys.add(b"data")
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"SET quick 1\r\n%b\r\n%b\r\nSETNX lock 1\r\nPING\r\n" % (before, release))
     assert await reader.readline() == b"+OK\r\n"
     await asyncio.sleep(0)
@@ -907,12 +908,12 @@ async def test_a_lock_is_not_released_before_what_it_guards_is_done(door: Door, 
 
 
 @pytest.mark.parametrize("heartbeat", [b"EXPIRE lock 10", b"GETEX lock EX 10"])
-async def test_a_lock_that_is_prolonged_after_its_release_is_still_a_lock(door: Door, heartbeat: bytes) -> None:
-    door.host.held_keys.add(b"data")
-    reader, writer = await door.connect()
+async def test_a_lock_that_is_prolonged_after_its_release_is_still_a_lock(server: Server, heartbeat: bytes) -> None:
+    server.host.held_keys.add(b"data")
+    reader, writer = await server.connect()
     writer.write(b"SET quick 1\r\nSET data 1\r\nDEL lock\r\n%b\r\n" % heartbeat)
     assert await reader.readline() == b"+OK\r\n"
-    assert door.host.submitted == 2
+    assert server.host.submitted == 2
 
 
 @pytest.mark.parametrize(
@@ -931,15 +932,15 @@ async def test_a_lock_that_is_prolonged_after_its_release_is_still_a_lock(door: 
     ],
 )
 async def test_a_time_to_live_does_not_run_while_its_command_waits(
-    door: Door, monkeypatch: pytest.MonkeyPatch, command: bytes, expires_at: int
+    server: Server, monkeypatch: pytest.MonkeyPatch, command: bytes, expires_at: int
 ) -> None:
-    """At the end of a long pipeline a lock was granted that had expired already."""
-    host = door.host
+    """Otherwise a lock at the end of a long pipeline could expire before it is granted."""
+    host = server.host
     host.values[b"k"] = b"old", 1, 0
     host.held_keys.add(b"k")
     wall_ms = 5000
     monkeypatch.setattr(host, "wall_ms", lambda: wall_ms)
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"GET k\r\n%b\r\nPING\r\n" % command)
     await eventually(lambda: bool(host.held))
     wall_ms = 7000
@@ -948,29 +949,29 @@ async def test_a_time_to_live_does_not_run_while_its_command_waits(
     assert host.values[b"k"][2] == expires_at
 
 
-async def test_many_long_pipelines_share_what_may_be_under_way_and_hold_up_no_other(door: Door) -> None:
-    """With 256 of each begun, a busy cluster did not get through them in their time, and answered UNKNOWN."""
-    host = door.host
+async def test_long_pipelines_share_the_in_flight_limit(server: Server) -> None:
+    """Without a shared limit, operations in a busy cluster would time out with UNKNOWN."""
+    host = server.host
     keys = [b"%d" % number for number in range(300)]
     host.held_keys.update(keys)
-    clients = [await door.connect() for _ in range(100)]
+    clients = [await server.connect() for _ in range(100)]
     for _, writer in clients:
         writer.write(b"".join([b"SET %b v\r\n" % key for key in keys]))
-    await eventually(lambda: sum([bool(session.pending()) for session in door.sessions.open.values()]) == 100)
+    await eventually(lambda: sum([bool(session.pending()) for session in server.sessions.open.values()]) == 100)
     assert len(host.held) <= 2 * CALLS_SHARED
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"SET other v\r\n" * 300)
     assert await reader.readexactly(5 * 300) == b"+OK\r\n" * 300
     host.release()
     for reader, _ in clients:
         assert await reader.readexactly(5 * 300) == b"+OK\r\n" * 300
-    assert door.sessions.fair_queue.share == CALLS_SHARED
+    assert server.sessions.fair_queue.share == CALLS_SHARED
 
 
-async def test_deletions_go_together_and_hold_up_nothing_else(door: Door) -> None:
-    host = door.host
+async def test_deletions_go_together_and_hold_up_nothing_else(server: Server) -> None:
+    host = server.host
     host.held_keys |= {b"first", b"last", *[b"%d" % number for number in range(100)]}
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"SET first 1\r\n%bSET last 1\r\n" % b"".join(b"DEL %d\r\n" % number for number in range(100)))
     await eventually(lambda: bool(host.held))
     assert [operation.key for operation in host.held] == [b"first", b"last"]
@@ -980,10 +981,10 @@ async def test_deletions_go_together_and_hold_up_nothing_else(door: Door) -> Non
     assert await reader.readexactly(410) == b"+OK\r\n" + b":0\r\n" * 100 + b"+OK\r\n"
 
 
-async def test_keys_that_are_deleted_to_be_set_anew_do_not_wait_for_each_other(door: Door) -> None:
-    host = door.host
+async def test_a_deletion_followed_by_an_overwrite_does_not_wait(server: Server) -> None:
+    host = server.host
     host.held_keys |= {b"a", b"b"}
-    reader, writer = await door.connect()
+    reader, writer = await server.connect()
     writer.write(b"DEL a\r\nSET a 1\r\nDEL b\r\nINCR b\r\nDEL lock\r\n")
     await eventually(lambda: bool(host.held))
     begun = host.submitted
@@ -992,37 +993,35 @@ async def test_keys_that_are_deleted_to_be_set_anew_do_not_wait_for_each_other(d
     assert begun == 2
 
 
-async def test_one_read_makes_few_copies_of_a_large_value(door: Door) -> None:
-    """The engine, which bounds what clients are owed, knows of one."""
+async def test_one_read_makes_few_copies_of_a_large_value(server: Server) -> None:
+    """The engine's limit on reply memory accounts for only one copy."""
     value = b"x" * 300_000
-    door.host.values[b"k"] = value, 1, 0
-    reader, writer = await door.connect()
+    server.host.values[b"k"] = value, 1, 0
+    reader, writer = await server.connect()
     writer.write(b"GET k\r\n" * 31 + b"DEL k\r\n")
     expected = b"$300000\r\n%b\r\n" % value * 31 + b":1\r\n"
     is_right = await reader.readexactly(len(expected)) == expected
     assert is_right
-    assert door.host.submitted == 1 + 10 + 1
+    assert server.host.submitted == 1 + 10 + 1
 
 
-async def test_reads_that_wait_for_one_key_share_an_operation(door: Door) -> None:
-    """Clients that have one connection for all callers took a round trip for each GET of a popular key."""
-    reader, writer = await door.connect()
+async def test_reads_that_wait_for_one_key_share_an_operation(server: Server) -> None:
+    """Otherwise a multiplexing client pays a round trip for each GET of a hot key."""
+    reader, writer = await server.connect()
     writer.write(b"SET k 7\r\n" + b"GET k\r\nSTRLEN k\r\nEXISTS k\r\n" * 50 + b"INCR k\r\nGET k\r\n")
     expected = b"+OK\r\n" + b"$1\r\n7\r\n:1\r\n:1\r\n" * 50 + b":8\r\n$1\r\n8\r\n"
     assert await reader.readexactly(len(expected)) == expected
-    assert door.host.submitted == 4
+    assert server.host.submitted == 4
 
 
 @pytest.mark.parametrize("serial", [False, True])
 @pytest.mark.parametrize("seed", range(10))
-async def test_whatever_the_engine_does_first_the_answers_are_those_of_one_command_after_the_other(
-    door: Door, seed: int, serial: bool
-) -> None:
-    rng, host = random.Random(seed), door.host
+async def test_replies_match_serial_execution_for_any_completion_order(server: Server, seed: int, serial: bool) -> None:
+    rng, host = random.Random(seed), server.host
     forms = ("GET {}", "GET {}", "INCR {}", "SETNX {} 5", "DEL {}", "GETDEL {}", "DEL {} {}", "MGET {} {}", "ECHO {}")
     commands = [f"{rng.choice(forms)}\r\n".format(*rng.choices("abcd", k=2)).encode() for _ in range(300)]
-    door.sessions.serial = serial
-    reader, writer = await door.connect()
+    server.sessions.serial = serial
+    reader, writer = await server.connect()
     expected = b""
     for command in commands:
         writer.write(command + b"PING\r\n")
@@ -1043,40 +1042,42 @@ async def test_whatever_the_engine_does_first_the_answers_are_those_of_one_comma
     assert (most == 2) == serial, "one command has two keys at the most"
 
 
-async def crowd(door: Door, clients: int) -> list[asyncio.StreamReader]:
-    """So many whose pipelines of a hundred commands arrive in one round of the loop."""
-    readers = [(await door.connect()) for _ in range(clients)]
-    await eventually(lambda: len(door.sessions.connections) == clients)
-    for number, connection in enumerate(door.connections):
+async def send_pipelines(server: Server, clients: int) -> list[asyncio.StreamReader]:
+    """Connect clients and deliver 100 commands from each in one event-loop iteration."""
+    readers = [(await server.connect()) for _ in range(clients)]
+    await eventually(lambda: len(server.sessions.connections) == clients)
+    for number, connection in enumerate(server.connections):
         connection.data_received(b"".join(b"SET %d/%d v\r\n" % (number, each) for each in range(100)))
     return [reader for reader, _ in readers]
 
 
-async def test_a_crowd_of_pipelines_is_begun_in_parts_and_a_single_command_does_not_wait_for_them(door: Door) -> None:
-    """All in one turn, they kept everybody waiting for 60 ms."""
-    readers = await crowd(door, 40)
-    assert door.host.submitted == 600
+async def test_a_single_command_bypasses_the_fair_queue(
+    server: Server,
+) -> None:
+    """Starting all pipelines at once would delay every client."""
+    readers = await send_pipelines(server, 40)
+    assert server.host.submitted == 600
     for reader in readers:
         assert await reader.readexactly(500) == b"+OK\r\n" * 100
-    *pipelines, single = door.connections
+    *pipelines, single = server.connections
     for connection in pipelines:
         connection.data_received(b"PING\r\n" * 100)
     single.data_received(b"GET k\r\n")
-    assert door.sessions.commands_processed < 5000
-    assert door.host.submitted == 4001
+    assert server.sessions.commands_processed < 5000
+    assert server.host.submitted == 4001
 
 
-async def test_pipelines_take_turns_whether_or_not_anything_is_answered(door: Door) -> None:
-    door.host.held_keys |= {b"%d/%d" % (number, each) for number in range(20) for each in range(100)}
-    await crowd(door, 20)
-    await eventually(lambda: len(door.host.held) == 2000)
-    assert [int(operation.key.partition(b"/")[0]) for operation in door.host.held[::100]] == list(range(20))
+async def test_the_fair_queue_advances_without_results(server: Server) -> None:
+    server.host.held_keys |= {b"%d/%d" % (number, each) for number in range(20) for each in range(100)}
+    await send_pipelines(server, 20)
+    await eventually(lambda: len(server.host.held) == 2000)
+    assert [int(operation.key.partition(b"/")[0]) for operation in server.host.held[::100]] == list(range(20))
 
 
-async def test_who_waits_in_line_when_the_node_stops_is_told_that_nothing_was_done(door: Door) -> None:
-    readers = await crowd(door, 8)
-    door.host.stopping = True
-    door.connections[-1].leave()
+async def test_queued_commands_get_tryagain_at_shutdown(server: Server) -> None:
+    readers = await send_pipelines(server, 8)
+    server.host.stopping = True
+    server.connections[-1].leave()
     assert (await readers[-1].read()).count(b"-TRYAGAIN") == 100
 
 
@@ -1085,12 +1086,11 @@ def resp(*words: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(12))
-async def test_the_fast_path_for_get_and_set_matches_the_general_path(door: Door, seed: int) -> None:
-    """Which they take when their names are spelled in mixed case. The same operations at the same moments, and the
-    same answers."""
-    host = door.host
+async def test_the_fast_path_for_get_and_set_matches_the_general_path(server: Server, seed: int) -> None:
+    """Mixed-case names take the general path. Operations, their timing and the replies must match."""
+    host = server.host
     host.key_bytes_max, host.value_bytes_max = 2, 2
-    door.sessions.serial = seed % 4 == 3
+    server.sessions.serial = seed % 4 == 3
     others = ("INCR a", "DEL b", "MGET a b", "DBSIZE", "MULTI", "DISCARD", "RESET", "CLIENT REPLY SKIP", "HELLO 9")
     others += ("SELECT 1", "SELECT 0")
 
@@ -1099,10 +1099,10 @@ async def test_the_fast_path_for_get_and_set_matches_the_general_path(door: Door
         host.values.clear()
         host.held_keys |= {b"a", b"b", b"c", b"d", b""}  # The last is where a scan begins.
         host.stopping = False
-        reader, writer = await door.connect()
+        reader, writer = await server.connect()
         writer.write(b"PING\r\n")
         await reader.readline()
-        connection = door.connections[-1]
+        connection = server.connections[-1]
         connection._session.protocol = 2 + seed % 2
         seen: list[object] = []
         for step in range(150):
@@ -1127,29 +1127,29 @@ async def test_the_fast_path_for_get_and_set_matches_the_general_path(door: Door
     assert await course(bytes.upper) == await course(bytes.title)
 
 
-async def test_no_more_commands_are_under_way_for_coming_one_by_one(door: Door) -> None:
-    await door.connect()
-    await eventually(lambda: bool(door.connections))
+async def test_the_in_flight_limit_applies_to_commands_that_arrive_separately(server: Server) -> None:
+    await server.connect()
+    await eventually(lambda: bool(server.connections))
     for number in range(300):
-        door.connections[0].data_received(resp(b"GET", b"%d" % number))
-    assert door.host.submitted == 256
+        server.connections[0].data_received(resp(b"GET", b"%d" % number))
+    assert server.host.submitted == 256
 
 
 async def until_quiet() -> None:
-    """So many rounds of the loop that all is done which waits for nothing else."""
+    """Run the event loop until all work that is not blocked has finished."""
     for _ in range(30):
         await asyncio.sleep(0)
 
 
 @pytest.mark.parametrize("release", [b"PEXPIRE lock 0", b"EXPIRE lock -1", b"GETEX lock PXAT 1", b"SET lock x PXAT 1"])
 async def test_a_lock_that_is_released_by_an_expiry_in_the_past_waits_as_for_a_deletion(
-    door: Door, release: bytes
+    server: Server, release: bytes
 ) -> None:
-    door.host.held_keys.add(b"data")
-    reader, writer = await door.connect()
+    server.host.held_keys.add(b"data")
+    reader, writer = await server.connect()
     writer.write(b"SET quick 1\r\nSET data 1\r\n%b\r\nEXPIRE other 10\r\n" % release)
     assert await reader.readline() == b"+OK\r\n"
-    assert door.host.submitted == 3
-    door.host.release()
+    assert server.host.submitted == 3
+    server.host.release()
     assert await reader.readuntil(b"\r\n") == b"+OK\r\n"
-    await eventually(lambda: door.host.submitted == 4)
+    await eventually(lambda: server.host.submitted == 4)

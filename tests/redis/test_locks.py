@@ -86,10 +86,10 @@ SCRIPTS = {
 
 
 @pytest.fixture
-def both(door: redis.Redis, real_port: int) -> Iterator[tuple[redis.Redis, redis.Redis]]:
+def both(redis_client: redis.Redis, real_port: int) -> Iterator[tuple[redis.Redis, redis.Redis]]:
     with redis.Redis(port=real_port) as real:
         real.flushall()
-        yield door, real
+        yield redis_client, real
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
@@ -110,9 +110,11 @@ def test_scripts_of_locks_do_what_they_do_in_redis(both: tuple[redis.Redis, redi
             assert found[0] == found[1], (state, values)
 
 
-def test_a_lock_of_redis_py_is_acquired_extended_reacquired_and_released(ports: list[int], door: redis.Redis) -> None:
+def test_a_lock_of_redis_py_is_acquired_extended_reacquired_and_released(
+    ports: list[int], redis_client: redis.Redis
+) -> None:
     with redis.Redis(port=ports[1]) as other:
-        mine, theirs = door.lock("lock", timeout=50), other.lock("lock", timeout=50)
+        mine, theirs = redis_client.lock("lock", timeout=50), other.lock("lock", timeout=50)
         assert mine.acquire()
         assert not theirs.acquire(blocking=False)
         assert mine.extend(100)
@@ -124,12 +126,14 @@ def test_a_lock_of_redis_py_is_acquired_extended_reacquired_and_released(ports: 
         mine.release()
         assert theirs.acquire(blocking=False)
         theirs.release()
-        assert not door.exists("lock")
+        assert not redis_client.exists("lock")
 
 
-def test_a_lock_that_has_expired_or_is_somebody_elses_is_left_alone(ports: list[int], door: redis.Redis) -> None:
+def test_a_lock_that_has_expired_or_is_somebody_elses_is_left_alone(
+    ports: list[int], redis_client: redis.Redis
+) -> None:
     with redis.Redis(port=ports[1]) as other:
-        late, theirs = door.lock("lock", timeout=0.01), other.lock("lock", timeout=50)
+        late, theirs = redis_client.lock("lock", timeout=0.01), other.lock("lock", timeout=50)
         assert late.acquire()
         assert theirs.acquire()
         for call in (late.reacquire, lambda: late.extend(10), late.release):
@@ -140,9 +144,9 @@ def test_a_lock_that_has_expired_or_is_somebody_elses_is_left_alone(ports: list[
         theirs.release()
 
 
-def test_a_lock_excludes_through_all_nodes(ports: list[int], door: redis.Redis) -> None:
+def test_a_lock_excludes_through_all_nodes(ports: list[int], redis_client: redis.Redis) -> None:
     """Each adds one to a number by reading and writing it."""
-    door.set("n", 0)
+    redis_client.set("n", 0)
 
     def run(port: int) -> None:
         with redis.Redis(port=port) as client:
@@ -155,20 +159,20 @@ def test_a_lock_excludes_through_all_nodes(ports: list[int], door: redis.Redis) 
         thread.start()
     for thread in threads:
         thread.join()
-    assert door.get("n") == b"60"
+    assert redis_client.get("n") == b"60"
 
 
-async def test_the_lock_of_the_asyncio_client_works(ports: list[int], door: redis.Redis) -> None:
+async def test_the_lock_of_the_asyncio_client_works(ports: list[int], redis_client: redis.Redis) -> None:
     async with redis.asyncio.Redis(port=ports[2]) as client:
         async with client.lock("lock", timeout=50) as lock:
             assert await lock.extend(10)
-            assert door.exists("lock")
-        assert not door.exists("lock")
+            assert redis_client.exists("lock")
+        assert not redis_client.exists("lock")
 
 
-def test_an_extension_is_not_lost_to_another_that_comes_between(ports: list[int], door: redis.Redis) -> None:
+def test_an_extension_is_not_lost_to_another_that_comes_between(ports: list[int], redis_client: redis.Redis) -> None:
     """It is a read and a change, and the change is made only to what was read."""
-    door.set("lock", "token", px=100_000)
+    redis_client.set("lock", "token", px=100_000)
 
     def run(port: int) -> None:
         with redis.Redis(port=port) as client:
@@ -180,19 +184,19 @@ def test_an_extension_is_not_lost_to_another_that_comes_between(ports: list[int]
         thread.start()
     for thread in threads:
         thread.join()
-    assert 15_000_000 < door.pttl("lock") <= 15_100_000
+    assert 15_000_000 < redis_client.pttl("lock") <= 15_100_000
 
 
-def test_a_script_is_sent_again_to_a_node_that_does_not_know_it(door: redis.Redis) -> None:
+def test_a_script_is_sent_again_to_a_node_that_does_not_know_it(redis_client: redis.Redis) -> None:
     text = RELEASE + " -- " + str(time.time_ns())
-    script = door.register_script(text)
-    assert door.script_exists(script.sha) == [False]
+    script = redis_client.register_script(text)
+    assert redis_client.script_exists(script.sha) == [False]
     with pytest.raises(redis.exceptions.NoScriptError):
-        door.evalsha(script.sha, 1, "lock", "token")
-    door.set("lock", "token")
+        redis_client.evalsha(script.sha, 1, "lock", "token")
+    redis_client.set("lock", "token")
     assert script(keys=["lock"], args=["token"]) == 1
-    assert door.script_exists(script.sha, "0" * 40) == [True, False]
-    assert door.evalsha(script.sha.upper(), 1, "lock", "token") == 0
+    assert redis_client.script_exists(script.sha, "0" * 40) == [True, False]
+    assert redis_client.evalsha(script.sha.upper(), 1, "lock", "token") == 0
 
 
 @pytest.mark.parametrize(
@@ -208,21 +212,21 @@ def test_a_script_is_sent_again_to_a_node_that_does_not_know_it(door: redis.Redi
         RELEASE.replace("return 0", "-- return 0"),
     ],
 )
-def test_other_scripts_are_refused_with_a_sentence(door: redis.Redis, text: str) -> None:
-    door.set("lock", "token")
-    for call in (lambda: door.eval(text, 1, "lock", "token"), lambda: door.script_load(text)):
+def test_other_scripts_are_refused_with_a_sentence(redis_client: redis.Redis, text: str) -> None:
+    redis_client.set("lock", "token")
+    for call in (lambda: redis_client.eval(text, 1, "lock", "token"), lambda: redis_client.script_load(text)):
         with pytest.raises(redis.ResponseError, match="is not supported: there are no scripts here but those that"):
             call()
-    assert door.get("lock") == b"token"
+    assert redis_client.get("lock") == b"token"
 
 
-def test_a_lock_is_one_key(door: redis.Redis) -> None:
-    door.mset({"a": "token", "b": "token"})
+def test_a_lock_is_one_key(redis_client: redis.Redis) -> None:
+    redis_client.mset({"a": "token", "b": "token"})
     with pytest.raises(redis.ResponseError, match="EVAL is not supported for 2 keys"):
-        door.eval(SCRIPTS["release of redlock"], 2, "a", "b", "token")
+        redis_client.eval(SCRIPTS["release of redlock"], 2, "a", "b", "token")
     with pytest.raises(redis.ResponseError, match="this script takes 1 arguments behind its key"):
-        door.eval(RELEASE, 1, "a")
-    assert door.mget("a", "b") == [b"token"] * 2
+        redis_client.eval(RELEASE, 1, "a")
+    assert redis_client.mget("a", "b") == [b"token"] * 2
 
 
 INCREMENT = "return redis.call('INCRBY', KEYS[1], ARGV[1])"

@@ -17,14 +17,14 @@ from paxoskv.redis.session import Session
 QUORUM_TIMEOUT = Result(errors.Unavailable.status, b"no majority answered this scan in time", 0)
 
 
-def test_a_flush_that_has_deleted_some_keys_is_not_said_to_have_done_nothing() -> None:
+def test_a_partial_flush_is_not_a_definite_failure() -> None:
     flush = _Flush(None)
     assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-CLUSTERDOWN no majority")
     flush.deleted = 1
     assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-UNKNOWN some of the keys were changed")
 
 
-def test_what_is_partly_done_is_not_said_to_have_changed_nothing() -> None:
+def test_a_partial_write_is_not_a_definite_failure() -> None:
     assert write_failure([Result(OK, None, 1), NO_QUORUM]) == (
         b"-UNKNOWN some of the keys were changed, and others not: this node is cut off from the majority\r\n"
     )
@@ -40,7 +40,7 @@ def test_a_sum_that_is_too_long_for_a_value_is_an_error() -> None:
         )
 
 
-def test_a_cursor_is_a_number_that_javascript_can_tell_from_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cursor_is_a_safe_javascript_integer(monkeypatch: pytest.MonkeyPatch) -> None:
     """node-redis 4 makes a double of it: the cursor that came back was another one, and was refused."""
     monkeypatch.setattr(random, "getrandbits", lambda bits: 2**bits - 1)
     cursors = Cursors()

@@ -110,7 +110,7 @@ PIECES = st.one_of(
 
 
 @given(st.lists(PIECES, max_size=8), st.lists(st.integers(0, 120), max_size=5))
-def test_the_quick_way_and_the_close_look_agree_wherever_bytes_are_cut(parts: list[bytes], cuts: list[int]) -> None:
+def test_fast_and_general_parsing_agree_at_every_split(parts: list[bytes], cuts: list[int]) -> None:
     data = b"".join(parts)
     bounds = [0, *sorted(min(cut, len(data)) for cut in cuts), len(data)]
     pieces = [data[start:end] for start, end in pairwise(bounds)]
@@ -123,9 +123,7 @@ def test_the_quick_way_and_the_close_look_agree_wherever_bytes_are_cut(parts: li
     st.lists(st.lists(st.binary(max_size=30) | st.just(b"\r\nPING\r\n"), min_size=1, max_size=5), max_size=6),
     st.lists(st.tuples(st.integers(1, 25), st.booleans()), min_size=1),
 )
-def test_a_command_that_is_discarded_has_its_place_and_the_others_are_as_ever(
-    commands: list[list[bytes]], steps: list[tuple[int, bool]]
-) -> None:
+def test_a_discarded_command_keeps_its_position(commands: list[list[bytes]], steps: list[tuple[int, bool]]) -> None:
     data = encoded(commands)
     parser = Parser(1024 * 1024)
     found: list[list[bytes]] = []
@@ -145,7 +143,7 @@ def test_a_command_that_is_discarded_has_its_place_and_the_others_are_as_ever(
     ]
 
 
-def test_what_trickles_in_counts_with_the_memory_that_it_takes() -> None:
+def test_small_chunks_are_accounted_with_their_overhead() -> None:
     parser = Parser(1024 * 1024)
     parser.feed(b"*1\r\n$100000\r\n")
     for _ in range(1000):

@@ -25,13 +25,13 @@ def pipelined(port: int, *commands: str) -> list[bytes]:
 
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL", "SET k other", "GET k", "DEL k"])
 def test_redis_cli_with_another_database_leaves_database_0_alone(
-    redis_cli: str, ports: list[int], door: redis.Redis, command: str
+    redis_cli: str, ports: list[int], redis_client: redis.Redis, command: str
 ) -> None:
     """redis-cli prints the error of its SELECT and then sends the command anyway."""
-    door.set("k", "v")
+    redis_client.set("k", "v")
     arguments = [redis_cli, "-h", "127.0.0.1", "-p", str(ports[0]), "-n", "1", *command.split()]
     done = subprocess.run(arguments, capture_output=True, timeout=30, check=False)
-    assert door.get("k") == b"v"
+    assert redis_client.get("k") == b"v"
     assert REFUSED[1:] in done.stdout
 
 

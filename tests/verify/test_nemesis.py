@@ -37,7 +37,7 @@ async def kill_once(comes_back: bool) -> tuple[Nemesis, list[str], list[str]]:
     cluster = Cluster(comes_back)
     said: list[str] = []
     adversary = Nemesis([nemesis.KILL], 1, {1: "127.0.0.1:1"}, cast(LocalCluster, cluster), None, said.append)
-    await adversary._strike(nemesis.KILL, 0.0)
+    await adversary._run_fault(nemesis.KILL, 0.0)
     return adversary, said, cluster.calls
 
 
@@ -71,7 +71,7 @@ def test_where_something_was_left_broken_there_is_no_verdict_of_ok() -> None:
 @pytest.mark.parametrize("kind", [nemesis.SLOW_LINK, nemesis.PARTITION])
 async def test_one_node_alone_has_no_links_to_cut(kind: str) -> None:
     adversary = Nemesis([kind], 1, {1: "127.0.0.1:1"}, None, {}, lambda text: None)
-    await adversary._strike(kind, 0.0)
+    await adversary._run_fault(kind, 0.0)
     assert (adversary.incidents, adversary.unmended) == ([], [])
 
 

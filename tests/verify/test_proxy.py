@@ -83,10 +83,10 @@ async def test_a_cut_breaks_connections_and_takes_none_until_it_is_mended(link: 
     link.cut()
     link.cut()
     assert await ends(reader)
-    link.mend()
+    link.heal()
     reader, _ = await connect(link)
     assert await ends(reader), "another fault holds it cut"
-    link.mend()
+    link.heal()
     reader, writer = await connect(link)
     writer.write(b"y")
     assert await reader.readexactly(1) == b"y"
@@ -109,7 +109,7 @@ async def test_a_stall_carries_nothing_and_loses_nothing(link: LinkProxy, echo: 
     for _ in range(50):
         await asyncio.sleep(0)
     assert echo.heard == b"before"
-    link.flow()
+    link.resume()
     assert await reader.readexactly(6) == b"during"
 
 

@@ -1,4 +1,4 @@
-"""What commands mean: each checks its arguments as Redis does and says which operations it takes, and how to answer."""
+"""Command handlers. Each validates its arguments as Redis does, and returns a reply or the operations to run."""
 
 from paxoskv.redis.commands import (
     client,

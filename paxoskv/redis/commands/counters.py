@@ -14,14 +14,14 @@ from paxoskv.core.operations import (
 from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.commands import table
-from paxoskv.redis.commands.table import ONE_KEY, TOO_LONG, Arguments, One, Refusal, command, integer
+from paxoskv.redis.commands.table import ONE_KEY, TOO_LONG, Arguments, CommandError, SingleCall, command, integer
 from paxoskv.redis.session import Session
 
 _NO_FLOAT = "ERR value is not a valid float"
 
 
-def answer_sum(result: Result, protocol: int) -> bytes:
-    """The number that an increment has left, or why there is none."""
+def sum_reply(result: Result, protocol: int) -> bytes:
+    """Reply with the incremented value, or with the error."""
     if result.status == NOT_AN_INTEGER:
         return replies.error(table.NOT_AN_INTEGER)
     if result.status == INTEGER_OVERFLOW:
@@ -31,26 +31,26 @@ def answer_sum(result: Result, protocol: int) -> bytes:
 
 
 @command("incr", 2, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Adds one to a number.", "key")
-def incr(session: Session, arguments: Arguments) -> One:
-    return One(Operation(INCR, arguments[0], 1), answer_sum)
+def incr(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(INCR, arguments[0], 1), sum_reply)
 
 
-@command("decr", 2, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Takes one from a number.", "key")
-def decr(session: Session, arguments: Arguments) -> One:
-    return One(Operation(INCR, arguments[0], -1), answer_sum)
+@command("decr", 2, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Subtracts one from a number.", "key")
+def decr(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(INCR, arguments[0], -1), sum_reply)
 
 
 @command("incrby", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Adds to a number.", "key increment")
-def incrby(session: Session, arguments: Arguments) -> One:
-    return One(Operation(INCR, arguments[0], integer(arguments[1])), answer_sum)
+def incrby(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(INCR, arguments[0], integer(arguments[1])), sum_reply)
 
 
-@command("decrby", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Takes from a number.", "key decrement")
-def decrby(session: Session, arguments: Arguments) -> One:
+@command("decrby", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Subtracts from a number.", "key decrement")
+def decrby(session: Session, arguments: Arguments) -> SingleCall:
     amount = integer(arguments[1])
     if amount == INTEGER_MIN:
-        raise Refusal("ERR decrement would overflow")
-    return One(Operation(INCR, arguments[0], -amount), answer_sum)
+        raise CommandError("ERR decrement would overflow")
+    return SingleCall(Operation(INCR, arguments[0], -amount), sum_reply)
 
 
 @command(
@@ -60,12 +60,12 @@ def decrby(session: Session, arguments: Arguments) -> One:
     ONE_KEY,
     "string",
     "2.6.0",
-    "Adds to a number with a fraction.",
+    "Adds a floating-point number.",
     "key increment:double",
 )
-def incrbyfloat(session: Session, arguments: Arguments) -> One:
+def incrbyfloat(session: Session, arguments: Arguments) -> SingleCall:
     if parse_extended(arguments[1]) is None:
-        raise Refusal(_NO_FLOAT)
+        raise CommandError(_NO_FLOAT)
 
     def finish(result: Result, protocol: int) -> bytes:
         if result.status == NOT_A_NUMBER:
@@ -77,4 +77,4 @@ def incrbyfloat(session: Session, arguments: Arguments) -> One:
         assert isinstance(result.value, bytes)
         return replies.bulk(result.value)
 
-    return One(Operation(INCRFLOAT, arguments[0], arguments[1]), finish)
+    return SingleCall(Operation(INCRFLOAT, arguments[0], arguments[1]), finish)

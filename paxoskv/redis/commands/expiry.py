@@ -1,4 +1,4 @@
-"""Times to live."""
+"""Expiry commands: EXPIRE, TTL, PERSIST and their variants."""
 
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -18,7 +18,7 @@ from paxoskv.core.operations import (
 )
 from paxoskv.core.results import Result
 from paxoskv.redis import replies
-from paxoskv.redis.commands.table import ONE_KEY, Arguments, One, Refusal, command, integer, shown
+from paxoskv.redis.commands.table import ONE_KEY, Arguments, CommandError, SingleCall, command, integer, printable
 from paxoskv.redis.session import Session
 
 KEEPTTL: Final = b"KEEPTTL"
@@ -26,26 +26,26 @@ PERSIST: Final = b"PERSIST"
 _UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 RELATIVE: Final = frozenset((b"EX", b"PX"))
 FIRST_MS: Final = 1
-"""Long past, as a time that an operation can have."""
+"""The earliest expiry that an operation can carry."""
 
 
 def lifetime_option(options: Sequence[bytes], at: int) -> tuple[bytes, bytes] | None:
-    """Unit and number, if there is an EX, PX, EXAT or PXAT with something behind it."""
+    """Return the option and its argument if `options[at]` is EX, PX, EXAT or PXAT and has one."""
     unit = options[at].upper()
     return (unit, options[at + 1]) if unit in _UNITS_MS and at + 1 < len(options) else None
 
 
-def deadline_of(session: Session, unit: bytes, text: bytes, name: str) -> int:
-    """The time in ms since the epoch that an option of SET and its like means. Raises Refusal."""
+def parse_expiry_option(session: Session, unit: bytes, text: bytes, name: str) -> int:
+    """Convert an expiry option, as in SET, to milliseconds since the epoch. Raises CommandError."""
     number = integer(text)
-    refusal = f"ERR invalid expire time in '{name}' command"
+    error_text = f"ERR invalid expire time in '{name}' command"
     if number <= 0 or number > INTEGER_MAX // _UNITS_MS[unit]:
-        raise Refusal(refusal)
+        raise CommandError(error_text)
     number *= _UNITS_MS[unit]
     if unit in RELATIVE:
         number += session.host.wall_ms()
         if number > INTEGER_MAX:
-            raise Refusal(refusal)
+            raise CommandError(error_text)
     return number
 
 
@@ -53,31 +53,31 @@ def _condition(options: Sequence[bytes]) -> int | None:
     given = set()
     for option in options:
         if option.upper() not in (b"NX", b"XX", b"GT", b"LT"):
-            raise Refusal(f"ERR Unsupported option {shown(option)}")
+            raise CommandError(f"ERR Unsupported option {printable(option)}")
         given.add(option.upper())
     if b"NX" in given and len(given) > 1:
-        raise Refusal("ERR NX and XX, GT or LT options at the same time are not compatible")
+        raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if {b"GT", b"LT"} <= given:
-        raise Refusal("ERR GT and LT options at the same time are not compatible")
+        raise CommandError("ERR GT and LT options at the same time are not compatible")
     if b"GT" in given:
-        # What has no expiry has the latest of all, so that XX adds nothing.
+        # No expiry counts as infinitely late, so GT implies XX.
         return LATER
     if b"LT" in given:
         return HAS_EXPIRY_SOONER if b"XX" in given else SOONER
     return NO_EXPIRY if b"NX" in given else HAS_EXPIRY if b"XX" in given else None
 
 
-def moment_of(session: Session, text: bytes, name: str, unit_ms: int = 1, relative: bool = True) -> int:
-    """The time in ms since the epoch that EXPIRE and its like are given, which may be past. Raises Refusal."""
+def parse_expire_time(session: Session, text: bytes, name: str, unit_ms: int = 1, relative: bool = True) -> int:
+    """Convert an EXPIRE argument to milliseconds since the epoch, possibly in the past. Raises CommandError."""
     number = integer(text)
-    refusal = f"ERR invalid expire time in '{name}' command"
+    error_text = f"ERR invalid expire time in '{name}' command"
     if not INTEGER_MIN <= number * unit_ms <= INTEGER_MAX:
-        raise Refusal(refusal)
+        raise CommandError(error_text)
     number *= unit_ms
     if relative:
         number += session.host.wall_ms()
         if number > INTEGER_MAX:
-            raise Refusal(refusal)
+            raise CommandError(error_text)
     return max(number, FIRST_MS)
 
 
@@ -85,18 +85,18 @@ def _done(result: Result, protocol: int) -> bytes:
     return replies.ONE if result.status == OK else replies.ZERO
 
 
-def _expire(name: str, unit_ms: int, relative: bool) -> Callable[[Session, Arguments], One]:
-    def handler(session: Session, arguments: Arguments) -> One:
+def _expire(name: str, unit_ms: int, relative: bool) -> Callable[[Session, Arguments], SingleCall]:
+    def handler(session: Session, arguments: Arguments) -> SingleCall:
         key, text, *options = arguments
         condition = _condition(options)
-        expiry = moment_of(session, text, name, unit_ms, relative)
-        return One(Operation(EXPIRE, key, condition=condition, expiry=expiry), _done, relative)
+        expiry = parse_expire_time(session, text, name, unit_ms, relative)
+        return SingleCall(Operation(EXPIRE, key, condition=condition, expiry=expiry), _done, relative)
 
     return handler
 
 
-def _remaining(unit_ms: int, relative: bool) -> Callable[[Session, Arguments], One]:
-    def handler(session: Session, arguments: Arguments) -> One:
+def _remaining(unit_ms: int, relative: bool) -> Callable[[Session, Arguments], SingleCall]:
+    def handler(session: Session, arguments: Arguments) -> SingleCall:
         def finish(result: Result, protocol: int) -> bytes:
             if result.value is None:
                 return replies.integer(-2)
@@ -105,7 +105,7 @@ def _remaining(unit_ms: int, relative: bool) -> Callable[[Session, Arguments], O
             left = max(result.expires_at - session.host.wall_ms(), 0) if relative else result.expires_at
             return replies.integer(left if unit_ms == 1 else (left + unit_ms // 2) // unit_ms)
 
-        return One(Operation(GET, arguments[0]), finish)
+        return SingleCall(Operation(GET, arguments[0]), finish)
 
     return handler
 
@@ -135,6 +135,6 @@ for _name, _unit, _is_relative, _since in (
     )
 
 
-@command("persist", 2, "write fast", ONE_KEY, "generic", "2.2.0", "Lets a key expire no more.", "key")
-def persist(session: Session, arguments: Arguments) -> One:
-    return One(Operation(EXPIRE, arguments[0], condition=HAS_EXPIRY, expiry=NEVER), _done)
+@command("persist", 2, "write fast", ONE_KEY, "generic", "2.2.0", "Removes a key's expiry.", "key")
+def persist(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(EXPIRE, arguments[0], condition=HAS_EXPIRY, expiry=NEVER), _done)

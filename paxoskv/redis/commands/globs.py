@@ -1,33 +1,32 @@
-"""Patterns for keys, as Redis has them (util.c, `stringmatchlen`): * ? [abc] [^a] [a-z] and a backslash."""
+"""Glob patterns with the syntax of Redis (util.c, `stringmatchlen`): * ? [abc] [^a] [a-z] and backslash escapes."""
 
 import re
 from collections.abc import Callable
 from typing import Final
 
 from paxoskv.core.scan import prefix_end
-from paxoskv.redis.commands.table import Refusal
+from paxoskv.redis.commands.table import CommandError
 
 PATTERN_BYTES_MAX: Final = 65_536
 
 
 def matcher(pattern: bytes, longest: int) -> Callable[[bytes], bool]:
-    """Says whether a whole key is as the pattern has it; keys have at most `longest` bytes.
+    """Return a predicate that matches whole keys of at most `longest` bytes.
 
-    At the worst it takes time in proportion to the pattern's length times the key's, however stars are nested. Raises
-    Refusal for a pattern that is too long.
+    Matching takes O(pattern length * key length) at worst. Raises CommandError if the pattern is too long.
     """
     if pattern.strip(b"*") == b"" and pattern:
         return lambda key: True
     if len(pattern) > PATTERN_BYTES_MAX:
-        raise Refusal(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes, this one {len(pattern)}")
+        raise CommandError(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes, this one {len(pattern)}")
     parts = _fixed_parts(pattern, longest)
     if parts is None:
         return lambda key: False
     first, *others = parts
     expression = b"".join(first)
     if others:
-        # Whatever lies between two stars is best taken as early as it is there, so there is no going back on it
-        # (`?>`). Else "a*a*a*a*b" would try every way to pick those letters from a long row of them.
+        # The earliest match of a part between two stars is always best, so use an atomic group (`?>`). Otherwise
+        # "a*a*a*a*b" would backtrack catastrophically.
         *between, last = map(b"".join, others)
         expression += b"".join([b"(?>.*?" + part + b")" for part in between]) + b".*" + last
     compiled = re.compile(expression, re.DOTALL)
@@ -35,7 +34,7 @@ def matcher(pattern: bytes, longest: int) -> Callable[[bytes], bool]:
 
 
 def prefix_of(pattern: bytes) -> tuple[bytes, bytes | None]:
-    """The range of keys that can match: the first, and the first beyond (None: there is none)."""
+    """Return the half-open range of keys that can match. An end of None means unbounded."""
     literal = re.match(rb"[^*?\[\\]*", pattern)
     assert literal is not None
     start = literal[0]
@@ -43,9 +42,9 @@ def prefix_of(pattern: bytes) -> tuple[bytes, bytes | None]:
 
 
 def _fixed_parts(pattern: bytes, longest: int) -> list[list[bytes]] | None:
-    """What stands between the stars: of each part the regular expressions of its bytes.
+    """Split the pattern at its stars. Each part is a list with one regular expression per byte.
 
-    None if these are more than `longest`. To compile a million would take a minute, for a pattern that matches nothing.
+    Return None if a match needs more than `longest` bytes, to avoid compiling a huge pattern that matches nothing.
     """
     parts: list[list[bytes]] = [[]]
     at, size, count = 0, len(pattern), 0
@@ -71,7 +70,7 @@ def _fixed_parts(pattern: bytes, longest: int) -> list[list[bytes]] | None:
 
 
 def _class(pattern: bytes, at: int) -> tuple[bytes, int]:
-    """A class as a regular expression, and where it ends. One that is not closed ends with the pattern."""
+    """Return a character class as a regular expression, and its end. An unclosed class runs to the pattern's end."""
     size = len(pattern)
     negated = pattern[at : at + 1] == b"^"
     at += negated

@@ -1,4 +1,4 @@
-"""What COMMAND INFO tells clients that spread commands over a cluster; source: what Redis 7 says of its commands."""
+"""Routing hints in COMMAND INFO for cluster clients. Source: the replies of Redis 7."""
 
 from typing import Final
 
@@ -79,15 +79,15 @@ _KEY_NOTES: Final = {
 
 
 def tips(found: Command) -> tuple[str, ...]:
-    """How its answers vary, and whom in a cluster it is for."""
+    """Return the command tips: whether replies are deterministic, and which cluster nodes to ask."""
     return _TIPS.get(found.name, ())
 
 
 def key_flags(found: Command) -> tuple[str, ...]:
-    """What it does to its keys."""
+    """Return the flags that describe how the command accesses its keys."""
     return _KEY_FLAGS.get(found.name) or (("RO", "access") if "readonly" in found.flags else ("RW", "update"))
 
 
 def key_notes(found: Command) -> str:
-    """What else there is to say of that; mostly nothing."""
+    """Return the notes of the key specification, usually empty."""
     return _KEY_NOTES.get(found.name, "")

@@ -1,4 +1,4 @@
-"""All keys: SCAN and what can be made of it. Each key is as it was at some moment of the command, not all at one."""
+"""SCAN and the commands built on it. Each key is read at some moment during the command; there is no snapshot."""
 
 import random
 import re
@@ -12,13 +12,13 @@ from paxoskv.core.scan import PAGE_KEYS_MAX, ScanOperation, next_limit
 from paxoskv.redis import replies
 from paxoskv.redis.commands.globs import matcher, prefix_of
 from paxoskv.redis.commands.table import (
-    ANSWER_BYTES_MAX,
-    ANSWER_TOO_LARGE,
     NO_KEY,
+    REPLY_BYTES_MAX,
+    REPLY_TOO_LARGE,
     SYNTAX_ERROR,
     Arguments,
+    CommandError,
     Plan,
-    Refusal,
     check_flush_mode,
     command,
     each_key,
@@ -36,16 +36,16 @@ _CURSOR_MAX: Final = 2**64 - 1
 
 
 class Cursors:
-    """Where scans go on, by the numbers that clients know: they are 64 bits, and keys are longer."""
+    """Maps SCAN cursors to resume positions. A cursor has 64 bits, too few to hold a key."""
 
     def __init__(self) -> None:
         self._scans: OrderedDict[int, tuple[bytes, int]] = OrderedDict()
-        # Numbers of another node, or from before a restart, are hardly ever taken for ours. They stay below 2^53, up to
-        # where a double, which JavaScript makes of them, tells one from the next.
+        # A random start makes it unlikely that a cursor from another node or process is accepted. Cursors stay below
+        # 2^53, so JavaScript clients represent them exactly.
         self._next = random.getrandbits(52)
 
     def begin(self, key: bytes, count: int) -> int:
-        """A number for a key and how many keys come at once; it is forgotten after so many others."""
+        """Return a new cursor for a start key and page size, evicting the oldest cursor if the table is full."""
         self._next += 1
         self._scans[self._next] = key, count
         if len(self._scans) > _CURSORS_MAX:
@@ -53,15 +53,15 @@ class Cursors:
         return self._next
 
     def find(self, number: int) -> tuple[bytes, int] | None:
-        """What a number stands for, None if it is not known, or not any more."""
+        """Return a cursor's start key and page size, or None if it is unknown or was evicted."""
         return self._scans.get(number)
 
 
 _CURSORS: Final = Cursors()
 
 
-def _every_page(start: bytes, end: bytes | None, take: "Taker") -> Plan:
-    """The plan that gives every page of keys to `take`, until it has a reply."""
+def _every_page(start: bytes, end: bytes | None, take: "PageConsumer") -> Plan:
+    """Return a plan that passes each page of keys to `take` until that returns a reply."""
     scan = ScanOperation(start, end, keys_only=True)
 
     def finish(results: list[Result], protocol: int) -> bytes | Plan:
@@ -73,29 +73,29 @@ def _every_page(start: bytes, end: bytes | None, take: "Taker") -> Plan:
     return Plan([scan], finish)
 
 
-class Taker:
-    """Takes pages of keys, and goes on until there is none left."""
+class PageConsumer:
+    """Consumes the pages of a scan and builds the reply."""
 
     def __init__(self, end: bytes | None) -> None:
         self.end = end
 
     def __call__(self, keys: list[bytes], following: bytes | None, protocol: int) -> bytes | Plan:
         self.page(keys)
-        if following is None or self.is_too_much:
+        if following is None or self.is_too_large:
             return self.reply(protocol)
         return _every_page(following, self.end, self)
 
     def failure(self, result: Result) -> bytes | None:
-        """What to answer when a page is not to be had."""
+        """Return the error reply if reading a page failed."""
         return failure(result)
 
     @property
-    def is_too_much(self) -> bool:
-        """No more pages are wanted."""
+    def is_too_large(self) -> bool:
+        """Whether the reply is over its size limit, which ends the scan."""
         return False
 
     def page(self, keys: list[bytes]) -> None:
-        """Take a page."""
+        """Consume one page."""
         raise NotImplementedError
 
     def reply(self, protocol: int) -> bytes:
@@ -103,7 +103,7 @@ class Taker:
         raise NotImplementedError
 
 
-class _Count(Taker):
+class _Count(PageConsumer):
     found = 0
 
     def page(self, keys: list[bytes]) -> None:
@@ -113,7 +113,7 @@ class _Count(Taker):
         return replies.integer(self.found)
 
 
-class _Match(Taker):
+class _Match(PageConsumer):
     def __init__(self, matches: Callable[[bytes], bool], end: bytes | None) -> None:
         super().__init__(end)
         self._matches = matches
@@ -126,15 +126,15 @@ class _Match(Taker):
         self._found += found
 
     @property
-    def is_too_much(self) -> bool:
-        return self._size > ANSWER_BYTES_MAX
+    def is_too_large(self) -> bool:
+        return self._size > REPLY_BYTES_MAX
 
     def reply(self, protocol: int) -> bytes:
-        return replies.error(f"{ANSWER_TOO_LARGE}, with SCAN") if self.is_too_much else replies.array(self._found)
+        return replies.error(f"{REPLY_TOO_LARGE}, with SCAN") if self.is_too_large else replies.array(self._found)
 
 
-class _Any(Taker):
-    """One key by chance: of n seen, each with the same probability."""
+class _RandomKey(PageConsumer):
+    """Chooses a key uniformly by reservoir sampling."""
 
     seen = 0
     chosen: bytes | None = None
@@ -153,9 +153,9 @@ def dbsize(session: Session, arguments: Arguments) -> Plan:
     return _every_page(b"", None, _Count(None))
 
 
-@command("randomkey", 1, "readonly", NO_KEY, "generic", "1.0.0", "Returns a key by chance, after reading all of them.")
+@command("randomkey", 1, "readonly", NO_KEY, "generic", "1.0.0", "Returns a random key, after reading all of them.")
 def randomkey(session: Session, arguments: Arguments) -> Plan:
-    return _every_page(b"", None, _Any(None))
+    return _every_page(b"", None, _RandomKey(None))
 
 
 @command("keys", 2, "readonly", NO_KEY, "generic", "1.0.0", "Returns the keys that match a pattern.", "pattern")
@@ -171,23 +171,23 @@ def keys(session: Session, arguments: Arguments) -> Plan:
     NO_KEY,
     "generic",
     "2.8.0",
-    "Goes through the keys, a page at a time.",
+    "Iterates over the keys, a page at a time.",
     "cursor [MATCH pattern] [COUNT count] [TYPE type]",
 )
 def scan(session: Session, arguments: Arguments) -> bytes | Plan:
     options = deque(arguments)
     text = options.popleft()
-    # As strtoul has it: a sign is no error, and neither is nothing at all.
+    # Like strtoul, accept a sign and an empty string.
     match = _CURSOR.fullmatch(text)
     number = _CURSOR_MAX + 1 if match is None else int((match[1] or b"") + (match[2] or b"0"))
     if abs(number) > _CURSOR_MAX:
-        raise Refusal("ERR invalid cursor")
+        raise CommandError("ERR invalid cursor")
     pattern, wanted = b"*", b"string"
     count = 10
     while options:
         option = options.popleft().upper()
         if option not in (b"MATCH", b"COUNT", b"TYPE") or not options:
-            raise Refusal(SYNTAX_ERROR)
+            raise CommandError(SYNTAX_ERROR)
         value = options.popleft()
         if option == b"MATCH":
             pattern = value
@@ -196,12 +196,12 @@ def scan(session: Session, arguments: Arguments) -> bytes | Plan:
         else:
             count = integer(value)
             if count < 1:
-                raise Refusal(SYNTAX_ERROR)
+                raise CommandError(SYNTAX_ERROR)
     start, end = prefix_of(pattern)
     if number:
         known = _CURSORS.find(number)
         if known is None:
-            raise Refusal("ERR invalid cursor: this node has not given it, or long ago; scan again from 0")
+            raise CommandError("ERR invalid cursor: this node has not given it, or long ago; scan again from 0")
         start = max(start, known[0])
         count = max(count, known[1])
     matches = matcher(pattern, session.host.key_bytes_max)
@@ -209,7 +209,7 @@ def scan(session: Session, arguments: Arguments) -> bytes | Plan:
 
 
 class _Scan:
-    """One SCAN, which looks at `count` keys and shows those that match; without `matches` none does."""
+    """One SCAN call: examines `count` keys and returns those that match. If `matches` is None, none do."""
 
     def __init__(self, end: bytes | None, count: int, matches: Callable[[bytes], object] | None) -> None:
         self._end = end
@@ -230,20 +230,20 @@ class _Scan:
             following = keys[left]
             keys = keys[:left]
         if self._matches is not None:
-            # Page by page, since a pattern can take its time, and others wait meanwhile.
+            # Match page by page, because a slow pattern blocks the event loop.
             self._shown += filter(self._matches, keys)
         if left > 0 and following is not None and self._pages_left:
-            # Much of what was here is deleted; that is no news to anybody.
+            # The page had too few live keys, so read another.
             self._pages_left -= 1
             return self.page(following, next_limit(limit, len(keys), left))
-        # A page of a few keys costs a round trip to a quorum, as one of many does, and COUNT is a hint: who goes on
-        # gets twice as many.
+        # A page costs a quorum round trip whatever its size, and COUNT is only a hint, so the size doubles on each
+        # call.
         cursor = _CURSORS.begin(following, min(2 * self._count, PAGE_KEYS_MAX)) if following is not None else 0
         return replies.array([replies.bulk(b"%d" % cursor), replies.bulks(self._shown)])
 
 
-class _Flush(Taker):
-    """Deletes what a page has before it asks for the next."""
+class _Flush(PageConsumer):
+    """Deletes the keys of each page before reading the next."""
 
     deleted = 0
 
@@ -256,10 +256,10 @@ class _Flush(Taker):
             self.deleted += sum([result.status == OK for result in results])
             return failed
 
-        def go_on(protocol: int) -> bytes | Plan:
+        def next_page(protocol: int) -> bytes | Plan:
             return replies.OK if following is None else _every_page(following, self.end, self)
 
-        return in_windows(keys, each_key(DELETE), take, go_on) if keys else go_on(protocol)
+        return in_windows(keys, each_key(DELETE), take, next_page) if keys else next_page(protocol)
 
 
 def _flush(session: Session, arguments: Arguments) -> Plan:
@@ -267,7 +267,5 @@ def _flush(session: Session, arguments: Arguments) -> Plan:
     return _every_page(b"", None, _Flush(None))
 
 
-command("flushall", -1, "write", NO_KEY, "server", "1.0.0", "Deletes all keys, each for itself.", "[ASYNC|SYNC]")(
-    _flush
-)
-command("flushdb", -1, "write", NO_KEY, "server", "1.0.0", "Deletes all keys, each for itself.", "[ASYNC|SYNC]")(_flush)
+command("flushall", -1, "write", NO_KEY, "server", "1.0.0", "Deletes all keys, not atomically.", "[ASYNC|SYNC]")(_flush)
+command("flushdb", -1, "write", NO_KEY, "server", "1.0.0", "Deletes all keys, not atomically.", "[ASYNC|SYNC]")(_flush)

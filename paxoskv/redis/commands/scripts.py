@@ -13,20 +13,20 @@ from typing import Final
 from paxoskv.core.operations import CONDITION_FAILED, DELETE, EXISTS, EXPIRE, EXPIRY_MAX, GET, INCR, OK, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.redis import replies
-from paxoskv.redis.commands.counters import answer_sum
-from paxoskv.redis.commands.expiry import FIRST_MS, deadline_of, moment_of
+from paxoskv.redis.commands.counters import sum_reply
+from paxoskv.redis.commands.expiry import FIRST_MS, parse_expire_time, parse_expiry_option
 from paxoskv.redis.commands.table import (
     NO_KEY,
     Arguments,
-    One,
+    CommandError,
     Plan,
-    Refusal,
+    SingleCall,
     check_flush_mode,
     command,
     container,
     failure,
     integer,
-    shown,
+    printable,
 )
 from paxoskv.redis.session import Session
 
@@ -35,7 +35,7 @@ _SCRIPT_BYTES_MAX: Final = 4096
 _WORDS: Final = re.compile(rb"""--(?!\[)[^\n]*|\w+|"\w*"|'\w*'|[^\w\s]""")
 _CALLED: Final = re.compile(rb'(?<=call \( )"\w+"')
 
-Script = Callable[[Session, bytes, Arguments], "One | Plan"]
+Script = Callable[[Session, bytes, Arguments], "SingleCall | Plan"]
 """Makes of a key and the further arguments what is to be done."""
 
 
@@ -49,31 +49,33 @@ def _flag(result: Result, protocol: int) -> bytes:
     return replies.ONE if result.status == OK else replies.ZERO
 
 
-def _release(session: Session, key: bytes, values: Arguments) -> One:
-    return One(Operation(DELETE, key, condition=values[0]), _flag)
+def _release(session: Session, key: bytes, values: Arguments) -> SingleCall:
+    return SingleCall(Operation(DELETE, key, condition=values[0]), _flag)
 
 
-def _prolong(session: Session, key: bytes, values: Arguments) -> One:
-    expiry = moment_of(session, values[1], "pexpire")
-    return One(Operation(EXPIRE, key, condition=values[0], expiry=expiry), _flag, has_ttl=True)
+def _prolong(session: Session, key: bytes, values: Arguments) -> SingleCall:
+    expiry = parse_expire_time(session, values[1], "pexpire")
+    return SingleCall(Operation(EXPIRE, key, condition=values[0], expiry=expiry), _flag, has_ttl=True)
 
 
-def _prolong_or_keep(session: Session, key: bytes, values: Arguments) -> One:
+def _prolong_or_keep(session: Session, key: bytes, values: Arguments) -> SingleCall:
     """As `_prolong`, but no time at all leaves the key as it is."""
     if integer(values[1]) > 0:
         return _prolong(session, key, values)
     token = values[0]
-    return One(Operation(GET, key), lambda result, protocol: replies.ONE if result.value == token else replies.ZERO)
+    return SingleCall(
+        Operation(GET, key), lambda result, protocol: replies.ONE if result.value == token else replies.ZERO
+    )
 
 
-def _set_anew(session: Session, key: bytes, values: Arguments) -> One:
-    expiry = deadline_of(session, b"PX", values[1], "set")
-    return One(Operation(PUT, key, values[0], values[0], expiry=expiry), _flag, has_ttl=True)
+def _set_anew(session: Session, key: bytes, values: Arguments) -> SingleCall:
+    expiry = parse_expiry_option(session, b"PX", values[1], "set")
+    return SingleCall(Operation(PUT, key, values[0], values[0], expiry=expiry), _flag, has_ttl=True)
 
 
-def _acquire(session: Session, key: bytes, values: Arguments) -> One:
-    expiry = deadline_of(session, b"PX", values[1], "set")
-    return One(Operation(PUT, key, values[0], 0, expiry=expiry), _flag, has_ttl=True)
+def _acquire(session: Session, key: bytes, values: Arguments) -> SingleCall:
+    expiry = parse_expiry_option(session, b"PX", values[1], "set")
+    return SingleCall(Operation(PUT, key, values[0], 0, expiry=expiry), _flag, has_ttl=True)
 
 
 class _Extension:
@@ -81,7 +83,7 @@ class _Extension:
 
     def __init__(self, session: Session, key: bytes, values: Arguments, keeps: bool) -> None:
         """`keeps`: when no time would be left, the key stays as it is."""
-        moment_of(session, values[1], "pexpire")  # Refuses what is no time.
+        parse_expire_time(session, values[1], "pexpire")  # Refuses what is no time.
         self._session = session
         self._key = key
         self._token = values[0]
@@ -123,15 +125,15 @@ def _add_time(session: Session, key: bytes, values: Arguments) -> Plan:
     return _extend(session, key, [*values[:2], b"0"])
 
 
-def _increment(session: Session, key: bytes, values: Arguments) -> One:
-    return One(Operation(INCR, key, integer(values[0])), answer_sum)
+def _increment(session: Session, key: bytes, values: Arguments) -> SingleCall:
+    return SingleCall(Operation(INCR, key, integer(values[0])), sum_reply)
 
 
-def _increment_existing(session: Session, key: bytes, values: Arguments) -> One:
+def _increment_existing(session: Session, key: bytes, values: Arguments) -> SingleCall:
     def finish(result: Result, protocol: int) -> bytes:
-        return replies.null(protocol) if result.status == CONDITION_FAILED else answer_sum(result, protocol)
+        return replies.null(protocol) if result.status == CONDITION_FAILED else sum_reply(result, protocol)
 
-    return One(Operation(INCR, key, integer(values[0]), EXISTS), finish)
+    return SingleCall(Operation(INCR, key, integer(values[0]), EXISTS), finish)
 
 
 _INCREMENT: Final = b"return redis.call('incrby', KEYS[1], ARGV[1])"
@@ -208,10 +210,10 @@ class _Loaded:
         self._scripts: OrderedDict[bytes, tuple[Script, int]] = OrderedDict()
 
     def load(self, text: bytes, name: str) -> bytes:
-        """The digest of a script that is known. Raises Refusal."""
+        """The digest of a script that is known. Raises CommandError."""
         found = _KNOWN.get(_meaning(text)) if len(text) <= _SCRIPT_BYTES_MAX else None
         if found is None:
-            raise Refusal(
+            raise CommandError(
                 f"ERR {name} is not supported: there are no scripts here but those that release and prolong the locks "
                 "of redis-py, valkey-py and Redlock, and the increments of django-redis; CAS, SETV and INCRBY change a "
                 "key atomically"
@@ -238,36 +240,36 @@ _DIGEST_BYTES: Final = 40
 _KEYS_AND_VALUES: Final = "numkeys:integer [key...] [arg...]"
 
 
-def _run(session: Session, name: str, arguments: Arguments) -> One | Plan:
+def _run(session: Session, name: str, arguments: Arguments) -> SingleCall | Plan:
     if name == "EVALSHA" and len(arguments[0]) != _DIGEST_BYTES:
-        raise Refusal(_NO_SCRIPT)
+        raise CommandError(_NO_SCRIPT)
     count = integer(arguments[1])
     if count > len(arguments) - 2:
-        raise Refusal("ERR Number of keys can't be greater than number of args")
+        raise CommandError("ERR Number of keys can't be greater than number of args")
     if count < 0:
-        raise Refusal("ERR Number of keys can't be negative")
+        raise CommandError("ERR Number of keys can't be negative")
     found = _LOADED.find(arguments[0] if name == "EVALSHA" else _LOADED.load(arguments[0], name))
     if found is None:
-        raise Refusal(_NO_SCRIPT)
+        raise CommandError(_NO_SCRIPT)
     script, values = found
     if count != 1:
-        raise Refusal(f"ERR {name} is not supported for {count} keys: every key stands for itself here")
+        raise CommandError(f"ERR {name} is not supported for {count} keys: every key stands for itself here")
     if len(arguments) - 3 < values:
-        raise Refusal(f"ERR this script takes {values} arguments behind its key")
+        raise CommandError(f"ERR this script takes {values} arguments behind its key")
     return script(session, arguments[2], arguments[3:])
 
 
 @command(
     "eval", -3, _FLAGS, (3, 3, 1), "scripting", "2.6.0", "Releases or prolongs a lock.", f"script {_KEYS_AND_VALUES}"
 )
-def eval_(session: Session, arguments: Arguments) -> One | Plan:
+def eval_(session: Session, arguments: Arguments) -> SingleCall | Plan:
     return _run(session, "EVAL", arguments)
 
 
 @command(
     "evalsha", -3, _FLAGS, (3, 3, 1), "scripting", "2.6.0", "Releases or prolongs a lock.", f"sha1 {_KEYS_AND_VALUES}"
 )
-def evalsha(session: Session, arguments: Arguments) -> One | Plan:
+def evalsha(session: Session, arguments: Arguments) -> SingleCall | Plan:
     return _run(session, "EVALSHA", arguments)
 
 
@@ -316,7 +318,7 @@ def function_list(session: Session, arguments: Arguments) -> bytes:
     for option in options:
         if option.upper() == b"LIBRARYNAME":
             if next(options, None) is None:
-                raise Refusal("ERR library name argument was not given")
+                raise CommandError("ERR library name argument was not given")
         elif option.upper() != b"WITHCODE":
-            raise Refusal(f"ERR Unknown argument {shown(option)}")
+            raise CommandError(f"ERR Unknown argument {printable(option)}")
     return replies.EMPTY_ARRAY

@@ -1,4 +1,4 @@
-"""What tools ask of a server."""
+"""Server introspection commands: TIME, COMMAND, CONFIG and INFO."""
 
 import os
 import platform
@@ -23,11 +23,11 @@ from paxoskv.redis.commands.table import (
     TABLE,
     Arguments,
     Command,
-    Refusal,
+    CommandError,
     command,
     container,
     look_up,
-    shown,
+    printable,
 )
 from paxoskv.redis.session import Session
 
@@ -39,12 +39,12 @@ def time_(session: Session, arguments: Arguments) -> bytes:
 
 
 def _key_specifications(found: Command, protocol: int) -> list[bytes]:
-    """Where its keys are, as COMMAND INFO has it since Redis 7."""
+    """Return the key specifications for COMMAND INFO, in the format of Redis 7."""
     if not found.first_key:
         return []
 
-    def pairs(**facts: bytes) -> bytes:
-        return replies.mapping([(replies.bulk(name.encode()), value) for name, value in facts.items()], protocol)
+    def pairs(**fields: bytes) -> bytes:
+        return replies.mapping([(replies.bulk(name.encode()), value) for name, value in fields.items()], protocol)
 
     index, kind = found.first_key, b"range"
     last = found.last_key if found.last_key < 0 else 0
@@ -82,16 +82,16 @@ def _details(found: Command, protocol: int) -> bytes:
 
 @lru_cache(maxsize=1024)
 def _documentation(found: Command, protocol: int) -> bytes:
-    facts = [
+    fields = [
         (name, replies.bulk(text.encode()))
         for name, text in (("summary", found.summary), ("since", found.since), ("group", found.group))
     ]
     if found.syntax:
         arguments = arguments_of(found.syntax)
-        facts.append(("arguments", replies.array([argument.reply(protocol) for argument in arguments])))
+        fields.append(("arguments", replies.array([argument.reply(protocol) for argument in arguments])))
     if found.subcommands:
-        facts.append(("subcommands", _documentations(found.subcommands.values(), protocol)))
-    return replies.mapping([(replies.bulk(name.encode()), value) for name, value in facts], protocol)
+        fields.append(("subcommands", _documentations(found.subcommands.values(), protocol)))
+    return replies.mapping([(replies.bulk(name.encode()), value) for name, value in fields], protocol)
 
 
 def _documentations(commands: Iterable[Command], protocol: int) -> bytes:
@@ -102,11 +102,11 @@ def _documentations(commands: Iterable[Command], protocol: int) -> bytes:
 
 def _check_count(arguments: Arguments) -> None:
     if len(arguments) > _NAMES_MAX:
-        raise Refusal(f"ERR too many names: {len(arguments)}, at most {_NAMES_MAX} at a time")
+        raise CommandError(f"ERR too many names: {len(arguments)}, at most {_NAMES_MAX} at a time")
 
 
 def _named(arguments: Arguments) -> list[Command | None]:
-    """The commands of these names, "client|id" being a subcommand; all if there is none."""
+    """Look up commands by name, such as "get" or "client|id". Without names, return all commands."""
     _check_count(arguments)
     found: list[Command | None] = []
     for argument in arguments:
@@ -120,18 +120,18 @@ def _all_details(session: Session, arguments: Arguments) -> bytes:
     return replies.array([_details(found, session.protocol) for found in TABLE.values()])
 
 
-container("command", "server", "2.8.13", "What commands there are.", alone=_all_details)
+container("command", "server", "2.8.13", "Describes the commands.", default=_all_details)
 _VERSION: Final = version("paxoskv")
 _ANY: Final = "loading stale"
-# Of commands and of parameters, at the most.
+# Maximum length of a command or parameter name.
 _NAME_BYTES_MAX: Final = 64
 _PATTERN_BYTES_MAX: Final = 256
-# Or of patterns of them, in one command.
+# Maximum number of names or patterns in one command.
 _NAMES_MAX: Final = 256
 _COUNT_DIGITS_MAX: Final = 20
 
 
-@command("command|count", 2, _ANY, NO_KEY, "server", "2.8.13", "How many there are.")
+@command("command|count", 2, _ANY, NO_KEY, "server", "2.8.13", "Counts the commands.")
 def command_count(session: Session, arguments: Arguments) -> bytes:
     return replies.integer(len(TABLE))
 
@@ -157,7 +157,7 @@ def command_list(session: Session, arguments: Arguments) -> bytes:
     chosen = [each for found in TABLE.values() for each in (found, *found.subcommands.values())]
     if arguments:
         if len(arguments) != 3 or arguments[0].upper() != b"FILTERBY":
-            raise Refusal(SYNTAX_ERROR)
+            raise CommandError(SYNTAX_ERROR)
         kind, wanted = arguments[1].upper(), arguments[2].decode("latin-1").lower()
         if kind == b"PATTERN":
             matches = matcher(wanted.encode("latin-1"), _NAME_BYTES_MAX)
@@ -167,7 +167,7 @@ def command_list(session: Session, arguments: Arguments) -> bytes:
         elif kind == b"MODULE":
             chosen = []
         else:
-            raise Refusal(SYNTAX_ERROR)
+            raise CommandError(SYNTAX_ERROR)
     return replies.bulks(found.name.encode() for found in chosen)
 
 
@@ -175,14 +175,14 @@ def command_list(session: Session, arguments: Arguments) -> bytes:
 def command_getkeys(session: Session, arguments: Arguments) -> bytes:
     try:
         found = look_up(arguments)
-    except Refusal:
-        raise Refusal("ERR Invalid command specified") from None
+    except CommandError:
+        raise CommandError("ERR Invalid command specified") from None
     if not found.first_key:
-        raise Refusal("ERR The command has no key arguments")
+        raise CommandError("ERR The command has no key arguments")
     if not found.fits(len(arguments)):
-        raise Refusal("ERR Invalid number of arguments specified for command")
+        raise CommandError("ERR Invalid number of arguments specified for command")
     if "movablekeys" in found.flags:
-        # How many there are stands before them.
+        # The number of keys precedes the keys.
         count, rest = arguments[found.first_key - 1], arguments[found.first_key :]
         is_right = count.isdigit() and len(count) < _COUNT_DIGITS_MAX and int(count) <= len(rest)
         return replies.bulks(rest[: int(count)] if is_right else ())
@@ -220,12 +220,12 @@ def config_get(session: Session, arguments: Arguments) -> bytes:
     for argument in arguments:
         name = argument.decode("latin-1").lower()
         if name in parameters:
-            # Under the name that it was asked for by first, as Redis has it.
+            # As in Redis, the reply uses the first spelling that the client gave.
             listed.setdefault(name, (argument, parameters[name]))
         elif re.search(rb"[*?\[]", argument):
             if len(argument) > _PATTERN_BYTES_MAX:
-                # Each takes its time, there may be many of them, and others wait meanwhile.
-                raise Refusal(f"ERR a pattern of parameters has at most {_PATTERN_BYTES_MAX} bytes")
+                # Many long patterns would block the event loop.
+                raise CommandError(f"ERR a pattern of parameters has at most {_PATTERN_BYTES_MAX} bytes")
             matches = matcher(argument.lower(), _NAME_BYTES_MAX)
             for name, value in parameters.items():
                 if matches(name.encode()):
@@ -249,33 +249,33 @@ _AMOUNT: Final = re.compile(r"([0-9]{1,19})([kmg]?b?)")
 
 
 def _is_same(name: str, given: str, value: str) -> bool:
-    """Whether a parameter's value is as given, memory perhaps with another unit. Raises Refusal for what is none."""
+    """Whether `given` equals a parameter's value, allowing for memory units. Raises CommandError if it is invalid."""
     failed = f"ERR CONFIG SET failed (possibly related to argument '{name}') - "
     if name in _MEMORY:
         amount = _AMOUNT.fullmatch(given)
         if amount is None:
-            raise Refusal(failed + "argument must be a memory value")
+            raise CommandError(failed + "argument must be a memory value")
         return int(amount[1]) * _UNITS[amount[2]] == int(value)
     if name in _INTEGERS and parse_integer(given.encode("latin-1")) is None:
-        raise Refusal(failed + "argument couldn't be parsed into an integer")
+        raise CommandError(failed + "argument couldn't be parsed into an integer")
     return given == value
 
 
-@command("config|set", -4, _ADMIN, NO_KEY, "server", "2.0.0", "Takes what is so anyhow.", "(parameter value)...")
+@command("config|set", -4, _ADMIN, NO_KEY, "server", "2.0.0", "Accepts current values only.", "(parameter value)...")
 def config_set(session: Session, arguments: Arguments) -> bytes:
     if len(arguments) % 2:
-        raise Refusal(SYNTAX_ERROR)
+        raise CommandError(SYNTAX_ERROR)
     parameters = _parameters(session)
     names = [name.decode("latin-1").lower() for name in arguments[::2]]
     for at, name in enumerate(names):
-        given = shown(arguments[2 * at])
+        given = printable(arguments[2 * at])
         if name not in parameters:
-            raise Refusal(f"ERR Unknown option or number of arguments for CONFIG SET - '{given}'")
+            raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{given}'")
         if name in names[:at]:
-            raise Refusal(f"ERR CONFIG SET failed (possibly related to argument '{given}') - duplicate parameter")
+            raise CommandError(f"ERR CONFIG SET failed (possibly related to argument '{given}') - duplicate parameter")
     for name, value in zip(names, arguments[1::2], strict=True):
         if not _is_same(name, value.decode("latin-1").lower(), parameters[name]):
-            raise Refusal(
+            raise CommandError(
                 f"ERR CONFIG SET failed (possibly related to argument '{name}') - can't set immutable config; "
                 + _SET_BY.get(name, f"it is always '{parameters[name]}' here")
             )
@@ -384,13 +384,13 @@ _SECTIONS: Final[dict[str, Callable[[Session], dict[str, object]]]] = {
 _ALL: Final = frozenset(("all", "default", "everything"))
 
 
-@command("info", -1, "loading stale", NO_KEY, "server", "1.0.0", "Facts about the node.", "[section...]")
+@command("info", -1, "loading stale", NO_KEY, "server", "1.0.0", "Returns node statistics.", "[section...]")
 def info(session: Session, arguments: Arguments) -> bytes:
     wanted = {name.decode("latin-1").lower() for name in arguments}
     every = not wanted or bool(wanted & _ALL)
     parts = []
-    for name, facts in _SECTIONS.items():
+    for name, fields in _SECTIONS.items():
         if every or name.lower() in wanted:
-            lines = "".join(f"{fact}:{value}\r\n" for fact, value in facts(session).items())
+            lines = "".join(f"{field_name}:{value}\r\n" for field_name, value in fields(session).items())
             parts.append(f"# {name}\r\n{lines}")
     return replies.verbatim("\r\n".join(parts), session.protocol)

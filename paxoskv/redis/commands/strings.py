@@ -1,4 +1,4 @@
-"""Strings: GET, SET and what belongs to them."""
+"""String commands: GET, SET and their variants."""
 
 from typing import Final
 
@@ -21,20 +21,21 @@ from paxoskv.core.operations import (
 )
 from paxoskv.core.results import Result
 from paxoskv.redis import replies
-from paxoskv.redis.commands.expiry import KEEPTTL, PERSIST, RELATIVE, deadline_of, lifetime_option
+from paxoskv.redis.commands.expiry import KEEPTTL, PERSIST, RELATIVE, lifetime_option, parse_expiry_option
 from paxoskv.redis.commands.table import (
     ALL_KEYS,
-    ANSWER_BYTES_MAX,
-    ANSWER_TOO_LARGE,
     ONE_KEY,
+    REPLY_BYTES_MAX,
+    REPLY_TOO_LARGE,
     SYNTAX_ERROR,
     TOO_LONG,
     WINDOW,
     WINDOW_LARGE,
     Arguments,
-    One,
+    CommandError,
     Plan,
-    Refusal,
+    SingleCall,
+    arity_error,
     command,
     each_key,
     in_windows,
@@ -42,7 +43,6 @@ from paxoskv.redis.commands.table import (
     value_of,
     worst_failure,
     write_failure,
-    wrong_number,
 )
 from paxoskv.redis.session import Session
 
@@ -50,19 +50,19 @@ _EXPIRATION: Final = "EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT uni
 _SET_CONDITIONS: Final = {b"NX": 0, b"XX": EXISTS}
 
 
-def answer_value(result: Result, protocol: int) -> bytes:
+def value_reply(result: Result, protocol: int) -> bytes:
     """The value, or null."""
     value = result.value
     return replies.bulk(value) if type(value) is bytes else replies.null(protocol)
 
 
-def answer_ok(result: Result, protocol: int) -> bytes:
-    """OK, whatever it was."""
+def ok_reply(result: Result, protocol: int) -> bytes:
+    """Reply OK to any successful result."""
     return replies.OK
 
 
-def answer_length(result: Result, protocol: int) -> bytes:
-    """The length that a change left, or that it would have been too much."""
+def length_reply(result: Result, protocol: int) -> bytes:
+    """Reply with the new length, or with an error if the value would be too large."""
     if result.status == VALUE_TOO_LARGE:
         return replies.error(TOO_LONG)
     assert isinstance(result.value, int)
@@ -78,8 +78,8 @@ def _set_flag(result: Result, protocol: int) -> bytes:
 
 
 @command("get", 2, "readonly fast", ONE_KEY, "string", "1.0.0", "Returns the string value of a key.", "key")
-def get(session: Session, arguments: Arguments) -> One:
-    return One(Operation(GET, arguments[0]), answer_value)
+def get(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(GET, arguments[0]), value_reply)
 
 
 @command(
@@ -92,9 +92,9 @@ def get(session: Session, arguments: Arguments) -> One:
     "Sets the string value of a key.",
     f"key value [NX|XX] [GET] [{_EXPIRATION}|KEEPTTL]",
 )
-def set_(session: Session, arguments: Arguments) -> One:
+def set_(session: Session, arguments: Arguments) -> SingleCall:
     if len(arguments) == 2:
-        return One(Operation(PUT, arguments[0], arguments[1]), answer_ok)
+        return SingleCall(Operation(PUT, arguments[0], arguments[1]), ok_reply)
     key, value, *options = arguments
     condition: int | None = None
     returns = False
@@ -117,19 +117,19 @@ def set_(session: Session, arguments: Arguments) -> One:
             lifetime = found
             at += 1
         else:
-            raise Refusal(SYNTAX_ERROR)
+            raise CommandError(SYNTAX_ERROR)
         at += 1
     if lifetime is not None:
-        expiry = deadline_of(session, *lifetime, "set")
+        expiry = parse_expiry_option(session, *lifetime, "set")
     has_ttl = lifetime is not None and lifetime[0] in RELATIVE
     if returns:
-        return One(Operation(SWAP, key, value, condition, expiry=expiry), answer_value, has_ttl)
-    return One(Operation(PUT, key, value, condition, expiry=expiry), _ok_or_null, has_ttl)
+        return SingleCall(Operation(SWAP, key, value, condition, expiry=expiry), value_reply, has_ttl)
+    return SingleCall(Operation(PUT, key, value, condition, expiry=expiry), _ok_or_null, has_ttl)
 
 
 @command("setnx", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Sets a key if it does not exist.", "key value")
-def setnx(session: Session, arguments: Arguments) -> One:
-    return One(Operation(PUT, arguments[0], arguments[1], 0), _set_flag)
+def setnx(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(PUT, arguments[0], arguments[1], 0), _set_flag)
 
 
 @command(
@@ -142,10 +142,10 @@ def setnx(session: Session, arguments: Arguments) -> One:
     "Sets a key and its time to live, in seconds.",
     "key seconds value",
 )
-def setex(session: Session, arguments: Arguments) -> One:
+def setex(session: Session, arguments: Arguments) -> SingleCall:
     key, lifetime, value = arguments
-    expiry = deadline_of(session, b"EX", lifetime, "setex")
-    return One(Operation(PUT, key, value, expiry=expiry), answer_ok, has_ttl=True)
+    expiry = parse_expiry_option(session, b"EX", lifetime, "setex")
+    return SingleCall(Operation(PUT, key, value, expiry=expiry), ok_reply, has_ttl=True)
 
 
 @command(
@@ -158,22 +158,22 @@ def setex(session: Session, arguments: Arguments) -> One:
     "Sets a key and its time to live, in milliseconds.",
     "key milliseconds value",
 )
-def psetex(session: Session, arguments: Arguments) -> One:
+def psetex(session: Session, arguments: Arguments) -> SingleCall:
     key, lifetime, value = arguments
-    expiry = deadline_of(session, b"PX", lifetime, "psetex")
-    return One(Operation(PUT, key, value, expiry=expiry), answer_ok, has_ttl=True)
+    expiry = parse_expiry_option(session, b"PX", lifetime, "psetex")
+    return SingleCall(Operation(PUT, key, value, expiry=expiry), ok_reply, has_ttl=True)
 
 
 @command(
     "getset", 3, "write denyoom fast", ONE_KEY, "string", "1.0.0", "Sets a key and returns its old value.", "key value"
 )
-def getset(session: Session, arguments: Arguments) -> One:
-    return One(Operation(SWAP, arguments[0], arguments[1]), answer_value)
+def getset(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(SWAP, arguments[0], arguments[1]), value_reply)
 
 
 @command("getdel", 2, "write fast", ONE_KEY, "string", "6.2.0", "Returns the value of a key and deletes it.", "key")
-def getdel(session: Session, arguments: Arguments) -> One:
-    return One(Operation(TAKE, arguments[0]), answer_value)
+def getdel(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(TAKE, arguments[0]), value_reply)
 
 
 @command(
@@ -186,26 +186,26 @@ def getdel(session: Session, arguments: Arguments) -> One:
     "Returns the value of a key and changes its expiry.",
     f"key [{_EXPIRATION}|PERSIST]",
 )
-def getex(session: Session, arguments: Arguments) -> One:
+def getex(session: Session, arguments: Arguments) -> SingleCall:
     key, *options = arguments
     if not options:
-        return One(Operation(GET, key), answer_value)
+        return SingleCall(Operation(GET, key), value_reply)
     if all([option.upper() == PERSIST for option in options]):
-        return One(Operation(RENEW, key, expiry=NEVER), answer_value)
+        return SingleCall(Operation(RENEW, key, expiry=NEVER), value_reply)
     found = [lifetime_option(options, at) for at in range(0, len(options), 2)]
     lifetime = found[-1]
     if lifetime is None or any([each is None or each[0] != lifetime[0] for each in found]):
-        raise Refusal(SYNTAX_ERROR)
+        raise CommandError(SYNTAX_ERROR)
     try:
-        expiry = deadline_of(session, *lifetime, "getex")
-    except Refusal as refusal:
-        # Redis looks for the key before it looks at the time.
-        text = str(refusal)
-        return One(
+        expiry = parse_expiry_option(session, *lifetime, "getex")
+    except CommandError as error:
+        # Redis checks that the key exists before it validates the expiry.
+        text = str(error)
+        return SingleCall(
             Operation(GET, key),
             lambda result, protocol: replies.null(protocol) if result.value is None else replies.error(text),
         )
-    return One(Operation(RENEW, key, expiry=expiry), answer_value, lifetime[0] in RELATIVE)
+    return SingleCall(Operation(RENEW, key, expiry=expiry), value_reply, lifetime[0] in RELATIVE)
 
 
 @command("mget", -2, "readonly fast", ALL_KEYS, "string", "1.0.0", "Returns the values of several keys.", "key...")
@@ -219,24 +219,24 @@ def mget(session: Session, arguments: Arguments) -> Plan:
         failed = worst_failure(results)
         if failed is not None:
             return failed
-        latest = b"".join([answer_value(result, protocol) for result in results])
+        latest = b"".join([value_reply(result, protocol) for result in results])
         size += len(latest)
         found.append(latest)
-        return replies.error(ANSWER_TOO_LARGE) if size > ANSWER_BYTES_MAX else None
+        return replies.error(REPLY_TOO_LARGE) if size > REPLY_BYTES_MAX else None
 
     return in_windows(arguments, each_key(GET), take, lambda protocol: replies.joined(count, found), WINDOW_LARGE)
 
 
 @command(
-    "mset", -3, "write denyoom", (1, -1, 2), "string", "1.0.1", "Sets several keys, each for itself.", "(key value)..."
+    "mset", -3, "write denyoom", (1, -1, 2), "string", "1.0.1", "Sets several keys, not atomically.", "(key value)..."
 )
 def mset(session: Session, arguments: Arguments) -> Plan:
     if len(arguments) % 2:
-        raise Refusal(wrong_number("mset"))
+        raise CommandError(arity_error("mset"))
     changed = False
 
     def begin(pairs: Arguments) -> list[Operation]:
-        # Of a key that is there twice, the last value counts.
+        # For a repeated key, the last value wins.
         return [Operation(PUT, key, value) for key, value in dict(zip(pairs[::2], pairs[1::2], strict=True)).items()]
 
     def take(results: list[Result], protocol: int) -> bytes | None:
@@ -249,16 +249,18 @@ def mset(session: Session, arguments: Arguments) -> Plan:
 
 
 @command("append", 3, "write denyoom fast", ONE_KEY, "string", "2.0.0", "Appends to the value of a key.", "key value")
-def append(session: Session, arguments: Arguments) -> One:
-    return One(Operation(APPEND, arguments[0], arguments[1]), answer_length)
+def append(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(Operation(APPEND, arguments[0], arguments[1]), length_reply)
 
 
 @command("strlen", 2, "readonly fast", ONE_KEY, "string", "2.2.0", "Returns the length of a value.", "key")
-def strlen(session: Session, arguments: Arguments) -> One:
-    return One(Operation(GET, arguments[0]), lambda result, protocol: replies.integer(len(value_of(result) or b"")))
+def strlen(session: Session, arguments: Arguments) -> SingleCall:
+    return SingleCall(
+        Operation(GET, arguments[0]), lambda result, protocol: replies.integer(len(value_of(result) or b""))
+    )
 
 
-def _getrange(session: Session, arguments: Arguments) -> One:
+def _getrange(session: Session, arguments: Arguments) -> SingleCall:
     key, first, last = arguments
     start, end = integer(first), integer(last)
 
@@ -270,7 +272,7 @@ def _getrange(session: Session, arguments: Arguments) -> One:
         stop = max(end + len(value), 0) if end < 0 else end
         return replies.bulk(value[begin : stop + 1])
 
-    return One(Operation(GET, key), finish)
+    return SingleCall(Operation(GET, key), finish)
 
 
 command("getrange", 4, "readonly", ONE_KEY, "string", "2.4.0", "Returns a part of a value.", "key start end")(_getrange)
@@ -282,11 +284,11 @@ command(
 @command(
     "setrange", 4, "write denyoom", ONE_KEY, "string", "2.2.0", "Overwrites a part of a value.", "key offset value"
 )
-def setrange(session: Session, arguments: Arguments) -> One:
+def setrange(session: Session, arguments: Arguments) -> SingleCall:
     key, text, part = arguments
     offset = integer(text)
     if offset < 0:
-        raise Refusal("ERR offset is out of range")
+        raise CommandError("ERR offset is out of range")
     if part and offset + len(part) > session.host.value_bytes_max:
-        raise Refusal(TOO_LONG)
-    return One(Operation(SETRANGE, key, range_argument(offset, part)), answer_length)
+        raise CommandError(TOO_LONG)
+    return SingleCall(Operation(SETRANGE, key, range_argument(offset, part)), length_reply)

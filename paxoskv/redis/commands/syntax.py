@@ -1,8 +1,7 @@
-"""What comes after a command's name, as people write it and as COMMAND DOCS shows it.
+"""Parses a compact notation for command arguments into the structure of COMMAND DOCS.
 
-The notation: `name` is an argument and `name:type` one of another type than its name has by itself, `TOKEN` a word and
-`TOKEN name` an argument behind one, `[a|b]` at most one of several, `(a|b)` exactly one, `(a b)` both, `a...` any
-number of them, at least one.
+`name` is an argument, and `name:type` overrides its default type. `TOKEN` is a keyword, and `TOKEN name` a keyword with
+an argument. `[a|b]` means at most one, `(a|b)` exactly one, `(a b)` both, and `a...` one or more.
 """
 
 import re
@@ -37,21 +36,21 @@ class Argument:
     parts: "list[Argument]" = field(default_factory=list)
 
     def reply(self, protocol: int) -> bytes:
-        """As COMMAND DOCS shows it."""
-        facts = [("name", replies.bulk(self.name.encode())), ("type", replies.bulk(self.type.encode()))]
+        """Encode the argument for COMMAND DOCS."""
+        fields = [("name", replies.bulk(self.name.encode())), ("type", replies.bulk(self.type.encode()))]
         if self.type == "key":
-            facts.append(("key_spec_index", replies.ZERO))
+            fields.append(("key_spec_index", replies.ZERO))
         if self.token:
-            facts.append(("token", replies.bulk(self.token.encode())))
+            fields.append(("token", replies.bulk(self.token.encode())))
         if self.flags:
-            facts.append(("flags", replies.set_of([replies.simple(flag) for flag in self.flags], protocol)))
+            fields.append(("flags", replies.set_of([replies.simple(flag) for flag in self.flags], protocol)))
         if self.parts:
-            facts.append(("arguments", replies.array([part.reply(protocol) for part in self.parts])))
-        return replies.mapping([(replies.bulk(name.encode()), value) for name, value in facts], protocol)
+            fields.append(("arguments", replies.array([part.reply(protocol) for part in self.parts])))
+        return replies.mapping([(replies.bulk(name.encode()), value) for name, value in fields], protocol)
 
 
 def arguments_of(syntax: str) -> list[Argument]:
-    """The arguments that a syntax has."""
+    """Parse a syntax string."""
     words = _WORDS.findall(syntax)
     found, at = _sequence(words, 0)
     assert at == len(words), syntax
@@ -59,7 +58,7 @@ def arguments_of(syntax: str) -> list[Argument]:
 
 
 def _sequence(words: list[str], at: int) -> tuple[list[Argument], int]:
-    """Arguments one after the other, up to what ends them."""
+    """Parse arguments up to a closing bracket or `|`."""
     found: list[Argument] = []
     while at < len(words) and words[at] not in ("]", ")", "|"):
         if words[at] in ("[", "("):
@@ -83,7 +82,7 @@ def _sequence(words: list[str], at: int) -> tuple[list[Argument], int]:
 
 
 def _end(words: list[str], at: int) -> int:
-    """Where the word or the group at a place ends."""
+    """Return the end of the word or group that starts at `at`."""
     if words[at] != "(":
         return at + 1
     depth = 0

@@ -1,4 +1,4 @@
-"""The table of commands, and what all of them share."""
+"""The command table, and the types and helpers that handlers share."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -12,18 +12,18 @@ from paxoskv.redis import replies
 from paxoskv.redis.session import Session
 
 Arguments = list[bytes]
-"""A command's, without its name."""
+"""A command's arguments, without its name."""
 Finish = Callable[[list[Result], int], "bytes | Plan"]
-"""Makes the reply of a command from the results of its operations, in the protocol 2 or 3, or says how to go on."""
+"""Takes the results of one step and the protocol version. Returns the reply or the next step."""
 
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 SYNTAX_ERROR: Final = "ERR syntax error"
-ANSWER_BYTES_MAX: Final = 64 * 1024 * 1024
-ANSWER_TOO_LARGE: Final = f"ERR the answer has more than {ANSWER_BYTES_MAX} bytes; ask for fewer keys at once"
+REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
+REPLY_TOO_LARGE: Final = f"ERR the answer has more than {REPLY_BYTES_MAX} bytes; ask for fewer keys at once"
 WINDOW: Final = 1024
-"""Operations of one command under way at a time: all must be done in the time that an operation has."""
+"""Maximum operations in flight for one command. All must finish within the operation timeout."""
 WINDOW_LARGE: Final = 256
-"""The same, where answers may be large."""
+"""Replaces `WINDOW` for operations whose results may be large."""
 TOO_LONG: Final = "ERR string exceeds maximum allowed size (proto-max-bulk-len)"
 
 
@@ -33,28 +33,30 @@ NO_KEY: Final = (0, 0, 0)
 ALL_KEYS: Final = (1, -1, 1)
 
 
-class Refusal(Exception):
-    """A command is wrong; the text is the error that it is answered with, with its code."""
+class CommandError(Exception):
+    """A command is refused. The message is the error reply, including its code."""
 
 
 class Call:
-    """A command that was not answered yet, as its connection keeps it."""
+    """A started command whose reply has not been sent."""
 
     __slots__ = ("deletes", "protocol", "reply", "silent")
 
     def __init__(self, reply: bytes | None = None) -> None:
         self.reply = reply
-        """Once it is known."""
+        """None until the call finishes."""
         self.protocol = 2
         self.deletes = False
         self.silent = False
-        """Nobody wants to know the reply."""
+        """Whether CLIENT REPLY suppresses the reply."""
 
 
 @final
-class One(Call):
-    """A command that is one operation. `finish` makes the reply of a result that is no error. `has_ttl`:
-    its expiry was counted from now, and moves on for as long as the command waits."""
+class SingleCall(Call):
+    """A call with one operation. `finish` turns a successful result into the reply.
+
+    `has_ttl` marks a relative expiry, which is extended by the time that the call is blocked.
+    """
 
     __slots__ = ("finish", "has_ttl", "key", "operation")
 
@@ -70,7 +72,7 @@ class One(Call):
 
 @final
 class Plan(Call):
-    """A command that takes several operations at once, or several one after the other."""
+    """A call that runs in one or more steps, each a list of concurrent operations."""
 
     __slots__ = ("finish", "keys", "left", "operations", "results")
 
@@ -78,7 +80,7 @@ class Plan(Call):
         super().__init__()
         self.deletes = operations[0].kind in _DELETIONS
         self.keys: Sequence[bytes] = ()
-        """On which later commands wait for it."""
+        """The keys that this call has reserved."""
         self.operations = operations
         self.finish = finish
         self.results: list[Result] = []
@@ -86,7 +88,7 @@ class Plan(Call):
         """How many of the results are missing."""
 
 
-Handler = Callable[[Session, Arguments], "bytes | One | Plan"]
+Handler = Callable[[Session, Arguments], "bytes | SingleCall | Plan"]
 
 
 @dataclass(slots=True, eq=False)
@@ -95,7 +97,7 @@ class Command:
 
     name: str
     arity: int
-    """Number of arguments with the name; a negative number: at least so many."""
+    """Number of arguments, including the name. A negative number is a minimum."""
     flags: tuple[str, ...]
     first_key: int
     last_key: int
@@ -104,15 +106,15 @@ class Command:
     since: str
     summary: str
     syntax: str
-    """What comes after the name, in the notation of `syntax`."""
+    """The arguments, in the notation of the `syntax` module."""
     handler: Handler
     subcommands: "dict[str, Command]" = field(default_factory=dict)
     words: int = field(init=False)
-    """How many its name has."""
+    """Number of words in the name: 2 for a subcommand."""
     covers_all: bool = field(init=False)
-    """It looks at all keys, or changes them."""
+    """Whether the command reads or writes the whole keyspace."""
     only_key: int = field(init=False)
-    """Where its key stands, counted from the name; 0 if it need not have one, or may have several."""
+    """Position of the key if the command always has exactly one, otherwise 0."""
 
     def __post_init__(self) -> None:
         self.words = self.name.count("|") + 1
@@ -128,7 +130,7 @@ class Command:
         return arguments[first : last : self.key_step]
 
     def fits(self, count: int) -> bool:
-        """Whether there are so many arguments, with the name."""
+        """Whether `count` arguments, including the name, satisfy the arity."""
         return count == self.arity if self.arity > 0 else count >= -self.arity
 
     @property
@@ -138,12 +140,12 @@ class Command:
 
     @property
     def has_movable_keys(self) -> bool:
-        """Redis takes any number of keys here, and says so; we take one."""
+        """Whether an argument gives the number of keys, as in EVAL. Only one key is supported."""
         return "movablekeys" in self.flags
 
     @property
     def categories(self) -> list[str]:
-        """Of Redis' access control."""
+        """The command's Redis ACL categories."""
         flags, parent = self.flags, self.name.partition("|")[0]
         has_fixed_keys = bool(self.first_key) and not self.has_movable_keys
         about_keys = has_fixed_keys or self.covers_all or self.name == "object|help"
@@ -164,8 +166,8 @@ class Command:
 
 
 TABLE: Final[dict[str, Command]] = {}
-_AT_ONCE: Final[dict[bytes, Command]] = {}
-"""By the names as clients write them, those without subcommands."""
+_BY_RAW_NAME: Final[dict[bytes, Command]] = {}
+"""Commands without subcommands, by their lower-case and upper-case names."""
 
 
 def command(
@@ -178,7 +180,7 @@ def command(
     summary: str,
     syntax: str = "",
 ) -> Callable[[Handler], Handler]:
-    """Put a handler into the table; "client|id" is the subcommand ID of CLIENT."""
+    """Register a handler. The name "client|id" means the subcommand ID of CLIENT."""
 
     def register(handler: Handler) -> Handler:
         parent, _, own = name.rpartition("|")
@@ -186,19 +188,19 @@ def command(
         assert own not in siblings
         siblings[own] = Command(name, arity, tuple(flags.split()), *keys, group, since, summary, syntax, handler)
         if not parent:
-            _AT_ONCE[name.encode()] = _AT_ONCE[name.upper().encode()] = siblings[own]
+            _BY_RAW_NAME[name.encode()] = _BY_RAW_NAME[name.upper().encode()] = siblings[own]
         return handler
 
     return register
 
 
 def container(
-    name: str, group: str, since: str, summary: str, help_since: str = "5.0.0", alone: Handler | None = None
+    name: str, group: str, since: str, summary: str, help_since: str = "5.0.0", default: Handler | None = None
 ) -> None:
-    """Put a command into the table that has subcommands, and its HELP; `alone` handles it without one."""
+    """Register a command with subcommands, and its HELP. `default` handles a call without a subcommand."""
 
     def needs_one(session: Session, arguments: Arguments) -> bytes:
-        raise Refusal(wrong_number(name))
+        raise CommandError(arity_error(name))
 
     def help_(session: Session, arguments: Arguments) -> bytes:
         lines = [f"{name.upper()} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
@@ -209,14 +211,14 @@ def container(
 
     TABLE[name] = Command(
         name,
-        -1 if alone else -2,
-        ("loading", "stale") if alone else (),
+        -1 if default else -2,
+        ("loading", "stale") if default else (),
         *NO_KEY,
         group,
         since,
         summary,
         "",
-        alone or needs_one,
+        default or needs_one,
     )
     command(f"{name}|help", 2, "loading stale", NO_KEY, group, help_since, "Prints this help.")(help_)
 
@@ -238,29 +240,29 @@ _REFUSED: Final = {
 
 
 def find(arguments: Sequence[bytes]) -> Command:
-    """The command that the first of `arguments` names, with as many others as it takes. Raises Refusal."""
-    found = _AT_ONCE.get(arguments[0])
+    """Look up a command and check its arity. Raises CommandError."""
+    found = _BY_RAW_NAME.get(arguments[0])
     count = len(arguments)
     if found is not None and (count == found.arity or -count <= found.arity < 0):
         return found
     found = look_up(arguments)
     if not found.fits(count):
-        raise Refusal(wrong_number(found.name))
+        raise CommandError(arity_error(found.name))
     return found
 
 
 def look_up(arguments: Sequence[bytes]) -> Command:
-    """The same, however many others there are."""
+    """Look up a command without checking its arity. Raises CommandError."""
     name = arguments[0].decode("latin-1").lower()
     found = TABLE.get(name)
     if found is None:
         if name in _REFUSED:
-            raise Refusal(f"ERR {name.upper()} is not supported: {_REFUSED[name]}")
-        raise Refusal(_unknown(arguments))
+            raise CommandError(f"ERR {name.upper()} is not supported: {_REFUSED[name]}")
+        raise CommandError(_unknown(arguments))
     if found.subcommands and len(arguments) > 1:
         own = arguments[1].decode("latin-1").lower()
         if own not in found.subcommands:
-            raise Refusal(f"ERR unknown subcommand '{shown(arguments[1], 128)}'. Try {name.upper()} HELP.")
+            raise CommandError(f"ERR unknown subcommand '{printable(arguments[1], 128)}'. Try {name.upper()} HELP.")
         found = found.subcommands[own]
     return found
 
@@ -270,37 +272,37 @@ def _unknown(arguments: Sequence[bytes]) -> str:
     for argument in arguments[1:]:
         if len(beginning) >= 128:
             break
-        beginning += f"'{shown(argument, 128 - len(beginning))}' "
-    return f"ERR unknown command '{shown(arguments[0], 128)}', with args beginning with: {beginning}"
+        beginning += f"'{printable(argument, 128 - len(beginning))}' "
+    return f"ERR unknown command '{printable(arguments[0], 128)}', with args beginning with: {beginning}"
 
 
-def shown(argument: bytes, characters_max: int | None = None) -> str:
-    """An argument in an error: as C has it, up to a NUL."""
+def printable(argument: bytes, characters_max: int | None = None) -> str:
+    """Format an argument for an error message. As in Redis, it ends at the first NUL."""
     return argument.partition(b"\0")[0][:characters_max].decode("latin-1")
 
 
-def wrong_number(name: str) -> str:
-    """The text for too few or too many arguments."""
+def arity_error(name: str) -> str:
+    """The error message for a wrong number of arguments."""
     return f"ERR wrong number of arguments for '{name}' command"
 
 
 def too_large(value_bytes_max: int, size: int) -> str:
-    """The text for a value that is longer than the cluster has them."""
+    """The error message for a value above the size limit."""
     return f"ERR a value has at most {value_bytes_max} bytes, this one {size}"
 
 
-def integer(text: bytes, refusal: str = NOT_AN_INTEGER) -> int:
-    """An argument that is a signed 64-bit number. Raises Refusal."""
+def integer(text: bytes, error_text: str = NOT_AN_INTEGER) -> int:
+    """Parse a signed 64-bit integer argument. Raises CommandError."""
     number = parse_integer(text)
     if number is None:
-        raise Refusal(refusal)
+        raise CommandError(error_text)
     return number
 
 
-def check_flush_mode(arguments: Arguments, refusal: str) -> None:
-    """What a FLUSH takes: nothing, ASYNC or SYNC, which make no difference here. Raises Refusal."""
+def check_flush_mode(arguments: Arguments, error_text: str) -> None:
+    """Accept an optional ASYNC or SYNC, which has no effect. Raises CommandError."""
     if len(arguments) > 1 or (arguments and arguments[0].upper() not in (b"SYNC", b"ASYNC")):
-        raise Refusal(refusal)
+        raise CommandError(error_text)
 
 
 _CODES: Final = {
@@ -328,16 +330,16 @@ def worst_failure(results: Sequence[Result]) -> bytes | None:
 
 
 def write_failure(results: Sequence[Result], changed: bool = False) -> bytes | None:
-    """The error of a command that changes several keys, None if all went well; `changed`: it has changed some before.
+    """Return the error reply of a multi-key write, or None. `changed` means that an earlier step changed keys.
 
-    As a whole it certainly did not happen only if none of its operations can have.
+    The failure is definite only if none of the operations can have taken effect.
     """
     worst = max(results, key=lambda result: result.status)
     failed = failure(worst)
     if failed is None or worst.status == errors.OutcomeUnknown.status:
         return failed
     if changed or any([result.status == operations.OK for result in results]):
-        # What follows the cause is true of one key, and bad advice for all of them.
+        # Drop the retry advice after the cause: it holds for one key, not for the whole command.
         cause = _reason(worst).partition("; ")[0]
         return replies.error(f"UNKNOWN some of the keys were changed, and others not: {cause}")
     return failed
@@ -350,18 +352,18 @@ def in_windows(
     finish: Callable[[int], "bytes | Plan"],
     window: int = WINDOW,
 ) -> Plan:
-    """A plan that goes through the arguments, and uses them up, some at a time, however many there are.
+    """Return a plan that consumes `arguments`, `window` of them per step.
 
-    `begin` makes the operations of so many, `take` is given their results in their order and may answer with an
-    error, which ends it.
+    `begin` builds the operations of a step. `take` receives their results in order, and may return an error reply to
+    end the plan. `finish` runs after the last step.
     """
     return _Windows(arguments, begin, take, finish, window).plan()
 
 
 class _Windows:
-    """The plan of `in_windows`, and how far it is. No closure that names itself: only the collector would end it."""
+    """The state of `in_windows`. A recursive closure would form a reference cycle."""
 
-    __slots__ = ("_arguments", "_begin", "_begun", "_finish", "_take", "_window")
+    __slots__ = ("_arguments", "_begin", "_finish", "_offset", "_take", "_window")
 
     def __init__(
         self,
@@ -376,32 +378,32 @@ class _Windows:
         self._take = take
         self._finish = finish
         self._window = window
-        self._begun = 0
+        self._offset = 0
 
     def plan(self) -> Plan:
-        end = self._begun + self._window
-        part = self._arguments[self._begun : end]
-        # Millions that are given back at once keep everybody waiting.
-        self._arguments[self._begun : end] = [b""] * len(part)
-        self._begun = end
-        return Plan(self._begin(part), self._go_on)
+        end = self._offset + self._window
+        part = self._arguments[self._offset : end]
+        # Free arguments step by step. Freeing millions at once would block the event loop.
+        self._arguments[self._offset : end] = [b""] * len(part)
+        self._offset = end
+        return Plan(self._begin(part), self._next_step)
 
-    def _go_on(self, results: list[Result], protocol: int) -> bytes | Plan:
+    def _next_step(self, results: list[Result], protocol: int) -> bytes | Plan:
         failed = self._take(results, protocol)
         if failed is not None:
             return failed
-        return self._finish(protocol) if self._begun >= len(self._arguments) else self.plan()
+        return self._finish(protocol) if self._offset >= len(self._arguments) else self.plan()
 
 
 def each_key(kind: int) -> Callable[[Arguments], list[Operation]]:
-    """Makes operations of a kind that needs nothing but a key."""
+    """Return a function that builds one operation of this kind per key."""
     return lambda keys: [Operation(kind, key) for key in keys]
 
 
-def counting(keys: Arguments, kind: int, counts: Callable[[Result], bool], changes: bool) -> One | Plan:
-    """The plan of a command that answers for how many keys something holds; `changes`: of those it has changed."""
+def counting(keys: Arguments, kind: int, counts: Callable[[Result], bool], changes: bool) -> SingleCall | Plan:
+    """Return a call that counts the keys whose result satisfies `counts`. `changes` marks a write."""
     if len(keys) == 1:
-        return One(Operation(kind, keys[0]), lambda result, _: replies.ONE if counts(result) else replies.ZERO)
+        return SingleCall(Operation(kind, keys[0]), lambda result, _: replies.ONE if counts(result) else replies.ZERO)
     count = 0
 
     def take(results: list[Result], protocol: int) -> bytes | None:

@@ -1,14 +1,13 @@
-"""Transactions, of which nothing is done.
+"""MULTI, EXEC and DISCARD. Transactions are not supported, so every transaction aborts.
 
-Redis aborts a transaction when it refuses a command in it: the connection stays in it, and EXEC does nothing. Clients
-know that, whether they send everything at once or wait for each answer. So MULTI begins one here, too, and every
-command in it is refused.
+When Redis refuses a command in a transaction, the connection stays in the transaction and EXEC runs nothing. Clients
+handle this whether or not they pipeline. MULTI therefore succeeds here, and each command after it is refused.
 """
 
 from typing import Final
 
 from paxoskv.redis import replies
-from paxoskv.redis.commands.table import NO_KEY, Arguments, Refusal, command
+from paxoskv.redis.commands.table import NO_KEY, Arguments, CommandError, command
 from paxoskv.redis.session import Session
 
 _REASON: Final = (
@@ -16,33 +15,31 @@ _REASON: Final = (
     "or use CAS, SETV or SET with NX, which are atomic"
 )
 REFUSED_IN_TRANSACTION: Final = f"ERR not carried out, and nothing else of this transaction: {_REASON}"
-"""What every command in a transaction is answered with,"""
+"""The reply to a command inside a transaction."""
 ALLOWED_IN_TRANSACTION: Final = frozenset(("multi", "exec", "discard", "reset", "quit"))
-"""but for these."""
+"""Commands that still run inside a transaction."""
 _FLAGS: Final = "noscript loading stale fast allow_busy"
 
 
-@command("multi", 1, _FLAGS, NO_KEY, "transactions", "1.2.0", "Begins a transaction, of which nothing is done.")
+@command("multi", 1, _FLAGS, NO_KEY, "transactions", "1.2.0", "Begins a transaction, which always aborts.")
 def multi(session: Session, arguments: Arguments) -> bytes:
     if session.in_transaction:
-        raise Refusal("ERR MULTI calls can not be nested")
+        raise CommandError("ERR MULTI calls can not be nested")
     session.in_transaction = True
     return replies.OK
 
 
-@command(
-    "exec", 1, "noscript loading stale skip_slowlog", NO_KEY, "transactions", "1.2.0", "Says that nothing was done."
-)
+@command("exec", 1, "noscript loading stale skip_slowlog", NO_KEY, "transactions", "1.2.0", "Aborts the transaction.")
 def exec_(session: Session, arguments: Arguments) -> bytes:
     if not session.in_transaction:
-        raise Refusal("ERR EXEC without MULTI")
+        raise CommandError("ERR EXEC without MULTI")
     session.in_transaction = False
-    # The first sentence is the one of Redis, by which some clients know it.
-    raise Refusal(f"EXECABORT Transaction discarded because of previous errors. Nothing of it was done: {_REASON}")
+    # Some clients match on the first sentence, which is Redis' message.
+    raise CommandError(f"EXECABORT Transaction discarded because of previous errors. Nothing of it was done: {_REASON}")
 
 
 def abort(session: Session, reason: str) -> str:
-    """An EXEC is refused for that reason, and ends the transaction all the same. What it is answered."""
+    """End the transaction after a refused EXEC, and return the error message."""
     session.in_transaction = False
     return f"EXECABORT Transaction discarded because of: {reason.removeprefix('ERR ')}"
 
@@ -50,6 +47,6 @@ def abort(session: Session, reason: str) -> str:
 @command("discard", 1, _FLAGS, NO_KEY, "transactions", "2.0.0", "Ends a transaction.")
 def discard(session: Session, arguments: Arguments) -> bytes:
     if not session.in_transaction:
-        raise Refusal("ERR DISCARD without MULTI")
+        raise CommandError("ERR DISCARD without MULTI")
     session.in_transaction = False
     return replies.OK

@@ -18,8 +18,8 @@ from harness.processes import running_cluster
 import paxoskv.sync
 
 
-def test_a_pipeline_sees_its_own_writes_in_their_order(door: redis.Redis) -> None:
-    pipeline = door.pipeline(transaction=False)
+def test_a_pipeline_sees_its_own_writes_in_their_order(redis_client: redis.Redis) -> None:
+    pipeline = redis_client.pipeline(transaction=False)
     for number in range(300):
         pipeline.incr("n").set(f"k{number % 7}", number).get(f"k{number % 7}")
     answers = pipeline.execute()
@@ -27,7 +27,7 @@ def test_a_pipeline_sees_its_own_writes_in_their_order(door: redis.Redis) -> Non
     assert answers[2::3] == [b"%d" % number for number in range(300)]
 
 
-def test_ten_thousand_commands_in_one_write_are_answered_in_order(ports: list[int], door: redis.Redis) -> None:
+def test_ten_thousand_commands_in_one_write_are_answered_in_order(ports: list[int], redis_client: redis.Redis) -> None:
     commands = b"".join(
         b"*3\r\n$3\r\nSET\r\n$5\r\n%05d\r\n$5\r\n%05d\r\n" % (number, number) for number in range(5000)
     ) + b"".join(b"*2\r\n$3\r\nGET\r\n$5\r\n%05d\r\n" % number for number in range(5000))
@@ -38,7 +38,7 @@ def test_ten_thousand_commands_in_one_write_are_answered_in_order(ports: list[in
             assert answers.read(len(expected)) == expected
 
 
-def test_scan_asks_nodes_for_no_more_keys_than_it_was_asked_for(ports: list[int], door: redis.Redis) -> None:
+def test_scan_asks_nodes_for_no_more_keys_than_it_was_asked_for(ports: list[int], redis_client: redis.Redis) -> None:
     """A page of two thousand keys from every replica, whatever COUNT was: 15 times as long."""
 
     def scanned() -> int:
@@ -59,112 +59,117 @@ def test_scan_asks_nodes_for_no_more_keys_than_it_was_asked_for(ports: list[int]
         assert sorted(found) == sorted(b"few/%d" % number for number in range(500))
 
 
-def test_what_one_node_took_another_answers(ports: list[int], door: redis.Redis) -> None:
+def test_a_write_is_visible_through_another_node(ports: list[int], redis_client: redis.Redis) -> None:
     for number, port in enumerate(ports):
         with redis.Redis(port=port, protocol=3) as other:
             assert other.set("k", number)
-            assert door.get("k") == b"%d" % number
+            assert redis_client.get("k") == b"%d" % number
             assert other.execute_command("INCR", "hits") == number + 1
 
 
-def test_counters_of_info_begin_again_when_they_are_told_to(door: redis.Redis) -> None:
+def test_config_resetstat_resets_the_info_counters(redis_client: redis.Redis) -> None:
     with pytest.raises(redis.ResponseError):
-        door.execute_command("GET")
-    assert door.info("stats")["total_error_replies"] > 0
-    door.config_resetstat()
-    assert door.info("stats")["total_error_replies"] == 0
+        redis_client.execute_command("GET")
+    assert redis_client.info("stats")["total_error_replies"] > 0
+    redis_client.config_resetstat()
+    assert redis_client.info("stats")["total_error_replies"] == 0
 
 
 @pytest.mark.parametrize(
     ("name", "value", "hint"),
     [("maxmemory-policy", "allkeys-lru", "always 'noeviction'"), ("proto-max-bulk-len", "1gb", "value_bytes_max in")],
 )
-def test_who_sets_a_parameter_is_told_where_that_can_be_done(
-    door: redis.Redis, name: str, value: str, hint: str
+def test_config_set_explains_where_to_set_a_parameter(
+    redis_client: redis.Redis, name: str, value: str, hint: str
 ) -> None:
     """All were sent to cluster.toml, which has nearly none of them."""
     with pytest.raises(redis.ResponseError, match=f"can't set immutable config; it is {hint}"):
-        door.config_set(name, value)
+        redis_client.config_set(name, value)
 
 
-def test_clients_are_listed_as_they_were_asked_for_and_not_without_end(door: redis.Redis) -> None:
-    own, listed = door.client_id(), door.execute_command("CLIENT", "LIST", "ID", door.client_id(), 0, door.client_id())
+def test_client_list_follows_and_limits_the_requested_ids(redis_client: redis.Redis) -> None:
+    own, listed = (
+        redis_client.client_id(),
+        redis_client.execute_command("CLIENT", "LIST", "ID", redis_client.client_id(), 0, redis_client.client_id()),
+    )
     text = listed if isinstance(listed, bytes) else str(listed).encode()
     assert text.count(b"id=%d " % own) + text.count(b"'id': '%d'" % own) == 2
     assert b"client|list" in text, "the command that is under way is the last"
     with pytest.raises(redis.ResponseError, match="too many ids: 5000, at most 4096"):
-        door.execute_command("CLIENT", "LIST", "ID", *[own] * 5000)
+        redis_client.execute_command("CLIENT", "LIST", "ID", *[own] * 5000)
 
 
-def test_a_scan_goes_on_past_what_is_deleted_until_it_has_as_many_as_were_asked_for(door: redis.Redis) -> None:
-    door.flushall()
-    pipeline = door.pipeline(transaction=False)
+def test_a_scan_skips_tombstones_to_fill_its_page(redis_client: redis.Redis) -> None:
+    redis_client.flushall()
+    pipeline = redis_client.pipeline(transaction=False)
     for number in range(3000):
         pipeline.set(f"tk{number}", "v")
     pipeline.execute()
-    door.flushall()
+    redis_client.flushall()
     left = {b"a", b"b", b"za", b"zb"}
     for key in left:
-        door.set(key, "v")
-    cursor, keys = door.scan(0, count=1000)
+        redis_client.set(key, "v")
+    cursor, keys = redis_client.scan(0, count=1000)
     assert (cursor, set(keys)) == (0, left)
 
 
-def test_clients_show_the_fields_that_libraries_look_for(door: redis.Redis) -> None:
-    [first, *_] = door.client_list()
+def test_clients_show_the_fields_that_libraries_look_for(redis_client: redis.Redis) -> None:
+    [first, *_] = redis_client.client_list()
     assert {"qbuf", "qbuf-free", "omem", "tot-mem", "events", "ssub"} <= first.keys()
     assert first["flags"] == "N"
 
 
-def test_values_and_versions_are_conditions(door: redis.Redis) -> None:
-    assert door.execute_command("GETV", "k") == [None, 0]
-    version = door.execute_command("SETV", "k", "a", 0)
+def test_values_and_versions_are_conditions(redis_client: redis.Redis) -> None:
+    assert redis_client.execute_command("GETV", "k") == [None, 0]
+    version = redis_client.execute_command("SETV", "k", "a", 0)
     assert version > 0
-    assert door.execute_command("SETV", "k", "b", 0) is None
-    assert door.execute_command("CAS", "k", "x", "b") == 0
-    assert door.execute_command("CAS", "k", "a", "b") == 1
-    value, newer = door.execute_command("GETV", "k")
+    assert redis_client.execute_command("SETV", "k", "b", 0) is None
+    assert redis_client.execute_command("CAS", "k", "x", "b") == 0
+    assert redis_client.execute_command("CAS", "k", "a", "b") == 1
+    value, newer = redis_client.execute_command("GETV", "k")
     assert (value, newer > version) == (b"b", True)
-    assert door.execute_command("DELV", "k", version) == 0
-    assert door.execute_command("DELV", "k", newer) == 1
+    assert redis_client.execute_command("DELV", "k", version) == 0
+    assert redis_client.execute_command("DELV", "k", newer) == 1
     with pytest.raises(redis.ResponseError, match="a version is 0"):
-        door.execute_command("DELV", "k", -1)
+        redis_client.execute_command("DELV", "k", -1)
 
 
-def test_a_scan_finds_every_key_once_a_page_at_a_time(door: redis.Redis) -> None:
-    pipeline = door.pipeline(transaction=False)
+def test_a_scan_finds_every_key_once_a_page_at_a_time(redis_client: redis.Redis) -> None:
+    pipeline = redis_client.pipeline(transaction=False)
     for number in range(1000):
         pipeline.set(f"user:{number}", number)
     pipeline.set("other", 1).execute()
-    assert sorted(door.scan_iter(match="user:*", count=37)) == sorted(b"user:%d" % number for number in range(1000))
-    assert door.dbsize() == 1001
-    assert len(door.keys("user:1?")) == 10
-    assert door.randomkey() is not None
-    assert door.flushall()
-    assert door.dbsize() == 0
+    assert sorted(redis_client.scan_iter(match="user:*", count=37)) == sorted(
+        b"user:%d" % number for number in range(1000)
+    )
+    assert redis_client.dbsize() == 1001
+    assert len(redis_client.keys("user:1?")) == 10
+    assert redis_client.randomkey() is not None
+    assert redis_client.flushall()
+    assert redis_client.dbsize() == 0
     with pytest.raises(redis.ResponseError, match="invalid cursor: this node has not given it"):
-        door.execute_command("SCAN", 12345)
+        redis_client.execute_command("SCAN", 12345)
 
 
-def test_a_key_expires(door: redis.Redis) -> None:
-    door.set("k", "v", px=1)
-    while door.exists("k"):
+def test_a_key_expires(redis_client: redis.Redis) -> None:
+    redis_client.set("k", "v", px=1)
+    while redis_client.exists("k"):
         pass
-    assert door.get("k") is None
-    assert door.set("k", "w", nx=True)
+    assert redis_client.get("k") is None
+    assert redis_client.set("k", "w", nx=True)
 
 
-def test_what_cannot_be_done_atomically_is_refused_with_a_reason(door: redis.Redis) -> None:
+def test_what_cannot_be_done_atomically_is_refused_with_a_reason(redis_client: redis.Redis) -> None:
     for command in ("WATCH a", "RENAME a b", "MSETNX a 1", "EVAL x 0"):
         with pytest.raises(redis.ResponseError, match="is not supported: "):
-            door.execute_command(*command.split())
+            redis_client.execute_command(*command.split())
 
 
-def test_keys_and_values_beyond_the_bounds_are_refused_and_the_connection_goes_on(door: redis.Redis) -> None:
+def test_keys_and_values_beyond_the_bounds_are_refused_and_the_connection_goes_on(redis_client: redis.Redis) -> None:
     for key in ("", "k" * 1025):
         with pytest.raises(redis.ResponseError, match="a key has 1 to 1024 bytes"):
-            door.set(key, 1)
-    assert door.ping()
+            redis_client.set(key, 1)
+    assert redis_client.ping()
 
 
 @pytest.mark.parametrize(
@@ -181,18 +186,18 @@ def test_keys_and_values_beyond_the_bounds_are_refused_and_the_connection_goes_o
     ],
     ids=lambda value: value[0] if isinstance(value, list) else "",
 )
-def test_what_would_keep_a_node_busy_is_refused(door: redis.Redis, command: list[str], sentence: str) -> None:
+def test_what_would_keep_a_node_busy_is_refused(redis_client: redis.Redis, command: list[str], sentence: str) -> None:
     with pytest.raises(redis.ResponseError, match=sentence):
-        door.execute_command(*command)
-    assert door.ping()
+        redis_client.execute_command(*command)
+    assert redis_client.ping()
 
 
-async def test_the_asyncio_client_works(ports: list[int], door: redis.Redis) -> None:
+async def test_the_asyncio_client_works(ports: list[int], redis_client: redis.Redis) -> None:
     async with redis.asyncio.Redis(port=ports[2]) as client:
         assert sorted(await asyncio.gather(*(client.incr("n") for _ in range(100)))) == list(range(1, 101))
 
 
-async def test_the_asyncio_client_has_the_same_commands(ports: list[int], door: redis.Redis) -> None:
+async def test_the_asyncio_client_has_the_same_commands(ports: list[int], redis_client: redis.Redis) -> None:
     async with redis.asyncio.Redis(port=ports[2], protocol=3, decode_responses=True) as client:
         assert await client.set("a", "1", ex=1000, nx=True)
         assert 900 < await client.ttl("a") <= 1000
@@ -211,17 +216,17 @@ async def test_the_asyncio_client_has_the_same_commands(ports: list[int], door: 
         assert await pipeline.execute() == [2, 2, "x", 3]
 
 
-def test_a_transaction_changes_nothing_and_says_why(door: redis.Redis) -> None:
+def test_a_transaction_changes_nothing_and_says_why(redis_client: redis.Redis) -> None:
     with pytest.raises(redis.ResponseError, match=r"SET a 1.* transactions are not supported here"):
-        door.pipeline().set("a", 1).incr("n").execute()
+        redis_client.pipeline().set("a", 1).incr("n").execute()
     with pytest.raises(redis.ResponseError, match="WATCH is not supported: there are no transactions here"):
-        door.transaction(lambda pipeline: pipeline.multi(), "a")
-    assert door.mget("a", "n") == [None, None]
-    assert door.set("a", 1)
+        redis_client.transaction(lambda pipeline: pipeline.multi(), "a")
+    assert redis_client.mget("a", "n") == [None, None]
+    assert redis_client.set("a", 1)
 
 
 def test_changes_of_one_key_in_pipelines_through_all_nodes_are_made_in_their_order(
-    ports: list[int], door: redis.Redis
+    ports: list[int], redis_client: redis.Redis
 ) -> None:
     """All fight for the key; each sees its own changes in order, and none twice."""
     found: list[list[int]] = []
@@ -242,7 +247,7 @@ def test_changes_of_one_key_in_pipelines_through_all_nodes_are_made_in_their_ord
     assert sorted(number for answers in found for number in answers) == list(range(1, 1801))
 
 
-def test_bytes_may_come_one_at_a_time(ports: list[int], door: redis.Redis) -> None:
+def test_bytes_may_come_one_at_a_time(ports: list[int], redis_client: redis.Redis) -> None:
     data = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4\r\na\r\n\0\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\nSTRLEN k\r\nPING 'a b'\r\n"
     with socket.create_connection(("127.0.0.1", ports[1]), timeout=30) as line:
         line.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -253,31 +258,31 @@ def test_bytes_may_come_one_at_a_time(ports: list[int], door: redis.Redis) -> No
             assert answers.read(len(expected)) == expected
 
 
-def test_large_values_come_and_go_and_too_large_ones_are_refused_with_a_sentence(door: redis.Redis) -> None:
+def test_large_values_round_trip_and_oversized_ones_are_refused(redis_client: redis.Redis) -> None:
     value = random.Random(1).randbytes(1024 * 1024)
-    assert door.set("k", value)
-    assert door.get("k") == value
-    assert door.getrange("k", 1024 * 1024 - 3, -1) == value[-3:]
+    assert redis_client.set("k", value)
+    assert redis_client.get("k") == value
+    assert redis_client.getrange("k", 1024 * 1024 - 3, -1) == value[-3:]
     for call in (
-        lambda: door.set("k", value + b"x"),
-        lambda: door.mset({f"k{number}": value + b"x" * (number == 2) for number in range(3)}),
-        lambda: door.execute_command("CAS", "k", value + b"x", "y"),
+        lambda: redis_client.set("k", value + b"x"),
+        lambda: redis_client.mset({f"k{number}": value + b"x" * (number == 2) for number in range(3)}),
+        lambda: redis_client.execute_command("CAS", "k", value + b"x", "y"),
     ):
         with pytest.raises(redis.ResponseError, match="a value has at most 1048576 bytes, this one 1048577"):
             call()
     with pytest.raises(redis.ResponseError, match="string exceeds maximum allowed size"):
-        door.append("k", "x")
-    assert door.get("k0") is None
-    assert door.get("k") == value
+        redis_client.append("k", "x")
+    assert redis_client.get("k0") is None
+    assert redis_client.get("k") == value
 
 
-def test_a_command_may_have_very_many_keys(door: redis.Redis) -> None:
+def test_a_command_may_have_very_many_keys(redis_client: redis.Redis) -> None:
     values = {b"k%05d" % number: b"%d" % number for number in range(3000)}
-    assert door.mset(values)
-    assert door.mget(list(values)) == list(values.values())
-    assert door.exists(*values, "nope") == 3000
-    assert door.delete(*values, "nope") == 3000
-    assert door.dbsize() == 0
+    assert redis_client.mset(values)
+    assert redis_client.mget(list(values)) == list(values.values())
+    assert redis_client.exists(*values, "nope") == 3000
+    assert redis_client.delete(*values, "nope") == 3000
+    assert redis_client.dbsize() == 0
 
 
 DEFINITE = redis.exceptions.ClusterDownError, redis.exceptions.TryAgainError
@@ -322,7 +327,7 @@ class Counting:
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "paused"])
-def test_silence_is_never_the_answer_and_an_increment_is_sent_once(
+def test_every_command_gets_a_reply_and_an_increment_is_sent_once(
     tmp_path: Path, mode: str, stop: signal.Signals
 ) -> None:
     """redis-py with its default settings, and the majority gone before the answer."""
@@ -354,7 +359,7 @@ def few_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("few_files")
 @pytest.mark.parametrize("name", ["client", "peer"])
-def test_a_crowd_at_a_port_does_not_end_the_node(tmp_path: Path, name: str) -> None:
+def test_a_node_survives_many_connections(tmp_path: Path, name: str) -> None:
     """The journal had to grow when there was no descriptor left to open it with, which passed for a broken disk."""
     with running_cluster(tmp_path / "cluster", nodes=1) as cluster, contextlib.ExitStack() as stack:
         node = next(iter(cluster.config.nodes.values()))
