@@ -22,7 +22,14 @@ def sentences(results: Results) -> str:
     told = [sentence for sentence in found if sentence]
     if not told:
         return ""
-    return "\n".join(["If you are choosing a store, five things to know:", "", *(f"1. {text}" for text in told)])
+    return "\n".join(
+        [
+            "All figures come from load generators; paxoskv's Python client is slower. The harness's client timeout "
+            "inflates etcd's outage. See `docs/benchmarks.md` for both corrections.",
+            "",
+            *(f"1. {text}" for text in told),
+        ]
+    )
 
 
 def _ranked(results: Results, names: tuple[str, ...], value: Callable[[str], float | None]) -> list[tuple[str, float]]:
@@ -48,7 +55,7 @@ def _speed(results: Results) -> str:
     writes, reads = _ranked(results, _DURABLE, speed("writes")), _ranked(results, _DURABLE, speed("reads"))
     if not writes:
         return ""
-    text = f"**Many clients write most with {_first(results, writes)}.** {count} of them get so many durable writes a "
+    text = f"**Highest write throughput: {_first(results, writes)}.** With {count} clients, durable writes per "
     text += f"second: {_listed(results, writes)}"
     if reads:
         text += f"; and linearizable reads (ZooKeeper's are weaker): {_listed(results, reads)}"
@@ -62,7 +69,7 @@ def _few(results: Results) -> str:
     waits = _ranked(results, _DURABLE, wait)[::-1]
     if not waits:
         return ""
-    text = f"**A lonely client waits least with {_first(results, waits)}.** A write takes, in the median: "
+    text = f"**Lowest single-client latency: {_first(results, waits)}.** Median write: "
     return text + _listed(results, waits, " ms") + "."
 
 
@@ -81,8 +88,8 @@ def _death(results: Results) -> str:
     if not parts:
         return ""
     return (
-        f"**When a node dies, silence is shortest with {best}.** For so long nobody at all gets an answer when a node, "
-        "the leader where there is one, " + "; when it ".join(parts) + "."
+        f"**Shortest outage: {best}.** Time without any reply, including client timeouts, when a node (the leader, "
+        "if any) " + "; when it ".join(parts) + "."
     )
 
 
@@ -97,8 +104,11 @@ def _hot_key(results: Results) -> str:
     speeds = _ranked(results, _REPLICATED, speed)
     if not speeds:
         return ""
-    text = f"**A hot key goes fastest with {_first(results, speeds)}.** {counts[-1]} clients that increment it through "
-    return text + f"all nodes get so many a second: {_listed(results, speeds)}."
+    text = (
+        f"**Fastest hot key: {_first(results, speeds)}.** etcd and ZooKeeper use a client-side retry loop, which is "
+        "not comparable with a server-side increment. "
+    )
+    return text + f"Increments per second from {counts[-1]} clients: {_listed(results, speeds)}."
 
 
 def _first(results: Results, pairs: list[tuple[str, float]]) -> str:
@@ -135,12 +145,11 @@ def _distance(results: Results) -> str:
                 parts[-1] += f", while some regions' clients never got through in {' and '.join(without)}"
     if not parts:
         return ""
-    placed = f" ({' and '.join(fixed)} had theirs in one place only)" if fixed else ""
-    shared = f", and for a key of all regions with {best[1]}" if len(best) > 1 else ""
+    placed = f" (only one was tried for {' and '.join(fixed)})" if fixed else ""
+    shared = f"; on a shared key: {best[1]}" if len(best) > 1 else ""
     return (
-        f"**Over distance a client waits least for its own key with {best[0]}{shared}.** In three regions, up to "
-        "189 ms apart, it waits, in the mean over the regions and with the leader where it was best placed"
-        f"{placed}, " + "; ".join(parts) + "."
+        f"**Lowest wide-area latency: {best[0]}{shared}.** Mean client latency over three regions up to 189 ms "
+        f"apart, with the best leader placement{placed}, " + "; ".join(parts) + "."
     )
 
 
@@ -159,13 +168,11 @@ class Win(NamedTuple):
 
 
 _REASONS: Final = {
-    "throughput": "one entry holds a whole turn's writes, whatever their keys: fewer bytes and less work for a write "
-    "than a register for each key",
-    "reads": "a leader that confirmed its term answers many reads at once from its own memory, where a leaderless read "
-    "asks a majority for each key's version",
+    "throughput": "one log entry batches writes to many keys, which costs less than a register per key",
+    "reads": "one leadership check serves many reads, whereas Paxos asks a majority for each key's version",
     "hot key": "the leader orders one key's operations without asking who holds the key, so three coordinators do not "
     "hand it to each other",
-    "wide area": "a leader close by, or a key that all regions want: the log has one place where they meet",
+    "wide area": "clients near the leader save a round trip on a shared key",
     "bytes": "an entry carries a value once, without the bookkeeping of a register",
 }
 
@@ -221,8 +228,7 @@ def where_raft_wins(results: Results) -> str:
     return "\n\n".join(
         [
             "## Where Raft wins, and why",
-            "The two modes of paxoskv share everything but the engine, so their difference is that of the protocols. "
-            "Wherever Raft came out ahead by more than 5 %:",
+            "The modes differ only in the engine. Raft was more than 5% ahead here:",
             table(["", "Raft", "leaderless", "times"], rows),
             "\n".join(f"- *{reason}*: {why}." for reason, why in reasons.items()),
         ]

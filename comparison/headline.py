@@ -1,62 +1,54 @@
-"""The figures at the top of the repository's README, from the results, so that neither can be newer than the other."""
+"""Generates the tables in README.md and docs/benchmarks.md from the raw results."""
 
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from comparison.results import Results
 from comparison.scenarios.contract import number, significant, silence, table
 from comparison.scenarios.throughput import THROUGH_ONE, by_clients
 
-_SYSTEMS: Final = {"leaderless": "leaderless", "raft": "Raft mode", "etcd": "etcd"}
-_WRITES: Final[dict[str, Any]] = {"mix": "writes", "clients": 256}
-# Of what is asked: in words, in the results (scenario, figure, point), and how the answer is shown.
-_OVERVIEW: Final[tuple[tuple[str, str, str, dict[str, Any], Callable[[float | None], str]], ...]] = (
-    ("writes a second, 256 clients", "throughput", "ops_per_s", _WRITES, number),
-    ("linearizable reads a second, 256 clients", "throughput", "ops_per_s", _WRITES | {"mix": "reads"}, number),
-    (
-        "increments of one key a second, 256 clients through all nodes",
-        *("hot-key", "ops_per_s", {"nodes": 3, "clients": 256}, number),
-    ),
-    ("one client's write, median, ms", "throughput", "p50_ms", _WRITES | {"clients": 1}, significant),
-    (
-        "nobody is answered after a node, the leader if there is one, is killed, ms",
-        *("failure", "nobody_ms", {"fault": "kill"}, silence),
-    ),
-    ("after its disk hangs, ms", "failure", "nobody_ms", {"fault": "stall"}, silence),
+_MODES: Final = {"leaderless": "Paxos mode", "raft": "Raft mode"}
+_SYSTEMS: Final = _MODES | {"etcd": "etcd 3.4"}
+_FAULTS: Final = {"kill": "Node killed", "pause": "Node paused", "stall": "Disk hangs"}
+_OVERVIEW_ROWS: Final = (
+    ("Durable writes/s, 256 clients", "ops_per_s", "writes", 256, number),
+    ("Linearizable reads/s, 256 clients", "ops_per_s", "reads", 256, number),
+    ("Median write latency in ms, 1 client", "p50_ms", "writes", 1, significant),
 )
-_ROWS: Final = (
-    ("leaderless", "writes", "leaderless"),
-    ("leaderless", THROUGH_ONE, "leaderless, all clients through one node"),
-    ("leaderless-compiled", "writes", "leaderless, compiled"),
-    ("leaderless-compiled", THROUGH_ONE, "leaderless, compiled, through one node"),
+_THROUGHPUT_ROWS: Final = (
+    ("leaderless", "writes", "Paxos"),
+    ("leaderless", THROUGH_ONE, "Paxos, one node"),
+    ("leaderless-compiled", "writes", "Paxos, compiled"),
+    ("leaderless-compiled", THROUGH_ONE, "Paxos, compiled, one node"),
     ("raft", "writes", "Raft"),
     ("raft-compiled", "writes", "Raft, compiled"),
     ("etcd", "writes", "etcd 3.4"),
-    ("etcd", THROUGH_ONE, "etcd 3.4, through one node, its leader"),
+    ("etcd", THROUGH_ONE, "etcd 3.4, leader only"),
 )
 
 
-def rewritten(readme: str, results: Results) -> str:
-    """A README whose tables are those of the results. Each stands between a pair of comments with its name."""
-    for name, made in (("overview", _overview(results)), ("by clients", _by_clients(results))):
-        before, rest = readme.split(f"<!-- {name} -->\n")
-        _, after = rest.split(f"<!-- /{name} -->\n")
-        readme = f"{before}<!-- {name} -->\n{made}\n<!-- /{name} -->\n{after}"
-    return readme
-
-
-def _overview(results: Results) -> str:
+def overview_table(results: Results) -> str:
+    """Compare the default builds of both modes with etcd."""
     rows = [
-        [text, *(show(results.median(scenario, system, figure, **point)) for system in _SYSTEMS)]
-        for text, scenario, figure, point, show in _OVERVIEW
+        [title, *(show(results.median("throughput", system, figure, mix=mix, clients=clients)) for system in _SYSTEMS)]
+        for title, figure, mix, clients, show in _OVERVIEW_ROWS
     ]
-    return table(["", *_SYSTEMS.values()], rows)
+    return table(["Load generator, same two cores", *_SYSTEMS.values()], rows)
 
 
-def _by_clients(results: Results) -> str:
+def throughput_table(results: Results) -> str:
+    """Tabulate writes per second by number of clients."""
     clients = results.points("throughput", "clients", mix="writes")
     rows = [
         [title, *(number(results.median("throughput", system, "ops_per_s", mix=mix, clients=n)) for n in clients)]
-        for system, mix, title in _ROWS
+        for system, mix, title in _THROUGHPUT_ROWS
     ]
     return by_clients(clients, rows)
+
+
+def failure_table(results: Results) -> str:
+    """Tabulate outages by fault. etcd is omitted because its results reflect the harness's client timeout."""
+    rows = [
+        [title, *(silence(results.median("failure", mode, "nobody_ms", fault=fault)) for mode in _MODES)]
+        for fault, title in _FAULTS.items()
+    ]
+    return table(["Fault", *_MODES.values()], rows)

@@ -4,21 +4,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from comparison import choosing, plots
-from comparison.results import MACHINE, Results
+from comparison.results import Results
 from comparison.scenarios import ALL
-from comparison.scenarios.contract import Section
+from comparison.scenarios.contract import Section, table
 
 PLOTS: Final = "plots"
 _LIMITS: Final = """## What was not measured
 
-- Networks. Everything is loopback, where a message costs processor time rather than time; the wide area is delays
-  alone, without loss and without limits of bandwidth.
-- Machines of one's own for each node. Nodes and load generators share the processors, so a system that is written in a
-  slower language pays for it here, paxoskv first of all, and spreading work over nodes gains nothing.
-- What these systems do besides: transactions, watches, leases, histories of keys, authentication, changes of
-  membership. etcd and ZooKeeper have most of these, paxoskv does not.
-- Stores larger than memory, and days of running.
-- Tuning. Every system has its defaults but for what stands in the raw results under `configuration`."""
+- Real networks. Everything runs on loopback; the wide-area scenario adds delay, but no loss or bandwidth limit.
+- Dedicated machines. Nodes and load generators share the processors.
+- Transactions, watches, key history, authentication and online membership changes, which paxoskv lacks.
+- Stores larger than memory, and runs lasting days.
+- Tuning. Systems use their defaults, except as listed under `configuration` in the raw results."""
 
 
 def sections(results: Results) -> dict[str, Section]:
@@ -37,10 +34,10 @@ def write(results: Results, source: Path, folder: Path) -> list[Path]:
 
 
 def _readme(results: Results, told: dict[str, Section], source: Path, folder: Path) -> str:
-    parts = ["# paxoskv beside other systems", choosing.sentences(results)]
+    parts = ["# paxoskv compared with other systems", choosing.sentences(results)]
     if not results.complete:
         parts.append(_incomplete(results))
-    parts += [_how(results, source, folder), _who(results)]
+    parts += [_method(results, source, folder), _systems(results)]
     for name, section in told.items():
         parts.append(_section(results, name, section))
     parts += [choosing.where_raft_wins(results), _LIMITS, _unasked(told)]
@@ -59,8 +56,11 @@ def _section(results: Results, name: str, section: Section) -> str:
     parts += section.tables
     parts += section.notes
     if absent := results.unfit.get(name):
-        why = "; ".join(f"{results.title(system)}: {reason}" for system, reason in absent.items())
-        parts.append(f"Not asked: {why}.")
+        by_reason: dict[str, list[str]] = {}
+        for system, reason in absent.items():
+            by_reason.setdefault(reason, []).append(results.title(system))
+        why = "; ".join(f"{', '.join(titles)}: {reason}" for reason, titles in by_reason.items())
+        parts.append(f"Not measured: {why}.")
     return "\n\n".join(parts)
 
 
@@ -91,65 +91,42 @@ def _short(text: str) -> str:
     return text.replace("\n", " ")[-200:]
 
 
-def _how(results: Results, source: Path, folder: Path) -> str:
-    about, machine = results.about, results.about["machine"]
+def _method(results: Results, source: Path, folder: Path) -> str:
     name = source.relative_to(folder) if source.is_relative_to(folder) else source
-    options = about["options"]
-    as_made = f"    .venv/bin/python -m comparison --seconds {options['seconds']:g}" + " --quick" * options["quick"]
+    options = results.about["options"]
+    command = f"    .venv/bin/python -m comparison --seconds {options['seconds']:g}" + " --quick" * options["quick"]
     return "\n\n".join(
         [
-            "## How it was measured, and how to repeat it",
-            "    make compare                                       # everything, three rounds: two to three hours\n"
-            f"{as_made:<55}# as this page was made\n"
-            "    .venv/bin/python -m comparison --minutes 30        # the same in pieces: the first half hour of it,\n"
-            "    .venv/bin/python -m comparison --minutes 30 --resume # and the next, until it exits with 0\n"
-            "    .venv/bin/python -m comparison --quick             # an answer in about five minutes\n"
+            "## Method",
+            "    make compare                                       # everything: two to three hours\n"
+            f"{command:<55}# the settings of this report\n"
             "    .venv/bin/python -m comparison --only leaderless,etcd --scenario failure\n"
-            "    .venv/bin/python -m comparison --resume --again --scenario ycsb # one of them anew\n"
-            "    .venv/bin/python -m comparison --render            # this page again, from the raw results",
-            "It installs what it needs (on Debian, as root; elsewhere it says what is missing and leaves that system "
-            "out), starts three nodes of each system on loopback, their data on one disk, gives all of them the same "
-            f"keys (10,000), values (64 bytes unless said otherwise) and numbers of clients, in turn, each scenario "
-            f"{options['repeats']} time{'s' * (options['repeats'] != 1)}, each time another system first. Figures are "
-            "medians of the repeats; where there was no time for all of them, of fewer.",
-            f"These are of {about['began']} at commit `{about['commit'] or 'unknown'}`{_resumed(about)}: "
-            f"{_machine(machine)}, {_python(machine)}, {options['seconds']:g} s for each figure, an fdatasync "
-            f"takes {machine['fdatasync_ms']} ms there. Raw results: [{name}]({name}).",
-            *(_again(resumed, machine) for resumed in about.get("resumed", []) if "again" in resumed),
-            "The nodes and the load generators share the processors: the figures compare, they are no capacity plan. "
-            "The load generator for paxoskv is written in Python and takes as much of the machine as its nodes do; "
-            "those in Go take less.",
+            "    .venv/bin/python -m comparison --resume --minutes 30        # continue a run\n"
+            "    .venv/bin/python -m comparison --resume --again --scenario ycsb\n"
+            "    .venv/bin/python -m comparison --render            # regenerate this page",
+            "Run as root on Debian, the harness installs the other systems; elsewhere it skips missing ones. Each "
+            "system runs three nodes on loopback and one disk, with 10,000 keys and 64-byte values unless noted. "
+            f"Figures are medians of up to {options['repeats']} interleaved rounds with {options['seconds']:g} s "
+            "samples. Load generators share the processors with the nodes, and paxoskv's uses more CPU than those "
+            f"written in Go. Raw results: [{name}]({name}).",
+            "A later run of a scenario replaces the earlier one. Figures from different machines are not comparable.",
+            _provenance(results.about),
         ]
     )
 
 
-def _resumed(about: dict[str, Any]) -> str:
-    """When and at which other commits the run was gone on with."""
-    return "".join(
-        f", gone on with {resumed['began']} at `{resumed['commit'] or 'unknown'}`{_on_another(resumed, about)}"
-        for resumed in about.get("resumed", [])
-        if "again" not in resumed
-    )
-
-
-def _on_another(resumed: dict[str, Any], about: dict[str, Any]) -> str:
-    """The Python of a later sitting, if it was another one."""
-    later = resumed.get("machine", about["machine"])
-    return "" if later["python"] == about["machine"]["python"] else f" with {_python(later)}"
-
-
-def _again(resumed: dict[str, Any], first: dict[str, Any]) -> str:
-    """Which scenarios were measured anew, when and on what."""
-    machine = first | resumed["machine"]
-    elsewhere = ""
-    if any(machine[part] != first[part] for part in MACHINE):
-        elsewhere = f", on another machine ({_machine(machine)}), so that its figures do not compare with the others'"
-    return (
-        f"Measured again, {resumed['began']} at commit `{resumed['commit'] or 'unknown'}` with {_python(machine)} (an "
-        f"fdatasync took {machine['fdatasync_ms']} ms), all systems in turns{elsewhere}: "
-        + ", ".join(ALL[name].title for name in resumed["again"])
-        + "."
-    )
+def _provenance(about: dict[str, Any]) -> str:
+    """Return a table of when, at which commit and on which machine each run took place."""
+    rows = []
+    previous = ""
+    for run in (about, *about.get("resumed", [])):
+        machine = about["machine"] | run.get("machine", {})
+        scenarios = "all" if run is about else ", ".join(run.get("again", ["continued"]))
+        hardware = "same" if _machine(machine) == previous else _machine(machine)
+        previous = _machine(machine)
+        commit = f"`{run['commit'] or 'unknown'}`"
+        rows.append([scenarios, run["began"], commit, hardware, _python(machine), str(machine["fdatasync_ms"])])
+    return table(["scenarios", "started", "commit", "machine", "CPython (loop step)", "fdatasync, ms"], rows)
 
 
 def _machine(machine: dict[str, Any]) -> str:
@@ -158,12 +135,12 @@ def _machine(machine: dict[str, Any]) -> str:
 
 
 def _python(machine: dict[str, Any]) -> str:
-    """The version, and how quick the build is: with or without a profile makes a third of a difference."""
+    """Return the Python version and its measured speed, which depends on how it was built."""
     step_ns = machine.get("python_step_ns")
-    return f"CPython {machine['python']}" + (f" ({step_ns:g} ns for a step of a small loop)" if step_ns else "")
+    return str(machine["python"]) + (f" ({step_ns:g} ns)" if step_ns else "")
 
 
-def _who(results: Results) -> str:
+def _systems(results: Results) -> str:
     rows = []
     for system in results.about["systems"].values():
         versions = ", ".join(f"{name} {version}" for name, version in system["versions"].items())
@@ -171,7 +148,7 @@ def _who(results: Results) -> str:
     head = ["", "versions", "a write is answered when it is", "a read is", "client"]
     lines = ["| " + " | ".join(head) + " |", "|" + " --- |" * len(head)]
     lines += ["| " + " | ".join(row) + " |" for row in rows]
-    parts = ["## Who", "\n".join(lines)]
+    parts = ["## Systems", "\n".join(lines)]
     if results.left_out:
         parts.append("Left out:\n\n" + "\n".join(f"- {name}: {why}" for name, why in results.left_out.items()))
     return "\n\n".join(parts)

@@ -17,7 +17,7 @@ class Bytes(Scenario):
     name = "bytes"
     measurements, other_s = (9, 7), (45.0, 20.0)
     title = "Bytes"
-    question = "How many bytes does a write put on all disks and on the network, and what does a key keep?"
+    question = "How much disk I/O and network traffic does a write cause, and how much memory does a key use?"
     repeats_max = 1
 
     def run(self, turn: Turn) -> None:
@@ -68,7 +68,7 @@ class Bytes(Scenario):
             shown = "" if disk is None else significant(disk / 1e6)
             rows.append([results.title(system), number(memory), shown, number(operations)])
         head = ["", "memory for a key, bytes", "MB of disk after overwriting 1,000 keys", "overwrites"]
-        tables.append("On each node, keys of a dozen bytes with values of 64:\n\n" + table(head, rows))
+        tables.append("Per node, with 12-byte keys and 64-byte values:\n\n" + table(head, rows))
         size = sizes[0]
         answer = ", ".join(
             f"{results.title(s)} {number(results.median(self.name, s, 'disk_bytes_per_op', what='write', size=size))}"
@@ -92,13 +92,13 @@ class Bytes(Scenario):
             figure.legend(*both[0].get_legend_handles_labels(), loc="outside lower center", ncols=4)
 
         return Section(
-            f"With values of {size} bytes and 16 clients a write puts on all disks together, in bytes: {answer}.",
+            f"Disk bytes per {size}-byte write: {answer}.",
             tables,
             [Plot("bytes", "Bytes for a write, all nodes together", draw, (10, 4.8))],
             [
-                "Disk bytes are those of /proc/PID/io, network bytes those of the loopback interface, clients' "
-                "included. Files are counted as they are, preallocated parts too. Redis is one node, not three. "
-                "PySyncObj compresses what it sends, and its values here are one letter repeated."
+                "Disk bytes come from /proc/PID/io, and network bytes from the loopback interface, including "
+                "clients. File sizes include preallocation. PySyncObj compresses its messages, and the test values "
+                "are one repeated letter."
             ],
         )
 

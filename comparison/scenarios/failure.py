@@ -24,7 +24,7 @@ _AT_FAULT_BINS: Final = 10
 class Failure(Scenario):
     name = "failure"
     measurements, other_s = (0, 0), (50.0, 36.0)
-    title = "The leader, or any node, dies"
+    title = "Node failure"
     question = (
         "A node is killed, paused, or its disk hangs (the leader, where there is one). What do 60 clients notice?"
     )
@@ -104,19 +104,18 @@ class Failure(Scenario):
                         number(figures["errors_count"]),
                     ]
                 )
-            head = ["", "writes/s before", "nobody is answered, ms (worst)", "worst at the fault", "worst before it"]
+            head = ["", "writes/s before", "outage, ms (worst)", "worst at the fault", "worst before it"]
             head += ["throughput meanwhile", "longest gap of one client, ms", "errors"]
             tables.append(f"When {_FAULTS[fault]}:\n\n" + table(head, rows))
         notes = [
-            f"{_CLIENTS} clients write, each through a node of its own; who gets no answer within {_TIMEOUT_S:g} s "
-            "goes to the next one. That second is the longest gap of a client whose node is paused. What "
-            "a node refuses at once counts as an error, too. A disk hangs by `fsfreeze` on "
-            "a file system that its node has for itself. PySyncObj never waits for a disk, so that was not asked of "
-            "it; its clients live in its nodes, and die and pause with them. Gryadka's nodes are acceptors, its "
-            "proposers are with the clients. Election timeouts are each system's defaults.",
-            "*Nobody is answered* is the longest silence from the fault to the end of the run, whatever its cause. "
-            f"*At the fault* is one that begins within {_AT_FAULT_BINS * _BIN_S:g} s of it; *before it* shows how long "
-            "silences get without any.",
+            f"{_CLIENTS} load-generator clients write, each pinned to one node until a request times out after "
+            f"{_TIMEOUT_S:g} s. **This timeout can inflate an outage:** a result of exactly two timeouts, as for "
+            "etcd, is only an upper bound. **paxoskv's default client is not pinned**, so a paused node can stall "
+            "all its tasks until their timeout. Refused requests count as errors. Disks are hung with `fsfreeze`, "
+            "and election timeouts are the defaults. PySyncObj never syncs, and its clients fail with their node. "
+            "Gryadka's proposers run in the clients.",
+            "*Outage* is the longest interval without any reply after the fault. *At the fault* counts only "
+            f"intervals that start within {_AT_FAULT_BINS * _BIN_S:g} s of it; *before it* is the baseline.",
         ]
         return Section(self._answer(results, systems, faults), tables, [self._plot(results, systems, faults)], notes)
 
@@ -127,7 +126,7 @@ class Failure(Scenario):
             ranked = sorted((s for s in systems if gaps[s] is not None), key=lambda s: gaps[s] or 0)
             shown = ", ".join(f"{results.title(s)} {number(gaps[s])}" for s in ranked)
             parts.append(f"{_FAULTS[fault]}: {shown}")
-        return "For how many milliseconds nobody at all was answered when " + "; ".join(parts) + "."
+        return "Outage in milliseconds when " + "; ".join(parts) + "."
 
     def _plot(self, results: Results, systems: list[str], faults: list[str]) -> Plot:
         def draw(figure: Any) -> None:

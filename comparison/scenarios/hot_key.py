@@ -15,9 +15,7 @@ class HotKey(Scenario):
     name = "hot-key"
     measurements, other_s = (8, 6), (6.0, 5.0)
     title = "A hot key"
-    question = (
-        "How many increments a second does one key take from so many clients, through one node and through three?"
-    )
+    question = "How fast can clients increment one key, through one node or three?"
 
     def run(self, turn: Turn) -> None:
         pace, system = turn.pace, turn.system
@@ -57,12 +55,11 @@ class HotKey(Scenario):
             if not record["data"].get("counter", {}).get("correct", True)
         ]
         notes = [
-            "etcd and ZooKeeper have no increment: it is a read and a conditional write, again until nobody was "
-            "quicker, as their users write it. In both modes of paxoskv an increment is an operation, and those that "
-            "wait for one key are folded into one step; Redis and PySyncObj have them too. Gryadka's proposers, where "
-            "there are three, undo each other's promises.",
-            "After each run the key's value was compared with what was acknowledged, where the load generator does so "
-            "(not PySyncObj's and Gryadka's): " + (f"WRONG for {', '.join(wrong)}." if wrong else "it always fitted."),
+            "**These rows compare different operations.** paxoskv, Redis and PySyncObj increment on the server. "
+            "etcd and ZooKeeper have no increment, so their clients retry a read and a conditional write. Gryadka's "
+            "three proposers preempt each other.",
+            "The final value was checked against the acknowledged increments, except for PySyncObj and Gryadka: "
+            + (f"WRONG for {', '.join(wrong)}." if wrong else "it always matched."),
         ]
         return Section(self._answer(results), tables, [self._plot(results)], notes)
 
@@ -77,7 +74,7 @@ class HotKey(Scenario):
             ranked = sorted(speeds, key=lambda system: -(speeds[system] or 0))
             shown = ", ".join(f"{results.title(system)} {number(speeds[system])}" for system in ranked)
             parts.append(f"{clients:,} clients through {_THROUGH[nodes]}: {shown}")
-        return "Increments of one key a second, " + "; ".join(parts) + "."
+        return "Increments per second (a client-side retry loop for etcd and ZooKeeper), " + "; ".join(parts) + "."
 
     def _plot(self, results: Results) -> Plot:
         def draw(figure: Any) -> None:

@@ -17,7 +17,7 @@ class Jitter(Scenario):
     name = "jitter"
     measurements, other_s = (0, 0), (310.0, 20.0)
     title = "Jitter"
-    question = f"At {_RATE:,} writes a second, for minutes: what is the worst that an operation meets?"
+    question = f"What is the tail latency over several minutes at {_RATE:,} writes per second?"
     repeats_max = 1
     flaw = DUE_TOO_EARLY
 

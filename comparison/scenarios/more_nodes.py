@@ -13,19 +13,10 @@ _CLIENTS: Final = 256
 _MEASURED: Final = (3, 5, 7)
 
 _ABOUT_MODEL: Final = (
-    "The prediction is paxoskv's own engines run in virtual time, each turn of theirs taking the time that it was "
-    "found to take here: so much for the turn, for each frame, for each operation of a client, for each kilobyte from "
-    "a peer, and for each commit. These are fitted to the processor time of the points with three and five nodes, the "
-    "time of an operation in the load generator to their throughput; the points with seven nodes test it. What is "
-    "fitted is their sum: a single one means little. On the measured points the nodes and the load generator share the "
-    "processors of this machine; in the prediction every node has one for itself and clients need none, a message "
-    "takes 0.1 ms, and a commit what an fdatasync takes here. Not in it: bandwidth, loss, skew of keys, checkpoints, "
-    "and machines that differ. Three copies among many nodes is what the leaderless engine's placement is made for and "
-    "what the model gives it, each key's operations through one of its three; the server as it is keeps copies on all "
-    "nodes. With more machines a turn's operations are for more peers, so that frames hold less each: that is why "
-    "throughput grows slower than their number. etcd and ZooKeeper are not predicted: their engines are not here to be "
-    "run. Several logs, each for a part of the keys, would spread a log's work as well; that is another system than "
-    "any of these."
+    "The model runs paxoskv's engines in virtual time, with costs per iteration, frame, operation, kilobyte and "
+    "commit fitted jointly to the three- and five-node runs. The seven-node runs test the fit. It assumes one core "
+    "per node, no client cost and 0.1 ms per message. It ignores bandwidth, loss, skew, checkpoints and sharded "
+    "Raft."
 )
 
 
@@ -34,7 +25,7 @@ class MoreNodes(Scenario):
     calibrates = True
     measurements, other_s = (3, 3), (25.0, 20.0)
     title = "More nodes"
-    question = "What do 256 clients get of 5 and 7 nodes on this machine, and what would 100 machines give?"
+    question = "How does the throughput of 256 clients change with cluster size?"
 
     def unfit(self, system: type[System]) -> str | None:
         return None if system.name in ("leaderless", "raft", "etcd", "zookeeper") else "it was left out for time's sake"
@@ -98,9 +89,9 @@ class MoreNodes(Scenario):
             for system, found in results.predictions.items()
         ]
         return (
-            "**Predicted, not measured**: writes a second if every node had a machine of its own, 256 clients for "
-            "each, three copies of each key on as many machines as there are without a leader, and one log on three "
-            "of them with one:\n\n" + table(["machines", *counts], rows)
+            "**Predicted, not measured**: writes per second with three replicas per key, one machine and 256 "
+            "clients per node. **paxoskv cannot be deployed this way:** every node stores every key, and scans, "
+            "joins and repair depend on that.\n\n" + table(["machines", *counts], rows)
         )
 
     def _errors(self, results: Results) -> str:
@@ -117,7 +108,7 @@ class MoreNodes(Scenario):
             for system, found in results.predictions.items()
             for point in found["errors"]
         ]
-        head = ["what the model says of what was measured", "nodes", "clients", "measured, writes/s", "model"]
+        head = ["system", "nodes", "clients", "measured, writes/s", "model"]
         return "The model's error on the measured points:\n\n" + table([*head, "error", "error in CPU us/op"], rows)
 
     def _plot(self, results: Results) -> Plot:

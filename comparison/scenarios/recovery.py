@@ -81,9 +81,8 @@ class Recovery(Scenario):
             f"With {number(keys)} keys, after SIGKILL all nodes serve again after: {answer}.",
             [table(head, rows)],
             notes=[
-                "Serving: a node answers a read (for etcd its health check, for ZooKeeper and PySyncObj that it has "
-                "joined). Starting a process is in it, half a second of Python for paxoskv. Whether a node that was "
-                "away holds everything again is not seen from outside: paxoskv's leaderless mode repairs in the "
-                "background, and answers meanwhile by asking the others."
+                "A node is serving once it answers a read (etcd: its health check; ZooKeeper and PySyncObj: once it "
+                "has joined). Times include process start. A leaderless paxoskv node serves while it is still being "
+                "repaired."
             ],
         )

@@ -100,12 +100,10 @@ class SlowReplica(Scenario):
 
         plot = Plot("slow-replica", "What is left of 64 clients' writes when one part is slow", draw, (12, 4.8))
         notes = [
-            "The disk is slowed by strace, which delays each fsync and fdatasync of that node by nine times what one "
-            "takes here, at least 1 ms. It cannot delay an io_uring, so paxoskv's slow node is refused one, and writes "
-            "its journal by a thread. PySyncObj syncs nothing, so what it loses under strace is not its disk's; why "
-            "it loses so much was not looked into. Where a system has no figure it never let the slow node lead. "
-            "paxoskv's clients send each key to the node that its hash chooses, so a third of the keys is coordinated "
-            "by the slow one."
+            "strace delays each sync of the slow node by nine times its usual duration, and at least 1 ms. It "
+            "cannot delay io_uring, so paxoskv's slow node uses a thread; that node still coordinates a third of "
+            "the keys. PySyncObj never syncs, and its slowdown under strace is unexplained. An empty cell means "
+            "that the slow node never led."
         ]
-        answer = "Of the throughput there is left with " + "; with ".join(parts) + "."
+        answer = "Remaining throughput with " + "; with ".join(parts) + "."
         return Section(answer, tables, [plot], notes)

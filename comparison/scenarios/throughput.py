@@ -21,9 +21,7 @@ class Throughput(Scenario):
     calibrates = True
     measurements, other_s = (20, 6), (6.0, 5.0)
     title = "Throughput and latency by number of clients"
-    question = (
-        "How many operations a second do so many clients get, each waiting for its answer, and how long do they wait?"
-    )
+    question = "What throughput and latency do closed-loop clients get?"
 
     def run(self, turn: Turn) -> None:
         pace, system = turn.pace, turn.system
@@ -77,18 +75,14 @@ class Throughput(Scenario):
             for system in systems
         ]
         tables.append(
-            "Writes, microseconds of CPU of all nodes together for one operation (the load generator's is in it where "
-            "clients live inside the nodes, PySyncObj, and the proposers' is not where they live in the load "
-            "generator, Gryadka):\n\n" + by_clients(clients, rows)
+            "CPU microseconds per write over all nodes (including PySyncObj's clients, excluding Gryadka's "
+            "proposers):\n\n" + by_clients(clients, rows)
         )
         notes = []
         if results.systems(self.name, mix=THROUGH_ONE):
             notes.append(
-                "*Through one node*: all clients are connected to one node, the leader where there is one. Otherwise "
-                "they are spread over all nodes as each system's client does it: paxoskv's sends each key to the node "
-                "that its hash chooses, and with Raft all writes to the leader; etcd's and ZooKeeper's use all nodes, "
-                "which pass writes on to the leader. One coordinator makes larger batches of the same operations, and "
-                "is one node's load: who has one machine for all nodes gains, who has three loses the other two."
+                "*Through one node*: all clients use one node, the leader if there is one. Otherwise paxoskv routes "
+                "by key hash (Raft writes go to the leader), and etcd and ZooKeeper clients use all nodes."
             )
         return Section(self._answer(results, systems, clients), tables, self._plots(results), notes)
 
@@ -139,7 +133,7 @@ class OfferedLoad(Scenario):
     measurements, other_s = (8, 3), (6.0, 5.0)
     title = "Latency against offered load"
     flaw = DUE_TOO_EARLY
-    question = "When operations come at a rate, answered or not, how long does each take from the moment it was due?"
+    question = "What is the latency under open-loop load, measured from the scheduled send time?"
 
     def unfit(self, system: type[System]) -> str | None:
         return None if system.open_loop else "its load generator has no open loop"
@@ -172,7 +166,7 @@ class OfferedLoad(Scenario):
                 cells.append(f"{significant(middle)} / {significant(high)}" if kept else "-" if achieved else "")
             rows.append([results.title(system), *cells])
         ranked = sorted(limits, key=lambda system: -limits[system])
-        answer = "Rates that were kept up with (of those tried): " + (
+        answer = "Highest sustained rate of those tried: " + (
             ", ".join(f"{results.title(system)} {limits[system]:,} writes/s" for system in ranked) or "none"
         )
         tables = [

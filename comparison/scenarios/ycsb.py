@@ -105,14 +105,14 @@ class Ycsb(Scenario):
     def _notes(self, results: Results, systems: list[str]) -> str:
         parts = ["10,000 records of 1,000 bytes, zipf with 0.99."]
         if any(results.select(self.name, workload="E")):
-            parts.append("E: a scan is of 1 to 100 records from one on, in the order of their keys, and one operation.")
+            parts.append("In E, one operation scans 1 to 100 consecutive records.")
             parts.append(f"{10 * _REWRITES} MB of other records are written between its records and its scans.")
             found = [
                 f"{results.title(system)} {keys:.0f}"
                 for system in systems
                 if (keys := results.median(self.name, system, "keys_per_scan", workload="E")) is not None
             ]
-            parts.append(f"In the mean a scan found so many: {', '.join(found)}.")
+            parts.append(f"Mean records per scan: {', '.join(found)}.")
             version = results.about["systems"].get("etcd", {}).get("versions", {}).get("etcd", "")
             if version.startswith("3.4.") and any(results.select(self.name, "etcd", workload="E")):
                 parts.append("etcd 3.4 goes through its index to the end of the records before it looks at the limit.")

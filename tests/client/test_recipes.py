@@ -1,29 +1,25 @@
-"""The recipes of docs/operating.md do what it says of them."""
+"""The recipes in docs/guides/recipes.md behave as described."""
 
 import asyncio
-import re
-import textwrap
-from pathlib import Path
 from typing import Any
 
 import pytest
 from client.fake_node import FakeNode
+from harness.manual import code_blocks
 
 import paxoskv
 
-TEXT = (Path(__file__).parents[2] / "docs" / "operating.md").read_text(encoding="utf-8")
-
 
 def recipe(name: str) -> Any:
-    """The function of that name, from the program that it stands in."""
-    [program] = [block for block in re.findall(r"(?:^(?: {4}.*)?\n)+", TEXT, re.M) if f"async def {name}(" in block]
+    """Return the named function from its example in the guide."""
+    [program] = [block for block in code_blocks("docs/guides/recipes.md", "python") if f"async def {name}(" in block]
     names: dict[str, Any] = {}
-    exec(textwrap.dedent(program), names)
+    exec(program, names)
     return names[name]
 
 
 async def test_one_job_has_the_lock_for_as_long_as_it_takes(node: FakeNode) -> None:
-    alone = recipe("alone")
+    run_locked = recipe("run_locked")
     numbers = []
 
     async def job(number: int) -> str:
@@ -32,19 +28,19 @@ async def test_one_job_has_the_lock_for_as_long_as_it_takes(node: FakeNode) -> N
         while len(versions) < 3:  # It is renewed twice.
             versions.add((await kv.get("lock")).version)
             with pytest.raises(paxoskv.ConditionFailed):
-                await alone(kv, "lock", job)
+                await run_locked(kv, "lock", job)
         return "done"
 
     async with paxoskv.connect(node.address) as kv:
         for _ in range(2):
-            assert await alone(kv, "lock", job, lease_s=3) == "done"
+            assert await run_locked(kv, "lock", job, lease_s=3) == "done"
             assert (await kv.get("lock")).version == 0
     assert len(numbers) == 2
     assert numbers[0] < numbers[1]
 
 
 async def test_a_job_that_loses_the_lock_is_cancelled_and_one_that_fails_gives_it_back(node: FakeNode) -> None:
-    alone = recipe("alone")
+    run_locked = recipe("run_locked")
     ended = asyncio.Event()
 
     async def robbed(number: int) -> None:
@@ -59,12 +55,12 @@ async def test_a_job_that_loses_the_lock_is_cancelled_and_one_that_fails_gives_i
 
     async with paxoskv.connect(node.address) as kv:
         with pytest.raises(paxoskv.ConditionFailed):
-            await alone(kv, "lock", robbed, lease_s=3)
+            await run_locked(kv, "lock", robbed, lease_s=3)
         assert ended.is_set()
         assert (await kv.get("lock")).value == b"theirs"
         await kv.delete("lock")
         with pytest.raises(ValueError, match="a defect"):
-            await alone(kv, "lock", failing)
+            await run_locked(kv, "lock", failing)
         assert (await kv.get("lock")).version == 0
 
 
@@ -75,3 +71,10 @@ async def test_a_rate_is_limited_and_no_counter_stays(node: FakeNode) -> None:
         assert [await is_allowed(kv, "ada", 3, window_s) for _ in range(5)] == [True] * 3 + [False] * 2
         assert await is_allowed(kv, "bob", 3, window_s)
     assert all(expires_at for key, (_, _, expires_at) in node.store.items() if key)
+
+
+async def test_a_bulk_load_writes_every_item(node: FakeNode) -> None:
+    items = {f"key {index}": b"%d" % index for index in range(50)}
+    async with paxoskv.connect(node.address) as kv:
+        await recipe("load")(kv, items.items(), concurrency=8)
+        assert {key: (await kv.get(key)).value for key in items} == items

@@ -1,19 +1,13 @@
-"""The figures in the README are those of the raw results."""
+"""Published figures match the raw results."""
 
-import os
-from pathlib import Path
+from harness.manual import REPOSITORY, assert_generated
 
-from comparison.headline import rewritten
+from comparison import headline
 from comparison.results import Results
 
-REPOSITORY = Path(__file__).parents[2]
 
-
-def test_the_readme_has_the_figures_of_the_results() -> None:
-    """REWRITE=1 writes them."""
-    readme = REPOSITORY / "README.md"
+def test_published_tables_match_the_raw_results() -> None:
     results = Results.load(REPOSITORY / "comparison" / "results" / "results.json")
-    expected = rewritten(readme.read_text(), results)
-    if os.environ.get("REWRITE"):
-        readme.write_text(expected)
-    assert readme.read_text() == expected, "run this test with REWRITE=1"
+    assert_generated("README.md", "overview", headline.overview_table(results))
+    assert_generated("docs/benchmarks.md", "by clients", headline.throughput_table(results))
+    assert_generated("docs/benchmarks.md", "failure", headline.failure_table(results))

@@ -36,27 +36,23 @@ def test_every_scenario_has_its_section_with_question_answer_and_figures(results
     assert not re.search(r"\bNone\b|\bnan\b|\binf\b", text)
 
 
-def test_what_was_measured_again_is_told_with_its_day_and_its_python(results: Results) -> None:
-    assert "Measured again" not in rendered(results)
+def test_every_run_is_listed_with_its_date_commit_and_python(results: Results) -> None:
     machine = {"python": "3.13.5", "python_step_ns": 21.5, "fdatasync_ms": 0.09}
     resumed = {"began": "2030-01-01", "commit": "abc", "again": ["throughput", "ycsb"], "machine": machine}
     earlier = {"began": "2029-12-30", "commit": "fed", "machine": machine}
     results.about["resumed"] = [earlier, {"began": "2029-12-31", "commit": "def"}, resumed]
     text = rendered(results)
-    assert "gone on with 2029-12-30 at `fed` with CPython 3.13.5 (21.5 ns for a step of a small loop), gone" in text
-    assert "gone on with 2029-12-31 at `def`:" in text
-    assert (
-        "Measured again, 2030-01-01 at commit `abc` with CPython 3.13.5 (21.5 ns for a step of a small loop) (an "
-        "fdatasync took 0.09 ms), all systems in turns: Throughput and latency by number of clients, " in text
-    )
+    assert "| continued | 2029-12-30 | `fed` | same | 3.13.5 (21.5 ns) | 0.09 |" in text
+    assert "| continued | 2029-12-31 | `def` |" in text
+    assert "| throughput, ycsb | 2030-01-01 | `abc` | same | 3.13.5 (21.5 ns) | 0.09 |" in text
 
 
 def test_what_was_measured_on_another_machine_says_so(results: Results) -> None:
     machine = results.about["machine"] | {"kernel": "9.9.9"}
     results.about["resumed"] = [{"began": "2030-01-01", "commit": "abc", "again": ["ycsb"], "machine": machine}]
-    assert ", Linux 9.9.9), so that its figures do not compare with the others': YCSB." in rendered(results)
+    assert re.search(r"\| ycsb \| 2030-01-01 \| `abc` \| [^|]*Linux 9.9.9 ", rendered(results))
     results.about["resumed"][0]["machine"] = dict(results.about["machine"])
-    assert "another machine" not in rendered(results)
+    assert "| ycsb | 2030-01-01 | `abc` | same |" in rendered(results)
 
 
 def test_figures_from_before_a_flaw_was_mended_say_so_until_they_are_measured_again(results: Results) -> None:
@@ -72,7 +68,7 @@ def test_figures_from_before_a_flaw_was_mended_say_so_until_they_are_measured_ag
 
 def test_it_begins_with_the_five_sentences(results: Results) -> None:
     lines = rendered(results).splitlines()
-    assert lines[0] == "# paxoskv beside other systems"
+    assert lines[0] == "# paxoskv compared with other systems"
     assert len([line for line in lines[:12] if line.startswith("1. **")]) == 5
 
 
@@ -85,10 +81,10 @@ def test_the_sentences_say_what_was_measured(results: Results) -> None:
             record["data"]["p50_ms"] = 0.001
     after = choosing.sentences(results)
     assert "etcd 987,654, paxoskv (leaderless)" in after
-    assert "**Many clients write most with etcd.**" in after
-    assert "**A lonely client waits least with etcd.**" in after
+    assert "**Highest write throughput: etcd.**" in after
+    assert "**Lowest single-client latency: etcd.**" in after
     assert "987,654" not in before
-    assert "**Many clients write most with paxoskv (leaderless).**" in before
+    assert "**Highest write throughput: paxoskv (leaderless).**" in before
 
 
 def test_what_was_not_measured_is_not_spoken_of(results: Results) -> None:
@@ -120,7 +116,7 @@ def test_an_incomplete_run_says_so_at_the_top(results: Results) -> None:
     results.skipped = ["jitter, etcd, round 1"]
     results.left_out = {"gryadka": "npm cannot install it"}
     text = rendered(results)
-    assert text.index("**Not complete.**") < text.index("## How it was measured")
+    assert text.index("**Not complete.**") < text.index("## Method")
     assert "ycsb, etcd, round 2: it fell over" in text
     assert "these rounds, or some systems in them: jitter 1" in text
     assert "- gryadka: npm cannot install it" in text
@@ -191,7 +187,7 @@ def test_scans_are_told_where_they_were_measured_and_why_some_have_none(results:
     assert "4,321 (56.7)" in told.tables[0]
     assert f"E: {results.title('leaderless')} 4,321, {results.title('etcd')} 4,321" in told.answer
     [note] = told.notes
-    assert f"a scan found so many: {results.title('leaderless')} 50, {results.title('etcd')} 50." in note
+    assert f"Mean records per scan: {results.title('leaderless')} 50, {results.title('etcd')} 50." in note
     assert "etcd 3.4 goes through its index" in note
     lacking = note.partition("no scan in the order of keys:")[2]
     for system in results.systems("ycsb"):

@@ -1,24 +1,26 @@
-"""docs/films.md: its scenarios are those that there are, and its keys those that the page knows."""
+"""The animation guide lists the scenarios and keyboard shortcuts that exist."""
 
 import re
 from pathlib import Path
 
+from harness.manual import assert_generated, read_page
+
 from paxoskv import film
 from paxoskv.film.scenarios import SCENARIOS
 
-TEXT = (Path(__file__).parents[2] / "docs" / "films.md").read_text(encoding="utf-8")
+GUIDE = "docs/guides/animate-a-trace.md"
 
 
-def test_every_scenario_stands_there_with_its_sentence() -> None:
-    assert dict(re.findall(r"^\| `([a-z-]+)` \| (.+) \|$", TEXT, re.M)) == {
-        each.name: each.sentence for each in SCENARIOS.values()
-    }
+def test_every_scenario_is_listed() -> None:
+    rows = [f"| `{scenario.name}` | {scenario.sentence} |" for scenario in SCENARIOS.values()]
+    assert_generated(GUIDE, "scenarios", "\n".join(["| Scenario | Description |", "| --- | --- |", *rows]))
 
 
-def test_every_key_stands_there() -> None:
-    hands = (Path(film.__file__).parent / "hands.js").read_text(encoding="utf-8")
-    help_ = re.findall(r'^  \["(.+?)", "(?:.+?)"\],$', hands, re.M)
-    table = TEXT[TEXT.index("| keys | |") :]
-    for keys in help_:
+def test_every_shortcut_is_listed() -> None:
+    script = (Path(film.__file__).parent / "hands.js").read_text(encoding="utf-8")
+    shortcuts = re.findall(r'^  \["(.+?)", "(?:.+?)"\],$', script, re.M)
+    _, table = read_page(GUIDE).split("| Key | Action |")
+    assert shortcuts
+    for keys in shortcuts:
         for key in re.split(r" and |, ", keys):
             assert key in table, key

@@ -1,0 +1,79 @@
+"""The manual's examples run against real clusters."""
+
+import math
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import redis
+from harness.manual import code_blocks
+from harness.processes import running_cluster
+
+import paxoskv.sync
+
+DOCUMENTED_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
+
+
+@pytest.fixture(scope="module")
+def endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    with running_cluster(tmp_path_factory.mktemp("cluster"), 3) as cluster:
+        yield ",".join(cluster.endpoints)
+
+
+def run_python(*arguments: str, cwd: Path | None = None) -> str:
+    done = subprocess.run([sys.executable, *arguments], cwd=cwd, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout
+
+
+def run_example(page: str, endpoints: str) -> str:
+    [program] = code_blocks(page, "python")
+    assert DOCUMENTED_ENDPOINTS in program
+    return run_python("-c", program.replace(DOCUMENTED_ENDPOINTS, endpoints))
+
+
+def test_the_readme_commands_print_what_is_shown(endpoints: str) -> None:
+    [session] = code_blocks("README.md", "console")
+    steps = re.findall(r"^\$ (.+)\n(.+)$", session, re.M)
+    assert steps
+    for command, output in steps:
+        assert run_python("-m", *shlex.split(command), "--endpoints", endpoints).strip() == output
+
+
+def test_the_readme_program_updates_the_greeting(endpoints: str) -> None:
+    run_example("README.md", endpoints)
+    with paxoskv.sync.connect(endpoints) as kv:
+        assert kv.get("greeting").value == b"hello again"
+
+
+def test_the_api_example_prints_what_is_shown(endpoints: str) -> None:
+    assert run_example("docs/reference/python-api.md", endpoints) == "b'users/ada' b'owner'\n"
+
+
+def test_the_backup_script_copies_a_cluster_that_lost_a_disk(tmp_path: Path, endpoints: str) -> None:
+    [program] = code_blocks("docs/guides/backup.md", "python")
+    with running_cluster(tmp_path, 3) as source:
+        with paxoskv.sync.connect(source.endpoints) as kv:
+            kv.put("copy/kept", "1")
+            kv.put("copy/expires", "2", ttl=1000)
+        with redis.Redis(port=source.config.node(1).client.port) as client:
+            client.set("copy/until 9999", "3", exat=253402300799)
+        source.kill(2)
+        shutil.rmtree(source.config.node(2).data)
+        run_python("-c", program, ",".join(source.endpoints), endpoints)
+    with paxoskv.sync.connect(endpoints) as kv:
+        found = {key: value for key, value, _ in kv.scan("copy/")}
+        assert found == {b"copy/kept": b"1", b"copy/expires": b"2", b"copy/until 9999": b"3"}
+        assert 0 < (kv.ttl("copy/expires") or 0) <= 1000
+        assert kv.ttl("copy/kept") == math.inf
+
+
+def test_a_clone_named_paxoskv_does_not_shadow_the_package(tmp_path: Path) -> None:
+    (tmp_path / "paxoskv").mkdir()
+    (tmp_path / "app.py").write_text("import paxoskv; print(paxoskv.connect.__name__)")
+    assert run_python("app.py", cwd=tmp_path) == "connect\n"
