@@ -28,14 +28,17 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from paxoskv.cluster.membership import Identity, Membership
-from paxoskv.core.errors import StorageError
-from paxoskv.storage import checksum, journal, walfile
+from paxoskv.core.errors import ConfigurationError, StorageError
+from paxoskv.storage import checksum, formats, fsync, journal, walfile
 from paxoskv.storage.journal import Journal
 
 FILE = "paxoskv.db"
 JOURNAL = "paxoskv.journal"
 LOCK = "lock"
-FORMAT = 9
+DIRECTORY_MODE: Final = 0o700
+FILE_MODE: Final = 0o600
+SQLITE_MIN: Final = (3, 33, 0)
+"""The first version with the `sqlite_schema` table."""
 APPLICATION_ID = 0x50584B56
 """`PXKV`, in the header of the file, so that a stranger's SQLite file is told from ours."""
 PAGE_BYTES = 4096
@@ -179,6 +182,16 @@ def refusal_of_error(path: Path, error: BaseException) -> StorageError:
     return refusal(path, f"cannot be used ({error!r})")
 
 
+def check_sqlite_version() -> None:
+    """Raise ConfigurationError if Python is linked against a SQLite that is too old."""
+    if sqlite3.sqlite_version_info < SQLITE_MIN:
+        needed, found = (".".join(map(str, version)) for version in (SQLITE_MIN, sqlite3.sqlite_version_info))
+        raise ConfigurationError(
+            f"paxoskv needs SQLite {needed} or newer, but this Python uses SQLite {found}; "
+            "upgrade the system's SQLite library or use a Python that bundles a newer one"
+        )
+
+
 def lock(folder: Path) -> int:
     """Make the folder if it is missing and take it for this process; the file descriptor holds the lock.
 
@@ -187,7 +200,7 @@ def lock(folder: Path) -> int:
     Raises StorageError when the folder cannot be used or another process has it.
     """
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        folder.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
     except FileExistsError:
         if not folder.exists():
             raise refusal(folder, "is a link that leads nowhere", "Bring back what it led to.") from None
@@ -197,7 +210,7 @@ def lock(folder: Path) -> int:
     except OSError as error:
         raise refusal_of_error(folder, error) from error
     try:
-        descriptor = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+        descriptor = os.open(folder / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
     except OSError as error:
         raise refusal_of_error(folder / LOCK, error) from error
     try:
@@ -286,7 +299,7 @@ def prepare(path: Path, identity: Identity) -> dict[str, Any]:
         # Never made by us: creation renames a complete file. So something was here, and is gone.
         raise refusal(path, "is empty although data files never are, so its content has been lost")
     _check_rights(path)
-    _check_header(path)
+    read_header_format(path)
     return _check_content(path, found.st_size, identity)
 
 
@@ -314,9 +327,10 @@ def _check_rights(path: Path) -> None:
 
 def check(path: Path, identity: Identity) -> None:
     """Raise StorageError unless there is a data file of `identity`, of a node that does not run. Changes nothing."""
+    check_sqlite_version()
     if not path.exists():
         raise refusal(path, "is missing")
-    _check_header(path)
+    read_header_format(path)
     meta = _check_content(path, path.stat().st_size, identity)
     if meta["incarnation"]:
         read_journal(path, meta)
@@ -332,7 +346,7 @@ def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
         length, salt = meta["journal_bytes"], zlib.crc32(meta["uuid"].encode())
         if not meta["incarnation"]:
             # A start that was cut off may have left some of it, in which there are no rows either.
-            descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
             try:
                 journal.create(descriptor, salt, journal.EXTENTS)
             finally:
@@ -365,17 +379,19 @@ def _create(path: Path, identity: Identity) -> None:
     try:
         for name in (new.name, new.name + "-wal", new.name + "-shm", new.name + "-journal"):
             path.with_name(name).unlink(missing_ok=True)
+        # SQLite gives the WAL and its index the mode of the database.
+        os.close(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, FILE_MODE))
         with contextlib.closing(sqlite3.connect(uri(new), uri=True, isolation_level=None)) as connection:
             connection.execute(f"PRAGMA page_size = {PAGE_BYTES}")
             connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
-            connection.execute(f"PRAGMA user_version = {FORMAT}")
+            connection.execute(f"PRAGMA user_version = {formats.current()}")
             connection.execute("PRAGMA journal_mode = WAL")
             for statement in _TABLES.values():
                 connection.execute(statement)
             connection.execute(
                 *facts(
                     {
-                        "format": FORMAT,
+                        "format": formats.current(),
                         "cluster": identity.cluster,
                         "node": identity.node,
                         "mode": identity.mode,
@@ -414,13 +430,13 @@ def sync(path: Path) -> None:
     """Have a file's content, or a folder's names, on the disk. Raises OSError."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        fsync.sync_all(descriptor)
     finally:
         os.close(descriptor)
 
 
-def _check_header(path: Path) -> None:
-    """What can be told from the first 100 bytes, read by hand: SQLite might write to what it opens."""
+def read_header_format(path: Path) -> int:
+    """Check the file's header and return the format in it, without SQLite, which may write to a file it opens."""
     try:
         with path.open("rb") as file:
             header = file.read(100)
@@ -438,16 +454,21 @@ def _check_header(path: Path) -> None:
             "Name another data folder.",
         )
     version = int.from_bytes(header[60:64], "big")
-    if version > FORMAT:
+    _check_format(path, version)
+    return version
+
+
+def _check_format(path: Path, version: int) -> None:
+    if version > formats.current():
         raise refusal(
             path,
-            f"has format {version}, newer than the {FORMAT} this version knows",
+            f"has format {version}, newer than format {formats.current()} that this version writes",
             "Run the version of paxoskv that wrote it, or a newer one.",
         )
-    if version != FORMAT:
+    if version < formats.OLDEST:
         raise refusal(
             path,
-            f"has format {version}, and this version reads format {FORMAT} alone",
+            f"has format {version}, and the oldest supported format is {formats.OLDEST}",
             "Run the version of paxoskv that wrote it, or begin a new cluster in another data folder.",
         )
 
@@ -468,6 +489,9 @@ def _check_content(path: Path, size: int, identity: Identity) -> dict[str, Any]:
         with contextlib.closing(sqlite3.connect(f"{uri(path)}?{flags}", uri=True)) as connection:
             # What has become text is damaged, and may not even be text.
             connection.text_factory = lambda data: data.decode(errors="replace")
+            # The header is out of date if a migration was committed but not checkpointed.
+            [(version,)] = connection.execute("PRAGMA user_version")
+            _check_format(path, version)
             _check_tables(path, connection)
             if size <= CHECKED_BYTES_MAX:
                 verdict = connection.execute("PRAGMA integrity_check(1)").fetchone()[0]
@@ -475,6 +499,8 @@ def _check_content(path: Path, size: int, identity: Identity) -> dict[str, Any]:
                     # A heading, "*** in database main ***", and the finding.
                     raise refusal(path, f"is damaged ({verdict.splitlines()[-1].strip()})")
             meta = _check_meta(path, connection, identity)
+            if meta["format"] != version:
+                raise refusal(path, f"is damaged (its header says format {version}, its metadata {meta['format']})")
             if meta["incarnation"] != meta["closed"] and not pending:
                 raise refusal(
                     path,

@@ -15,7 +15,6 @@ import asyncio
 import contextlib
 import ctypes
 import errno
-import fcntl
 import mmap
 import os
 import struct
@@ -26,6 +25,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Final, Protocol
 
+from paxoskv.storage import fsync
 from paxoskv.storage.connection import Gate
 from paxoskv.storage.journal import BLOCK_BYTES, PART_BYTES
 
@@ -208,7 +208,7 @@ class ThreadedFile:
             try:
                 if (written := os.pwrite(self._file, data, offset)) != len(data):
                     raise OSError(errno.EIO, f"only {written} of {len(data)} bytes were written")
-                _sync(self._file)
+                fsync.sync_data(self._file)
             except OSError as error:
                 error.filename = str(self._path)
                 # Its traceback would hold the data.
@@ -220,11 +220,3 @@ class ThreadedFile:
             except RuntimeError:
                 break  # The loop is closed, and nobody waits any more.
         os.close(self._file)
-
-
-def _sync(descriptor: int) -> None:
-    if sys.platform == "darwin":
-        # There a plain fsync leaves what was written in the drive's cache.
-        fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
-    else:
-        os.fdatasync(descriptor)

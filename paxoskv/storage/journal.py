@@ -23,6 +23,8 @@ from typing import Final, NamedTuple
 
 import msgpack
 
+from paxoskv.storage import fsync
+
 BLOCK_BYTES: Final = 4096
 """What a write in place can begin and end with on any disk. Smaller ones would wait for each other in ext4."""
 EXTENT_BYTES = 4 << 20
@@ -211,8 +213,8 @@ def parts_of(group: bytes) -> Sequence[bytes]:
     return [group[begin : begin + PART_BYTES] for begin in range(0, len(group), PART_BYTES)]
 
 
-def groups(path: Path, records: Sequence[Record], salt: int) -> Iterator[list[bytes]]:
-    """The rows in these records, group by group. One of which not all parts were written is left out.
+def groups(path: Path, records: Sequence[Record], salt: int) -> Iterator[tuple[int, list[bytes]]]:
+    """Yield the last record id and the rows of each group, skipping groups that were only partly written.
 
     Raises OSError, and ValueError for a record that has been damaged since it was found.
     """
@@ -228,7 +230,7 @@ def groups(path: Path, records: Sequence[Record], salt: int) -> Iterator[list[by
                 parts.clear()
             parts.append(data[_HEAD.size :])
             if len(parts) == count:
-                yield msgpack.unpackb(b"".join(parts), use_list=True)
+                yield record.id, msgpack.unpackb(b"".join(parts), use_list=True)
                 parts.clear()
 
 
@@ -236,7 +238,7 @@ def create(descriptor: int, salt: int, extents: int) -> None:
     """Make a file a journal of so many extents that has record 0, and have that on the disk. Raises OSError."""
     extend(descriptor, 0, extents)
     os.pwrite(descriptor, Journal(salt, -1, extents).head(b"", 0, 1), 0)
-    os.fsync(descriptor)
+    fsync.sync_all(descriptor)
 
 
 def extend(descriptor: int, begin: int, count: int) -> None:
@@ -250,7 +252,7 @@ def extend(descriptor: int, begin: int, count: int) -> None:
             written = 0
             while written < EXTENT_BYTES:
                 written += os.pwrite(descriptor, memoryview(empty)[written:], extent * EXTENT_BYTES + written)
-        os.fsync(descriptor)
+        fsync.sync_all(descriptor)
     except OSError:
         os.ftruncate(descriptor, size)
         raise
@@ -265,6 +267,6 @@ def write_again(path: Path, record: Record) -> None:
     descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:
         os.pwrite(descriptor, os.pread(descriptor, _HEAD.size + record.size, record.offset), record.offset)
-        os.fsync(descriptor)
+        fsync.sync_all(descriptor)
     finally:
         os.close(descriptor)

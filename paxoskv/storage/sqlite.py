@@ -25,7 +25,7 @@ from typing import Any
 from paxoskv.cluster.membership import Identity, Membership
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
-from paxoskv.storage import checksum, datafile, health, journal
+from paxoskv.storage import checksum, datafile, formats, health, journal, migrations
 from paxoskv.storage.changes import Changes
 from paxoskv.storage.connection import Connection, Gate
 from paxoskv.storage.contract import Saved
@@ -86,6 +86,7 @@ class SqliteStorage:
 
         `fault_injection` allows `stall`. Raises StorageError with a sentence when the file cannot be used.
         """
+        datafile.check_sqlite_version()
         path = folder / datafile.FILE
         # By a thread, as all that a disk can hang in: else nobody could tell the node to stop.
         lock = await asyncio.to_thread(datafile.lock, folder)
@@ -171,6 +172,8 @@ class SqliteStorage:
         return connection
 
     async def _start(self) -> None:
+        # Before connecting: closing any descriptor of the file drops the POSIX locks that SQLite holds on it.
+        header_format = await asyncio.to_thread(datafile.read_header_format, self._path)
         changes = await self._connect(1.0, 8 << 10, statements=FOLD_STATEMENTS)
         [(mode,)] = await changes.run("PRAGMA journal_mode = WAL")
         if mode != "wal":
@@ -179,6 +182,8 @@ class SqliteStorage:
                 f"cannot be kept in WAL mode here (got {mode!r})",
                 "Put the data folder on a local file system.",
             )
+        if header_format < formats.current():
+            await migrations.migrate(self._path, changes, self._journal.last_id)
         self._reader = await self._connect(5.0, 16 << 10)
         await self._reader.run("PRAGMA query_only = ON")
         # No patience: its RESTART would hold up reads for as long.
@@ -188,6 +193,7 @@ class SqliteStorage:
         await self._checkpointer.define("paxoskv_truncate", self._truncate_journal)
 
         meta: dict[str, Any] = dict(await changes.run("SELECT name, value FROM meta"))
+        self._meta_at_start = meta
         self.uuid = str(meta["uuid"])
         before = int(meta["incarnation"])
         self.peers = {
@@ -282,8 +288,8 @@ class SqliteStorage:
         chunk: list[bytes] = []
         size = 0
         try:
-            for rows in journal.groups(self._journal_path, records, salt):
-                chunk += rows
+            for record_id, rows in journal.groups(self._journal_path, records, salt):
+                chunk += migrations.upgrade_rows(rows, record_id, self._meta_at_start)
                 size += sum(map(len, rows))
                 if size >= REPLAY_BYTES:
                     yield chunk

@@ -49,7 +49,7 @@ class Life:
         found = Journal(SALT, self.trimmed, self.extents)
         assert found.read(self.path, max(self.trimmed, self.known)) == ""
         self.known = found.last_id
-        there = list(groups(self.path, found.found, SALT))
+        there = [rows for _, rows in groups(self.path, found.found, SALT)]
         reported = [rows for last, rows in sorted(self.groups.items()) if last > self.trimmed]
         # The last one may have come to the disk unreported.
         assert there[: len(reported)] == reported

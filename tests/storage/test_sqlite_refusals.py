@@ -82,8 +82,9 @@ CASES: dict[str, tuple[Callable[[Path], Any], str]] = {
     "a newer format": (lambda path: execute(path, "PRAGMA user_version = 99"), "has format 99, newer"),
     "an older format": (
         lambda path: execute(path, "PRAGMA user_version = 1"),
-        "has format 1, and this version reads format 9 alone",
+        "has format 1, and the oldest supported format is 9",
     ),
+    "a format that the metadata contradicts": (lambda path: execute(path, "PRAGMA user_version = 9"), "is damaged"),
     "a table is missing": (lambda path: execute(path, "DROP TABLE records"), "lacks the tables records"),
     "no uuid": (lambda path: execute(path, "DELETE FROM meta WHERE name = 'uuid'"), "does not say its uuid"),
     "another cluster": (
