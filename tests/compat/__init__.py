@@ -1,0 +1,1 @@
+"""Compatibility with the released version: its data, its client, its public interface, and rolling upgrades."""
