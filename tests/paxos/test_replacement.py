@@ -5,7 +5,7 @@ from harness import mutants
 from harness.cluster import Cluster
 
 from paxoskv.core.operations import APPEND, GET, OK, PUT, Operation
-from paxoskv.paxos.messages import Proposals
+from paxoskv.paxos.messages import Promised, Proposals
 
 
 def run(cluster, nodes, drop=lambda message: False, seconds=0):
@@ -110,3 +110,18 @@ def test_a_join_waits_for_disputed_keys_and_retries_them_after_a_timeout():
     assert not cluster.engine(4).caught_up
     join(cluster, 4, (1, 2))
     assert read(cluster, (1, 4)) == b"v"
+
+
+def test_a_chosen_value_is_copied_despite_a_higher_promise():
+    def is_copied():
+        cluster = Cluster(3)
+        version = cluster.run(1, Operation(PUT, b"k", b"v")).version
+        cluster.submit(2, Operation(PUT, b"k", b"w"))
+        run(cluster, (1, 2), drop=lambda message: isinstance(message, Promised))
+        cluster.replace(3, 4)
+        join(cluster, 4, (1, 2))
+        return cluster.engine(4).records.resident[b"k"].accepted == version
+
+    assert is_copied()
+    with mutants.planted(next(each for each in mutants.PAXOS_JOINING if each.where.endswith("adopt"))):
+        assert not is_copied()

@@ -1,12 +1,12 @@
-"""Clusters broken on purpose: the simulator finds each of them, within a number of seeds.
+"""The simulator catches each mutant at a recorded seed. A mutant that survives is a gap in the simulator.
 
-A mutant that is not found is a hole in the simulator. A change of an engine's timing moves the seed that finds one,
-some by hundreds, and a search that went on silently would add minutes to every run of the tests. So it is short, and
-REWRITE=1 searches on and writes down where it ended.
+A change in an engine's timing can invalidate a recorded seed. The search is kept short so that it cannot silently slow
+the tests down; REWRITE=1 searches further and records the result.
 """
 
 import json
 import os
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -26,12 +26,13 @@ from harness.raft_mutants import RAFT
 from paxoskv.sim import run
 from paxoskv.sim.configuration import draw
 
-# By mode and mutant, the seed at which the search begins; 0 for those that are not named.
+# By mode and mutant: a seed (default 0), or separate seeds for the configuration and the schedule.
 SEEDS = Path(__file__).with_name("mutant_seeds.json")
 SEEDS_MAX = 20
 SEEDS_MAX_TO_REWRITE = 2000
-# No universe within thousands shows it; a transcript does (tests/scenarios).
+# Caught by fixed schedules instead: tests/scenarios and tests/paxos/test_replacement.py.
 TOO_RARE = {
+    "a copied promise forbids what was accepted below it",
     "a relay's late results are taken for those of any later ballot",
     "settled by promises",
     "what was passed has the result of its last evaluation",
@@ -56,18 +57,27 @@ def test_the_simulator_finds_a_broken_log_cluster(mutant: Mutant) -> None:
     _find(mutant, "raft")
 
 
+def _candidates(drawn: int, schedule: int, count: int):
+    """Alternate new configurations with new schedules of the recorded one, which catch rare mutants far sooner."""
+    for offset in range(count):
+        yield drawn, schedule + offset
+        yield drawn + offset + 1, drawn + offset + 1
+
+
 def _find(mutant: Mutant, mode: str) -> None:
-    begins: dict[str, dict[str, int]] = json.loads(SEEDS.read_text())
-    begin = begins[mode].get(mutant.name, 0)
+    recorded = json.loads(SEEDS.read_text())
+    entry = recorded[mode].get(mutant.name, 0)
+    first = (entry, entry) if isinstance(entry, int) else tuple(entry)
     rewrites = bool(os.environ.get("REWRITE"))
-    seeds = range(begin, begin + (SEEDS_MAX_TO_REWRITE if rewrites else SEEDS_MAX))
     with planted(mutant):
-        found = next((seed for seed in seeds if run.simulate(draw(seed, mode)).failure is not None), None)
-    advice = "the simulator has a hole" if rewrites else "run this test with REWRITE=1, which searches on"
-    assert found is not None, f"no seed from {seeds[0]} to {seeds[-1]} shows it: {advice}"
-    if rewrites and found != begin:
-        begins[mode][mutant.name] = found
-        SEEDS.write_text(json.dumps(begins, indent=2, sort_keys=True) + "\n")
+        for drawn, schedule in _candidates(*first, SEEDS_MAX_TO_REWRITE if rewrites else SEEDS_MAX):
+            if run.simulate(replace(draw(drawn, mode), seed=schedule)).failure is not None:
+                break
+        else:
+            pytest.fail("the simulator misses this mutant" if rewrites else "not caught; search on with REWRITE=1")
+    if rewrites and (drawn, schedule) != first:
+        recorded[mode][mutant.name] = drawn if drawn == schedule else [drawn, schedule]
+        SEEDS.write_text(json.dumps(recorded, indent=2, sort_keys=True) + "\n")
 
 
 def test_a_ballot_whose_steps_run_out_in_good_order_harms_nobody() -> None:
