@@ -112,7 +112,7 @@ class _Group(click.Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         # Before anything is parsed, because what cannot be parsed is reported as well.
         ctx.meta[_AS_JSON] = "--json" in itertools.takewhile(lambda arg: arg != "--", args) or (
-            os.environ.get(_JSON_VARIABLE, "").lower() in _YES
+            os.environ.get(_JSON_VARIABLE, "").strip().lower() in _YES
         )
         try:
             return super().parse_args(ctx, args)
@@ -221,10 +221,10 @@ class Number(click.FloatRange):
         return "" if self.min is None and self.max is None else super()._describe_range()
 
 
-def make_folder(out: Path, option: str) -> None:
+def make_folder(out: Path, option: str, mode: int = 0o777) -> None:
     """Make the folder for a report, or refuse it, before the work, and not after it."""
     try:
-        out.mkdir(parents=True, exist_ok=True)
+        out.mkdir(mode=mode, parents=True, exist_ok=True)
         writable = os.access(out, os.W_OK | os.X_OK)
     except OSError:
         writable = False

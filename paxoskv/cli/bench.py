@@ -17,6 +17,7 @@ from rich.text import Text
 from paxoskv import sync
 from paxoskv.cli import DEFINITE_ERROR, Number, json_option, make_console
 from paxoskv.cli.data import endpoints_option
+from paxoskv.cli.params import Keyword, Size
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.load.plan import Outcome, Plan
@@ -79,7 +80,7 @@ _SCAN_LENGTH: Final = 100
     show_default=True,
     help="How many different ones. Each takes some 70 bytes of every process.",
 )
-@click.option("--value-size", type=click.IntRange(0), metavar="BYTES", default=64, show_default=True, help="Of puts.")
+@click.option("--value-size", type=Size(minimum=0), default=64, show_default=True, help="Of puts.")
 @click.option(
     "--read-ratio",
     type=Number(0, 1),
@@ -88,7 +89,7 @@ _SCAN_LENGTH: Final = 100
 )
 @click.option(
     "--distribution",
-    type=click.Choice(["uniform", "zipf", "latest", "one-key", "sequential"]),
+    type=Keyword(["uniform", "zipf", "latest", "one-key", "sequential"]),
     default="uniform",
     show_default=True,
     help="Of operations over keys. sequential: every key once before any twice. latest: writes insert new keys, reads "
@@ -96,7 +97,7 @@ _SCAN_LENGTH: Final = 100
 )
 @click.option(
     "--op",
-    type=click.Choice(["put", "incr", "rmw", "scan"]),
+    type=Keyword(["put", "incr", "rmw", "scan"]),
     default="put",
     show_default=True,
     help="What is not a get. rmw: a get, and a put on the condition that nobody wrote meanwhile, again until it holds. "
@@ -110,7 +111,7 @@ _SCAN_LENGTH: Final = 100
 )
 @click.option(
     "--route",
-    type=click.Choice(["key", "any"]),
+    type=Keyword(["key", "any"]),
     help="key: as the client library does, each key through the node that its hash chooses, and in raft mode writes "
     "through the leader. any: each client through one node, whatever the key, until that refuses.  "
     "[default: key; any with one-key]",

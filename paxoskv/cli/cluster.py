@@ -10,8 +10,8 @@ from types import FrameType
 import click
 
 from paxoskv.cli import how_to_call, json_option
-from paxoskv.cli.serve import Size
-from paxoskv.cli.streams import do_not_wait_for_output
+from paxoskv.cli.params import Keyword, Size, UserPath
+from paxoskv.cli.streams import do_not_wait_for_output, warn
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.local import launcher
@@ -31,7 +31,7 @@ _POLL_S = 0.1
 @click.option(
     "--dir",
     "folder",
-    type=click.Path(path_type=Path),
+    type=UserPath(),
     metavar="DIR",
     required=True,
     envvar="PAXOSKV_DIR",
@@ -44,7 +44,7 @@ _POLL_S = 0.1
     envvar="PAXOSKV_BASE_PORT",
     help="Node i listens for clients on PORT+i and for peers on PORT+100+i.  [default: 7400, or as DIR has it]",
 )
-@click.option("--mode", type=click.Choice(MODE_NAMES), envvar="PAXOSKV_MODE", help="[default: paxos]")
+@click.option("--mode", type=Keyword(MODE_NAMES), envvar="PAXOSKV_MODE", help="[default: paxos]")
 @click.option(
     "--replace",
     type=click.IntRange(1, 255),
@@ -56,7 +56,7 @@ _POLL_S = 0.1
 @click.option("--fault-injection", is_flag=True, envvar="PAXOSKV_FAULT_INJECTION", help="As for `paxoskv serve`.")
 @click.option(
     "--trace",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=UserPath(file_okay=False),
     metavar="DIR",
     envvar="PAXOSKV_TRACE",
     help="Write what happens to DIR/node-N.jsonl, for `paxoskv film DIR/*.jsonl`.",
@@ -105,6 +105,9 @@ def cluster(
             )
     had_folder, is_new = folder.exists(), not os.path.exists(folder / launcher.CONFIG_NAME)
     local = launcher.LocalCluster(launcher.prepare(folder, nodes, base_port, mode), options)
+    for settings in local.config.nodes.values():
+        if warning := settings.data_setting.expand().warning:
+            warn(warning)
     stopping = False
 
     def on_signal(number: int, frame: FrameType | None) -> None:
@@ -150,7 +153,7 @@ def cluster(
 
 def _make(folder: Path) -> None:
     try:
-        folder.mkdir(parents=True, exist_ok=True)
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigurationError(f"the folder {folder} cannot be made: {error.strerror or error}") from None
 

@@ -15,6 +15,7 @@ from paxoskv.check import Result, Verdict, check, write_html, write_jsonl
 from paxoskv.check.sentences import quote
 from paxoskv.cli import DEFINITE_ERROR, Number, json_option, make_console, make_folder
 from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
+from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.local import demo as demonstration
@@ -45,7 +46,7 @@ _VERDICTS = {
     help="Length of the load.",
 )
 @click.option(
-    "--mode", type=click.Choice(MODE_NAMES), default="paxos", show_default=True, help="Which engine the nodes run."
+    "--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Which engine the nodes run."
 )
 @click.option("--base-port", type=click.IntRange(1, 65_000), metavar="PORT", help="[default: a free one]")
 @click.option(
@@ -54,13 +55,13 @@ _VERDICTS = {
 @click.option(
     "--dir",
     "folder",
-    type=click.Path(path_type=Path),
+    type=UserPath(),
     metavar="DIR",
     help="Keep data and logs in this new folder.  [default: a temporary one, removed if all is well]",
 )
 @click.option(
     "--out",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=UserPath(file_okay=False),
     metavar="DIR",
     help="Folder for the recorded history and its report.  [default: that of --dir, or paxoskv-demo]",
 )
@@ -93,7 +94,7 @@ def demo(
         click.echo(text, err=as_json)
 
     out = out or folder or Path(_OUT)
-    make_folder(out, "--out")
+    make_folder(out, "--out", 0o700 if out == folder else 0o777)
     with ended_by_sigterm(), _folder(folder) as place:
         cluster = launcher.LocalCluster(
             launcher.prepare(place, nodes, base_port or launcher.free_base_port(nodes), mode)

@@ -6,6 +6,7 @@ import sys
 import click
 
 from paxoskv.cli import check_asserts, json_option
+from paxoskv.cli.params import Keyword
 from paxoskv.core.build import COMPILED
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
@@ -55,7 +56,7 @@ def _operations(
 
 
 @click.command(short_help="Visit every interleaving of a few operations.")
-@click.option("--mode", type=click.Choice(MODE_NAMES), default="paxos", show_default=True, help="Which engine to run.")
+@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Which engine to run.")
 @click.option(
     "--operations", default=_EXAMPLES, show_default=True, callback=_operations, help="What clients ask, by node."
 )
@@ -95,7 +96,7 @@ def _operations(
 )
 @click.option(
     "--begin",
-    type=click.Choice(["elected", "cold", "earlier-term"]),
+    type=Keyword(["elected", "cold", "earlier-term"]),
     default="elected",
     show_default=True,
     help="Raft: node 1 leads; nobody leads, all logs are empty; or figure 3.7 of Raft's dissertation, (c).",

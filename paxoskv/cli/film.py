@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 
 from paxoskv.cli import BAD_USAGE, Number, check_not_input, is_given, json_option, to_write
+from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
@@ -20,17 +21,17 @@ _MODES = (*MODE_NAMES, _BOTH)
 
 
 @click.command(short_help="Turn a trace into a film: one HTML file to watch.")
-@click.argument("traces", metavar="[TRACE]...", nargs=-1, type=click.Path(path_type=Path))
+@click.argument("traces", metavar="[TRACE]...", nargs=-1, type=UserPath())
 @click.option(
     "--html",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=UserPath(dir_okay=False),
     callback=to_write,
     help="Where to write the film.  [default: film.html]",
 )
 @click.option("--scenario", metavar="NAME", help="A ready story instead of a trace; see --list.")
 @click.option(
     "--mode",
-    type=click.Choice(_MODES),
+    type=Keyword(_MODES),
     default="paxos",
     show_default=True,
     help="Who plays the scenario; both: side by side, on one clock.",

@@ -9,29 +9,13 @@ from typing import NoReturn
 import click
 
 from paxoskv.cli import check_asserts, json_option
+from paxoskv.cli.params import Keyword, Size, UserPath
+from paxoskv.cli.streams import warn
 from paxoskv.net import loops
 from paxoskv.paxos.ballot import STEP_MAX
 from paxoskv.server import config
 from paxoskv.server.logs import LEVELS
 from paxoskv.server.signals import shutdown_signals
-
-# Of a size or a number, past which it is none that anybody means.
-_DIGITS_MAX = 15
-_SIZES = {"k": 1024, "m": 1024**2, "g": 1024**3}
-
-
-class Size(click.ParamType[int]):
-    """Bytes, with an optional suffix k, m or g (KiB, MiB, GiB)."""
-
-    name = "size"
-
-    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        text = str(value).lower().removesuffix("b").removesuffix("i")
-        factor = _SIZES.get(text[-1:], 1)
-        digits = text[:-1] if factor > 1 else text
-        if not digits.isdecimal() or len(digits) > _DIGITS_MAX or int(digits) == 0:
-            self.fail(f"{value!r} is no size; give bytes, or 64k, 256m, 2g", param, ctx)
-        return int(digits) * factor
 
 
 @click.command(short_help="Run one node of a cluster.")
@@ -40,7 +24,7 @@ class Size(click.ParamType[int]):
     "config_path",
     required=True,
     envvar="PAXOSKV_CONFIG",
-    type=click.Path(path_type=Path, dir_okay=False),
+    type=UserPath(dir_okay=False),
     help="The cluster.toml that all nodes share.",
 )
 @click.option(
@@ -94,7 +78,7 @@ class Size(click.ParamType[int]):
 )
 @click.option(
     "--log-level",
-    type=click.Choice(LEVELS),
+    type=Keyword(LEVELS, aliases={"warn": "warning"}),
     default="info",
     show_default=True,
     envvar="PAXOSKV_LOG_LEVEL",
@@ -122,7 +106,7 @@ class Size(click.ParamType[int]):
 )
 @click.option(
     "--trace",
-    type=click.Path(path_type=Path),
+    type=UserPath(),
     envvar="PAXOSKV_TRACE",
     help="Write what happens, for `paxoskv film`: to a file, or to node-ID.jsonl in a folder.",
 )
@@ -197,9 +181,12 @@ def serve(
         trace_bytes,
         redis_serial,
     )
+    cluster = config.load(config_path)
+    if warning := config.override(cluster.node(node), options.overrides).data_setting.expand().warning:
+        warn(warning)
     # Around the loop, which starts another thread when it is closed.
     with resources.threads_explained():
-        code = loops.run(lambda: run.serve(config.load(config_path), node, options))
+        code = loops.run(lambda: run.serve(cluster, node, options))
     raise SystemExit(code)
 
 

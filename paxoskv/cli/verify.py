@@ -13,6 +13,8 @@ import click
 
 from paxoskv.cli import Number, is_given, json_option, make_console, make_folder
 from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
+from paxoskv.cli.params import Keyword, UserPath
+from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
@@ -26,9 +28,9 @@ _EXIT_CODES = {"ok": 0, "illegal": 1, "unknown": 3}
 
 
 def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tuple[str, ...]:
-    if text == "none":
+    names = tuple(text.lower().replace(",", " ").split())
+    if names == ("none",):
         return ()
-    names = tuple(name.strip() for name in text.split(",") if name.strip())
     for name in names:
         if name not in _FAULTS:
             raise click.BadParameter(f"there is no fault {name!r}; there are {', '.join(_FAULTS)}, and none")
@@ -38,17 +40,17 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
 @click.command(short_help="Break a live cluster, and check what its clients saw.")
 @click.option(
     "--out",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=UserPath(file_okay=False),
     help="New folder for the history, the report and the summary.  [default: verify, verify-2, ...]",
 )
 @click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Of the cluster.")
-@click.option("--mode", type=click.Choice(MODE_NAMES), default="paxos", show_default=True, help="Which engine it runs.")
+@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Which engine it runs.")
 @click.option("--duration", type=Number(0.5), default=30.0, show_default=True, help="Seconds of load and faults.")
 @click.option("--clients", type=click.IntRange(1, 10_000), default=24, show_default=True, help="Spread over the nodes.")
 @click.option("--keys", type=click.IntRange(1, 1000), default=8, show_default=True, help="Few, so that clients meet.")
 @click.option(
     "--workload",
-    type=click.Choice(["mixed", "register", "counter", "append", "contended", "churn"]),
+    type=Keyword(["mixed", "register", "counter", "append", "contended", "churn"]),
     default="mixed",
     show_default=True,
     help="What the clients do.",
@@ -125,7 +127,7 @@ def verify(
         workload,
         faults,
         seed,
-        endpoints.split(",") if endpoints else (),
+        list(map(str, parse_endpoints(endpoints))) if endpoints else (),
         base_port,
         trace,
     )

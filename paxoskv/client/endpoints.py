@@ -1,4 +1,4 @@
-"""Where nodes are, and which of them a key goes to."""
+"""Parsing of endpoint lists."""
 
 from collections.abc import Iterable
 
@@ -7,21 +7,22 @@ from paxoskv.core.errors import BadRequest
 
 
 def parse_endpoints(endpoints: str | Iterable[str]) -> list[Address]:
-    """The addresses. Raises BadRequest with what is wrong."""
+    """Return the distinct addresses in order. Commas and whitespace separate them. Raises BadRequest."""
     given: object = endpoints
     if isinstance(given, bytes) or not isinstance(given, Iterable):
-        raise BadRequest(f"endpoints are a str of host:port,host:port or an iterable of such, not {given!r}")
-    texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
+        raise BadRequest(f"endpoints must be a str such as 'host:port,host:port' or an iterable of str, not {given!r}")
     found = []
-    for text in texts:
+    for text in [endpoints] if isinstance(endpoints, str) else endpoints:
         if not isinstance(text, str):
-            raise BadRequest(f"an endpoint is a str such as '127.0.0.1:7401', not {text!r}")
-        try:
-            address = Address.parse(text.strip())
-        except ValueError as error:
-            raise BadRequest(f"{text!r} is no endpoint; {error}") from None
-        if address not in found:
-            found.append(address)
+            raise BadRequest(f"an endpoint must be a str such as '127.0.0.1:7401', not {text!r}")
+        if "@" in text:
+            # The text is left out of the message because it may hold a password.
+            raise BadRequest("an endpoint cannot have a user name or password; give host:port, such as 127.0.0.1:7401")
+        for word in text.replace(",", " ").split():
+            try:
+                found.append(Address.parse(word))
+            except ValueError as error:
+                raise BadRequest(f"{word!r} is not a valid endpoint; {error}") from None
     if not found:
         raise BadRequest("there must be at least one endpoint, such as 127.0.0.1:7401")
-    return found
+    return list(dict.fromkeys(found))

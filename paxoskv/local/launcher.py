@@ -6,6 +6,7 @@ import os
 import random
 import re
 import secrets
+import shutil
 import signal
 import socket
 import subprocess
@@ -154,6 +155,7 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
         text = re.sub(rf'(?m)^(data *= *)"node-{number}"', rf'\g<1>"node-{successor}"', text)
     written = path.with_suffix(".new")
     written.write_text(text, encoding="utf-8")
+    shutil.copymode(path, written)
     datafile.sync(written)
     changed = config.load(written)
     if (changed.epoch, tuple(sorted(changed.nodes))) != (found.epoch + 1, nodes) or any(
@@ -179,16 +181,17 @@ def _begin(path: Path, nodes: int, base_port: int, mode: str) -> None:
     folder = path.parent
     if folder.exists() and not folder.is_dir():
         raise ConfigurationError(f"{folder} is a file; give a folder for the cluster's data")
-    if folder.exists() and any(folder.iterdir()):
+    if folder.exists() and any(entry.name != "lost+found" for entry in folder.iterdir()):
         raise ConfigurationError(
             f"{folder} is not empty and holds no {CONFIG_NAME}; give an empty folder, or that of a cluster"
         )
-    folder.mkdir(parents=True, exist_ok=True)
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     entries = [
         (i, f"127.0.0.1:{base_port + i}", f"127.0.0.1:{base_port + PEER_PORT_OFFSET + i}", f"node-{i}")
         for i in range(1, nodes + 1)
     ]
     try:
+        path.touch(mode=0o600)
         path.write_text(config.render(f"local-{secrets.token_hex(4)}", mode, entries), encoding="utf-8")
     except OSError:
         path.unlink(missing_ok=True)  # What a full disk has left of it would be in the way of the next attempt.
@@ -291,6 +294,7 @@ class LocalCluster:
         command = [*own_python(), "-m", "paxoskv", "serve", "--config", str(view)]
         command += ["--node", str(number), "--stop-with-stdin", *self._options]
         environment = {name: value for name, value in os.environ.items() if name not in _ONE_NODE_VARIABLES}
+        log_path.touch(mode=0o600)
         with log_path.open("ab") as log:
             begin = log.tell()
             process = subprocess.Popen(
@@ -320,7 +324,7 @@ class LocalCluster:
                 raise ConfigurationError(f"node {number} is not ready after {timeout_s:.0f} s; see {node.log_path}")
             time.sleep(0.01)
         with contextlib.suppress(OSError):  # A full disk is no reason not to serve.
-            self.config.path.with_name(BEGUN_NAME).touch()
+            self.config.path.with_name(BEGUN_NAME).touch(mode=0o600)
         return time.monotonic() - began
 
     def start_all(self) -> None:

@@ -159,7 +159,7 @@ def test_bad_usage_exits_with_2_and_says_what_is_wrong(paxoskv: Call, what: str)
 
 
 REQUESTS = {
-    "no endpoint": (["get", "k", "--endpoints", "here"], "'here' is no endpoint; it must be host:port"),
+    "no endpoint": (["get", "k", "--endpoints", "here"], "'here' is not a valid endpoint; it must be host:port"),
     "a stranger preferred": (
         ["get", "k", "--prefer", "here:1"],
         "which is none of the endpoints; those are 127.0.0.1:",

@@ -89,7 +89,7 @@ async def test_one_node_is_enough_to_connect(pair: Pair) -> None:
         "here:65536",
         "here:-1",
         "a b:1",
-        "a:1,",
+        " , ",
         "[::1:1",
         "a\0b:1",
         "a:" + "9" * 9,

@@ -1,4 +1,4 @@
-"""cluster.toml: what is read from it, and the one sentence for each way of getting it wrong."""
+"""cluster.toml: accepted settings, and the error for each invalid one."""
 
 from pathlib import Path
 
@@ -44,10 +44,10 @@ def refusal(folder: Path, text: str | bytes) -> str:
     path = written(folder, text)
     with pytest.raises(ConfigurationError) as refused:
         config.load(path)
-    sentence = str(refused.value)
-    assert sentence.startswith(str(path)), "it names the file"
-    assert "\n" not in sentence
-    return sentence.removeprefix(str(path))
+    message = str(refused.value)
+    assert message.startswith(str(path)), "it names the file"
+    assert "\n" not in message
+    return message.removeprefix(str(path))
 
 
 def test_everything_is_read(tmp_path: Path) -> None:
@@ -80,37 +80,53 @@ def test_what_we_write_ourselves_can_be_read(tmp_path: Path) -> None:
 ONE = f"[[nodes]]\n{NODE.format(1, 7401, 7501)}"
 TEXT = f'cluster = "c"\n{ONE}'
 BAD: dict[str, tuple[str | bytes, str, str]] = {
-    "no TOML": ('cluster = "c', "is no TOML", "correct it there"),
-    "no UTF-8": (b'cluster = "\xff"', "is no TOML", "correct it there"),
+    "no TOML": ('cluster = "c', "invalid TOML", "Unterminated string"),
+    "curly quotes": (TEXT.replace('"c"', "\u201cc\u201d"), "line 1 has a left double quot", "curly quotes"),
+    "a curly closing quote": (TEXT.replace('"c"', '"c\u201d'), "line 1 has a right double quot", "curly quotes"),
+    "a no-break space": (
+        "# \u201charmless\u201d\n" + TEXT.replace("id = ", "id\xa0= "),
+        "line 4 has a no-break space",
+        "ordinary space",
+    ),
+    "a zero width space": (TEXT + "\u200b", "zero width space", "remove"),
+    **{
+        name: (TEXT.encode(name), name[:6], "save it as UTF-8") for name in ("UTF-16", "UTF-16LE", "UTF-16BE", "UTF-32")
+    },
+    "a limit with an unknown unit": (TEXT + '[limits]\nkey_bytes_max = "1q"', "'key_bytes_max'", "such as 64k"),
+    "no UTF-8": (b'cluster = "\xff"', "line 1 is not valid UTF-8", "save the file as UTF-8"),
     "nothing at all": ("", "the file lacks 'cluster'", 'such as cluster = "orders"'),
     "no cluster": (ONE, "the file lacks 'cluster'", 'such as cluster = "orders"'),
     "an empty cluster": (f'cluster = ""\n{ONE}', "'cluster' is empty", "give the cluster a name"),
-    "a cluster that is a number": (f"cluster = 7\n{ONE}", "'cluster' in the file is 7", "a text in quotes"),
+    "a cluster that is a number": (f"cluster = 7\n{ONE}", "'cluster' in the file is 7", "a name in quotes"),
     "no nodes": ('cluster = "c"', "the file lacks 'nodes'", "add a [[nodes]] table for each node"),
-    "an empty list of nodes": ('cluster = "c"\nnodes = []', "there are no nodes", "write a [[nodes]] table for each"),
+    "an empty list of nodes": ('cluster = "c"\nnodes = []', "'nodes' in the file is []", "a [[nodes]] table for each"),
     "one table of nodes": (
         TEXT.replace("[[nodes]]", "[nodes]"),
         "'nodes' in the file is {",
-        "under [[",
+        "a [[nodes]] table",
     ),
-    "a list of names": ('cluster = "c"\nnodes = ["a"]', "'a' is no node", "write a [[nodes]] table for each"),
+    "a list of names": ('cluster = "c"\nnodes = ["a"]', "'nodes' in the file is ['a']", "a [[nodes]] table for each"),
     "an unknown mode": (f'cluster = "c"\nmode = "chaos"\n{ONE}', "mode is 'chaos'", "it must be one of paxos"),
-    "an epoch of zero": (f'cluster = "c"\nepoch = 0\n{ONE}', "'epoch' is 0", "it begins with 1"),
-    "an epoch past any number": (f'cluster = "c"\nepoch = {2**63}\n{ONE}', "'epoch' is 9223372036854775808", "at most"),
-    "an epoch that is true": (f'cluster = "c"\nepoch = true\n{ONE}', "'epoch' in the file is True", "a whole number"),
+    "an epoch of zero": (f'cluster = "c"\nepoch = 0\n{ONE}', "'epoch' in the file is 0", "from 1 to"),
+    "an epoch past any number": (
+        f'cluster = "c"\nepoch = {2**63}\n{ONE}',
+        "'epoch' in the file is 9223372036854775808",
+        "from 1 to",
+    ),
+    "an epoch that is true": (f'cluster = "c"\nepoch = true\n{ONE}', "'epoch' in the file is True", "an integer"),
     "an unknown name": (
         f'clusterr = "c"\n{ONE}',
-        "the file has 'clusterr', which nobody knows",
+        "the file has an unknown setting 'clusterr'",
         "it takes cluster, epoch",
     ),
     "an unknown name of a node": (
         TEXT + 'listen = "127.0.0.1:1"\n',
-        "node 1 has 'listen', which nobody knows",
+        "table 1 has an unknown setting 'listen'",
         "it takes client, data, id, listen_client",
     ),
     "an unknown limit": (
         TEXT + "[limits]\nkeys = 1\n",
-        "[limits] has 'keys', which nobody knows",
+        "[limits] has an unknown setting 'keys'",
         "it takes key_bytes_max, value_bytes_max",
     ),
     "limits that are a number": (
@@ -121,37 +137,37 @@ BAD: dict[str, tuple[str | bytes, str, str]] = {
     "keys without length": (
         TEXT + "[limits]\nkey_bytes_max = 0\n",
         "'key_bytes_max' in [limits] is 0",
-        "it may be 1 to 65536",
+        "it must be 1 to 65536",
     ),
     "values too long": (
         TEXT + "[limits]\nvalue_bytes_max = 16777217\n",
         "'value_bytes_max' in [limits] is 16777217",
-        "it may be 20 to 16777216",
+        "it must be 20 to 16777216",
     ),
     "a node without id": (
         TEXT.replace("id = 1", ""),
-        "a [[nodes]] table lacks 'id'",
+        "[[nodes]] table 1 lacks 'id'",
         "such as id = 1",
     ),
-    "a node with id 0": (TEXT.replace("id = 1", "id = 0"), "a node has id 0", "ids are 1 to 255"),
+    "a node with id 0": (TEXT.replace("id = 1", "id = 0"), "'id' in [[nodes]] table 1 is 0", "from 1 to 255"),
     "a node with id 256": (
         TEXT.replace("id = 1", "id = 256"),
-        "a node has id 256",
-        "ids are 1 to 255",
+        "'id' in [[nodes]] table 1 is 256",
+        "from 1 to 255",
     ),
     "a node whose id is text": (
         TEXT.replace("id = 1", "id = '1'"),
-        "'id' in a [[nodes]] table is '1'",
-        "it must be a whole number",
+        "'id' in [[nodes]] table 1 is '1'",
+        "it must be an integer",
     ),
     "a node without client": (
         'cluster = "c"\n[[nodes]]\nid = 1\npeer = "127.0.0.1:7501"\n',
-        "node 1 lacks 'client'",
+        "table 1 lacks 'client'",
         'such as client = "10.0.0.1:7401"',
     ),
     "a node without peer": (
         'cluster = "c"\n[[nodes]]\nid = 1\nclient = "127.0.0.1:7401"\n',
-        "node 1 lacks 'peer'",
+        "table 1 lacks 'peer'",
         'such as peer = "10.0.0.1:7501"',
     ),
     "an address without port": (
@@ -180,17 +196,21 @@ BAD: dict[str, tuple[str | bytes, str, str]] = {
         )
     },
     "a cluster of blanks": (TEXT.replace('"c"', '"  "'), "'cluster' is empty", "give the cluster a name"),
-    "a cluster of two lines": (TEXT.replace('"c"', '"c\\n"'), "'cluster' is 'c\\n'", "that can be printed"),
-    "a folder of no name": (TEXT + 'data = "a\\u0000b"\n', "'data' of node 1 is 'a\\x00b'", "no folder can be called"),
+    "a cluster of two lines": (TEXT.replace('"c"', '"c\\n"'), "'cluster' is 'c\\n'", "remove control characters"),
+    "a folder of no name": (
+        TEXT + 'data = "a\\u0000b"\n',
+        "'data' in [[nodes]] table 1 is 'a\\x00b'",
+        "must be a directory",
+    ),
     "an empty folder name": (
         TEXT + 'data = ""\n',
-        "'data' of node 1 is empty",
-        "name a folder of its own",
+        "'data' in [[nodes]] table 1 is ''",
+        "must be a directory",
     ),
     "one id twice": (
         TEXT + f"[[nodes]]\n{NODE.format(1, 7402, 7502)}",
-        "node 1 is there twice",
-        "give every node an id of its own",
+        "node 1 is listed twice",
+        "give every node a unique id",
     ),
     "one address twice": (
         TEXT + f"[[nodes]]\n{NODE.format(2, 7401, 7502)}",
@@ -206,11 +226,11 @@ BAD: dict[str, tuple[str | bytes, str, str]] = {
 
 
 @pytest.mark.parametrize("what", BAD)
-def test_what_is_wrong_is_one_sentence_with_the_file_and_the_way_out(tmp_path: Path, what: str) -> None:
-    text, complaint, way_out = BAD[what]
-    sentence = refusal(tmp_path, text)
-    assert complaint in sentence
-    assert way_out in sentence
+def test_an_error_names_the_file_the_cause_and_the_remedy(tmp_path: Path, what: str) -> None:
+    text, complaint, remedy = BAD[what]
+    message = refusal(tmp_path, text)
+    assert complaint in message
+    assert remedy in message
 
 
 def test_a_missing_file_says_who_writes_one(tmp_path: Path) -> None:
@@ -242,7 +262,7 @@ def test_overrides_replace_what_the_file_says(tmp_path: Path) -> None:
 def test_an_empty_folder_is_not_the_current_one(tmp_path: Path) -> None:
     """As an unset variable leaves the option: it would have been a new disk under an old id."""
     node = config.load(written(tmp_path, GOOD)).node(1)
-    with pytest.raises(ConfigurationError, match=r"^--data is empty; name the node's folder"):
+    with pytest.raises(ConfigurationError, match=r"^--data is empty; name the node's directory"):
         config.override(node, {"data": ""})
 
 
@@ -259,3 +279,39 @@ def test_a_bad_override_names_its_option(tmp_path: Path, name: str, option: str)
     node = config.load(written(tmp_path, GOOD)).node(1)
     with pytest.raises(ConfigurationError, match=f"^{option} is 'here'; it must be host:port"):
         config.override(node, {name: "here"})
+
+
+def test_case_spaces_urls_and_units_are_accepted(tmp_path: Path) -> None:
+    text = GOOD.replace('"paxos"', '"Raft"').replace("2000", '"1.5Mi"').replace("10.0.0.1:7401", " tcp://a:1 ")
+    found = config.load(written(tmp_path, "\ufeff" + text.replace("\n", "\r\n")))
+    assert (found.mode, found.limits.value_bytes_max, found.node(1).client) == ("raft", 1_572_864, ("a", 1))
+
+
+@pytest.mark.parametrize("data", ["~/kv", "$HOME/kv", "${HOME}/kv", "home/kv "])
+def test_data_is_expanded_unless_it_exists_literally(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, data: str
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    from_file = config.load(written(tmp_path, TEXT + f'data = "{data}"')).node(1)
+    nodes = [from_file, config.override(from_file, {"data": data})]
+    for node in nodes:
+        assert node.data.absolute() == tmp_path / "home/kv"
+        assert not node.data_setting.expand().warning
+    (tmp_path / data).mkdir(parents=True)
+    for node in nodes:
+        assert node.data.absolute() == tmp_path / data
+        assert "literal name" in node.data_setting.expand().warning
+
+
+def test_an_unset_variable_stops_only_the_node_that_uses_it(tmp_path: Path) -> None:
+    found = config.load(written(tmp_path, GOOD.replace("/var/lib", "$NO_SUCH_VOLUME")))
+    assert found.node(7).data == tmp_path / "node-7"
+    assert config.override(found.node(1), {"data": "/kv"}).data == Path("/kv")
+    with pytest.raises(ConfigurationError, match=r"'data' of node 1 .* \$NO_SUCH_VOLUME is unset"):
+        found.node(1).data_setting.expand()
+
+
+def test_a_dollar_sign_in_an_existing_parent_is_not_a_variable(tmp_path: Path) -> None:
+    (tmp_path / "a$share").mkdir()
+    assert config.load(written(tmp_path, TEXT + 'data = "a$share/kv"')).node(1).data == tmp_path / "a$share/kv"

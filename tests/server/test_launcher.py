@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from harness import power_cut
 from harness.power_cut import Disk
-from harness.processes import compiled_shim, fill, small_disk
+from harness.processes import compiled_shim, fill, running_cluster, small_disk
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError
@@ -265,3 +265,14 @@ def test_the_last_line_of_a_log_is_found_in_a_long_one_and_none_in_an_empty_one(
     assert launcher.last_line(log, log.stat().st_size) == "it logged nothing"
     os.truncate(log, 0)
     assert launcher.last_line(log) == "it logged nothing"
+
+
+def test_a_fresh_volume_counts_as_empty(tmp_path: Path) -> None:
+    (tmp_path / "lost+found").mkdir()
+    assert list(launcher.prepare(tmp_path, 1, None, None).nodes) == [1]
+
+
+def test_the_cluster_directory_and_its_files_are_private(tmp_path: Path) -> None:
+    with running_cluster(tmp_path / "kv", 1):
+        assert (tmp_path / "kv").stat().st_mode & 0o777 == 0o700
+        assert {path.stat().st_mode & 0o777 for path in tmp_path.glob("kv/*") if path.is_file()} == {0o600}

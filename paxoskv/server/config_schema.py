@@ -1,0 +1,128 @@
+"""The syntax and schema of cluster.toml. Every ValueError raised here names the setting and the remedy."""
+
+import codecs
+import re
+import reprlib
+import tomllib
+import unicodedata
+from typing import Annotated, Any, TypeVar
+
+import msgspec
+from msgspec import Meta, Struct
+
+from paxoskv.core.engine import MODE_NAMES
+from paxoskv.core.limits import Limits
+
+NODE_MAX = 255
+EPOCH_MAX = 2**63 - 1
+
+Table = TypeVar("Table", bound=Struct)
+
+
+class FileTable(Struct, forbid_unknown_fields=True):
+    """The top level. Nested tables are converted separately, so that errors can name them."""
+
+    cluster: str
+    nodes: Annotated[list[dict[str, Any]], Meta(min_length=1)]
+    mode: str = "paxos"
+    epoch: Annotated[int, Meta(ge=1, le=EPOCH_MAX)] = 1
+    limits: dict[str, Any] = msgspec.field(default_factory=dict)
+
+
+class LimitsTable(Struct, forbid_unknown_fields=True):
+    """The [limits] table."""
+
+    key_bytes_max: int | str = Limits().key_bytes_max
+    value_bytes_max: int | str = Limits().value_bytes_max
+
+
+class NodeTable(Struct, forbid_unknown_fields=True):
+    """One [[nodes]] table."""
+
+    id: Annotated[int, Meta(ge=1, le=NODE_MAX)]
+    client: str
+    peer: str
+    listen_client: str | None = None
+    listen_peer: str | None = None
+    data: Annotated[str, Meta(pattern=r"\A[^\x00]+\Z")] | None = None
+
+
+_EXPECTED = {
+    "cluster": 'a name in quotes, such as cluster = "orders"',
+    "nodes": "a [[nodes]] table for each node",
+    "mode": f"one of {', '.join(MODE_NAMES)}, in quotes",
+    "epoch": f"an integer from 1 to {EPOCH_MAX}",
+    "limits": "a table",
+    "key_bytes_max": 'a size, such as 1024 or "1Ki"',
+    "value_bytes_max": 'a size, such as 65536 or "1.5Mi"',
+    "id": f"an integer from 1 to {NODE_MAX}, such as id = 1",
+    "client": 'an address, such as client = "10.0.0.1:7401"',
+    "peer": 'an address, such as peer = "10.0.0.1:7501"',
+    "listen_client": 'an address, such as listen_client = "0.0.0.0:7401"',
+    "listen_peer": 'an address, such as listen_peer = "0.0.0.0:7501"',
+    "data": 'a directory, such as data = "/var/lib/paxoskv"',
+}
+# Characters that word processors and web pages introduce, by Unicode category.
+_PASTED = {
+    "Pi": 'replace curly quotes with straight quotes (")',
+    "Pf": 'replace curly quotes with straight quotes (")',
+    "Zs": "replace it with an ordinary space",
+    "Cf": "remove this invisible character",
+}
+_STRING_OR_COMMENT = re.compile(r""""[^"]*"|'[^']*'|#.*""")
+
+
+def convert_table(table: dict[str, Any], schema: type[Table], where: str) -> Table:
+    """Validate a table. `where` names it in errors."""
+    try:
+        return msgspec.convert(table, schema)
+    except msgspec.ValidationError as error:
+        raise ValueError(_explain_table(table, schema, where) or f"{where}: {error}") from None
+
+
+def _explain_table(table: dict[str, Any], schema: type[Struct], where: str) -> str | None:
+    """Describe the first invalid setting in TOML's terms; msgspec's messages speak of objects and JSON paths."""
+    known = sorted(schema.__struct_fields__)
+    if unknown := [name for name in table if name not in known]:
+        return f"{where} has an unknown setting {unknown[0]!r}; it takes {', '.join(known)}"
+    for field in msgspec.structs.fields(schema):
+        name = field.name
+        if name in table:
+            try:
+                msgspec.convert(table[name], field.type)
+            except msgspec.ValidationError:
+                return f"{name!r} in {where} is {reprlib.repr(table[name])}; it must be {_EXPECTED[name]}"
+        elif field.required:
+            return f"{where} lacks {name!r}; add {_EXPECTED[name]}"
+    return None
+
+
+def parse_toml(data: bytes) -> dict[str, Any]:
+    """Parse UTF-8 TOML, with or without a byte order mark and with any line endings."""
+    text = re.sub(r"\r\n?", "\n", _decode(data))
+    try:
+        return tomllib.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"invalid TOML: {error}{_explain_pasted(text)}") from None
+
+
+def _decode(data: bytes) -> str:
+    if data.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
+        raise ValueError("the file is encoded as UTF-32; save it as UTF-8")
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) or data[:2].count(0) == 1:
+        raise ValueError("the file is encoded as UTF-16; save it as UTF-8")
+    try:
+        return data.decode().removeprefix("\ufeff")
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise ValueError(f"line {line} is not valid UTF-8; save the file as UTF-8") from None
+
+
+def _explain_pasted(text: str) -> str:
+    """Name the first typographic character outside strings and comments, if there is one."""
+    for number, line in enumerate(text.split("\n"), 1):
+        for character in _STRING_OR_COMMENT.sub("", line):
+            if not character.isascii() and (remedy := _PASTED.get(unicodedata.category(character))):
+                name = unicodedata.name(character).lower()
+                return f"; line {number} has a {name} (U+{ord(character):04X}): {remedy}"
+    return ""

@@ -1,0 +1,29 @@
+"""Endpoint lists as people write them."""
+
+import pytest
+
+import paxoskv
+from paxoskv.client.endpoints import parse_endpoints
+
+
+@pytest.mark.parametrize("separator", [",", ", ", " ", "\t", "\r\n", ",\n  ", "\xa0"])
+@pytest.mark.parametrize("form", ["{}", "tcp://{}", "TCP://{}/", "redis://{}", "redis://{}/0"])
+def test_separators_and_urls_give_the_same_addresses(separator: str, form: str) -> None:
+    items = [form.format(address) + separator for address in ("Db:1", "[::1]:2", "Db:1")]
+    assert parse_endpoints(items) == parse_endpoints("".join(items)) == [("Db", 1), ("::1", 2)]
+
+
+@pytest.mark.parametrize(
+    ("url", "cause"),
+    [
+        ("http://a:1", "http:// is not supported"),
+        ("rediss://a:1", "rediss:// is not supported"),
+        ("redis://a:1/2", "database other than 0"),
+        ("redis://a:1?db=2", "options"),
+        ("redis://ada:secret@a:1", "password"),
+    ],
+)
+def test_unsupported_parts_of_a_url_are_refused(url: str, cause: str) -> None:
+    with pytest.raises(paxoskv.BadRequest, match=cause) as refused:
+        parse_endpoints(url)
+    assert "secret" not in str(refused.value)
