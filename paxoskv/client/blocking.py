@@ -13,6 +13,7 @@ from typing import Any, Generic, Literal, TypeVar, overload
 from paxoskv.client import client as asynchronous
 from paxoskv.client.arguments import Data
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
+from paxoskv.client.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
 
 T = TypeVar("T")
@@ -55,7 +56,7 @@ class _Call(Generic[T]):
         """There is no loop any more to begin with it."""
         if self._task is None:
             self._coroutine.close()
-            self._end(ClientClosed(asynchronous.CLOSED))
+            self._end(ClientClosed(CLOSED))
 
     # In the loop's thread.
 

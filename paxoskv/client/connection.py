@@ -6,6 +6,7 @@ and the load generator, which could not keep up otherwise.
 
 import asyncio
 import collections
+import contextlib
 import json
 import os
 import re
@@ -49,9 +50,14 @@ class Connection(asyncio.Protocol):
     `submit` and `submit_scan` call their callback exactly once, from the loop, unless `forget` came first.
     """
 
-    def __init__(self, address: str, on_lost: Callable[["Connection", str], None]) -> None:
+    def __init__(self, address: str, on_lost: Callable[["Connection", str], None], hello: bytes = b"") -> None:
         self.address = address
+        self._own_hello = hello or wire.pack_hello()
         self.hello: wire.NodeHello | None = None
+        self.verified = False
+        """Whether the node is known to belong to the client's cluster. Set by `ClusterPin`."""
+        self.on_hello: Callable[[Connection], object] | None = None
+        """Called when the node repeats its HELLO, as it does on learning its cluster id."""
         self.in_flight: dict[int, Callback] = {}
         self.suspect = False
         """Another node is better asked: a call to this one has timed out, and it has not said anything since; or it is
@@ -81,6 +87,7 @@ class Connection(asyncio.Protocol):
         """From then on: what is still sent keeps the connection open until the node breaks it, and is in doubt."""
         self._on_lost = on_lost
         self._introduced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._identified = asyncio.Event()
         self._frames = framing.FrameBuffer(framing.FRAME_BYTES_CEILING - 1)
         self.loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
@@ -105,15 +112,26 @@ class Connection(asyncio.Protocol):
         timeout_s: float,
         on_lost: Callable[["Connection", str], None],
         name: str = "",
+        cluster_id: str = "",
     ) -> "Connection":
         """Connect and exchange HELLOs. Raises NotReached with the reason. `name`: what to call it, if not by host."""
         loop = asyncio.get_running_loop()
         address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+
+        async def dial(hello: bytes) -> Connection:
+            return (await loop.create_connection(lambda: cls(address, on_lost, hello), host, port))[1]
+
         connection: Connection | None = None
         try:
             async with asyncio.timeout(timeout_s):
-                _, connection = await loop.create_connection(lambda: cls(address, on_lost), host, port)
-                await connection._introduced
+                connection = await dial(wire.pack_hello(cluster_id))
+                try:
+                    await connection._introduced
+                except ProtocolError as error:
+                    if wire.LEGACY_REFUSAL not in str(error):
+                        raise
+                    connection = await dial(wire.pack_legacy_hello())
+                    await connection._introduced
         except TimeoutError:
             # The reason, too, since who is told of the loss may hear of it after this.
             reason = f"it did not answer within {timeout_s:.1f} s"
@@ -131,6 +149,12 @@ class Connection(asyncio.Protocol):
                 connection.close()
             raise
         return connection
+
+    async def wait_for_cluster_id(self, seconds: float) -> None:
+        """Wait up to `seconds` for a node of a new cluster to learn its id, or to disconnect."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._identified.wait()
 
     def submit(
         self,
@@ -297,7 +321,7 @@ class Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         keep_alive(transport)
         self._transport.set_write_buffer_limits(high=_BUFFER_BYTES)
-        self._transport.write(wire.pack_hello())
+        self._transport.write(self._own_hello)
 
     def pause_writing(self) -> None:
         self.writable = False
@@ -346,6 +370,10 @@ class Connection(asyncio.Protocol):
             self.hello = wire.parse_node_hello(body)
             if not self._introduced.done():
                 self._introduced.set_result(None)
+            if self.hello.cluster_id != "":
+                self._identified.set()
+            if self.on_hello is not None:
+                self.on_hello(self)
         elif kind in (wire.STATUS, wire.FAULT, wire.COMMAND) and len(body) == 3:
             future = self._asked.get(body[1])
             if future is not None and not future.done():
@@ -376,6 +404,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.closed = True
+        self._identified.set()
         self._transport = None
         if exc is not None:
             self._reason = getattr(exc, "strerror", None) or str(exc)
@@ -397,7 +426,7 @@ class Connection(asyncio.Protocol):
         self._on_lost(self, self._reason)
 
 
-def favoured(connections: Sequence[Connection | None]) -> int | None:
+def find_leader(connections: Sequence[Connection | None]) -> int | None:
     """The index of the connection to which most of these nodes would have writes sent, None if there is none."""
     said = collections.Counter([each.leader_hint for each in connections if each is not None and each.leader_hint])
     if said:

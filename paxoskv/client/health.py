@@ -22,14 +22,14 @@ _RETRY_S: Final = 1.0
 
 
 class Health:
-    """One node's. `everybody` is a list that those of one client share, and enter themselves into."""
+    """One node's. `group` is a list that those of one client share, and enter themselves into."""
 
-    def __init__(self, everybody: "list[Health]", on_silence: Callable[[Connection], None]) -> None:
+    def __init__(self, group: "list[Health]", on_silence: Callable[[Connection], None]) -> None:
         self.watched: Connection | None = None
         """On which the node is listened for."""
         self.samples = True
         """The next answer is to be timed."""
-        self._everybody = everybody
+        self._group = group
         self._on_silence = on_silence
         self._silent = 0
         """Looks in a row at which nothing had come."""
@@ -41,7 +41,7 @@ class Health:
         self._best = [float("inf"), float("inf")]
         self._slow = [0, 0]
         self._retry_at = 0.0
-        everybody.append(self)
+        group.append(self)
 
     def watch(self, connection: Connection) -> None:
         """Something is asked there from now on."""
@@ -82,7 +82,7 @@ class Health:
         self.samples = False
         self._last[is_read] = seconds
         self._best[is_read] = min(self._best[is_read], seconds)
-        others = [each._last[is_read] for each in self._everybody if each is not self and each._last[is_read]]
+        others = [each._last[is_read] for each in self._group if each is not self and each._last[is_read]]
         # A node that is far away always takes longer. That is no reason to have its keys change hands.
         usual = max(min(others, default=seconds), self._best[is_read])
         if seconds > _SLOW_TIMES * usual + _SLOW_S:
@@ -90,7 +90,7 @@ class Health:
         else:
             self._slow[is_read] = 0
 
-    def avoids(self, is_read: bool) -> bool:
+    def should_avoid(self, is_read: bool) -> bool:
         """Whether another node is better asked, as it is but for one call now and then."""
         if self._slow[is_read] < _SLOW_ANSWERS:
             return False

@@ -6,9 +6,8 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
-from paxoskv.client.client import connect
 from paxoskv.client.connection import Connection
-from paxoskv.core.address import Address
+from paxoskv.client.routing import Router
 from paxoskv.core.errors import BadRequest, NotReached, Unavailable
 
 _POLL_S: Final = 0.05
@@ -26,14 +25,16 @@ async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
 
     Raises Unavailable when it does not in time, in seconds, and BadRequest where it never will.
     """
-    client = connect(endpoints, timeout=timeout)
+    router = Router(endpoints)
+    router.start()
     end = time.monotonic() + timeout
     asked_at = float("-inf")
     why = _NOBODY
     silence = ""
     try:
         while (left := end - time.monotonic()) > 0:
-            nodes = await client.status(timeout=min(left, _STATUS_S_MAX))
+            nodes = await router.status(min(left, _STATUS_S_MAX))
+            router.check_open()
             leader = _leader(nodes)
             if any([node["up"] for node in nodes]):
                 silence = ""
@@ -52,13 +53,13 @@ async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
                 asked_at = time.monotonic()
                 why = f"node {leader['node']} leads and was asked to hand over; node {target} may be too far behind"
                 try:
-                    await _ask(leader["address"], target, left)
+                    await _request_transfer(router.links[nodes.index(leader)].connection, target, left)
                 except BadRequest as error:
                     # Another may lead by now. Whoever it is says the same of what cannot be.
                     why = str(error)
             await asyncio.sleep(_POLL_S)
     finally:
-        await client.close()
+        await router.close()
     raise Unavailable(f"node {target} does not lead after {timeout:g} s: {silence or why}")
 
 
@@ -82,13 +83,9 @@ def _led_from_elsewhere(nodes: Sequence[dict[str, Any]]) -> int:
     return 0 if others or leader in [node["node"] for node in nodes] else int(leader or 0)
 
 
-async def _ask(address: str, target: int, seconds: float) -> None:
-    """Raises BadRequest when it refuses. That it is gone is no news: somebody else will lead."""
-    host, port = Address.parse(address)
-    with contextlib.suppress(TimeoutError, NotReached):
-        async with asyncio.timeout(seconds):
-            connection = await Connection.open(host, port, seconds, lambda connection, reason: None)
-            try:
+async def _request_transfer(connection: Connection | None, target: int, seconds: float) -> None:
+    """Raises BadRequest if the leader refuses. A lost connection is ignored, because another node will take over."""
+    if connection is not None and connection.verified:
+        with contextlib.suppress(TimeoutError, NotReached):
+            async with asyncio.timeout(seconds):
                 await connection.command("raft-transfer", target)
-            finally:
-                connection.close()

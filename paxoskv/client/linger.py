@@ -143,7 +143,10 @@ class Linger:
 
     def add(self, connection: Connection) -> None:
         """It is one of them from now on, until it is closed."""
-        self._connections = [*(each for each in self._connections if not each.closed), connection]
+        self._connections = [
+            *(each for each in self._connections if not each.closed and each is not connection),
+            connection,
+        ]
         self._late.intersection_update(self._connections)
         connection.on_submitted = self._submitted
         connection.on_answered = self._answered

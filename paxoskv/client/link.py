@@ -16,9 +16,10 @@ from paxoskv.client.answers import Answered
 from paxoskv.client.connection import LOST, Connection, explain
 from paxoskv.client.deadlines import Deadlines, after
 from paxoskv.client.health import Health
+from paxoskv.client.identity import ClusterPin
 from paxoskv.core import operations
 from paxoskv.core.address import Address
-from paxoskv.core.errors import NotReached, OutOfLimits, PaxosKVError, Unavailable
+from paxoskv.core.errors import BadRequest, NotReached, OutOfLimits, PaxosKVError, Unavailable
 from paxoskv.core.operations import Argument, Expiry
 from paxoskv.net.names import Name
 
@@ -44,10 +45,8 @@ _MARGIN_S: Final = 0.05
 class Hooks:
     """What a client hears of its links."""
 
-    admit: Callable[[Link, Connection], bool]
-    """Whether a new connection leads to the cluster of the others."""
-    connected: Callable[[], None]
-    """There is a link with a connection."""
+    handshake: Callable[[Link, Connection], None]
+    """A node's HELLO was checked against the pinned cluster."""
     heard: Callable[[], None]
     """A node that was gone, or silent, has said something."""
     route: Callable[[], None]
@@ -59,7 +58,7 @@ _log: Final = logging.getLogger("paxoskv")
 _log.addHandler(logging.NullHandler())
 
 
-class Read:
+class HedgedRead:
     """A get that is asked of one node after the other. Whoever answers first ends it, also who was asked before."""
 
     __slots__ = ("_answer", "_asked", "_is_last", "_waiting", "answered_by")
@@ -73,39 +72,39 @@ class Read:
         """Nobody is asked any more."""
         self.answered_by = ""
 
-    def waits(self, future: asyncio.Future[Answered]) -> None:
+    def deliver_to(self, future: asyncio.Future[Answered]) -> None:
         """From now on it is for this that an answer is wanted."""
         self._waiting = future
         if self._answer is not None:
             future.set_result(self._answer)
 
-    def asked(self, connection: Connection, identifier: int) -> None:
+    def record_attempt(self, connection: Connection, identifier: int) -> None:
         """That one may answer yet."""
         self._asked.append((connection, identifier))
 
-    def late(self, answer: Answered, address: str) -> None:
+    def record_late_reply(self, answer: Answered, address: str) -> None:
         """Who was given up has answered. An error is of use only where nobody else can say anything."""
-        if 0 <= answer[0] < operations.CONDITION_FAILED or (self._is_last and not self.may_come):
+        if 0 <= answer[0] < operations.CONDITION_FAILED or (self._is_last and not self.is_pending):
             self.answered_by = address
             self._answer = answer
             if self._waiting is not None:
                 _resolve(self._waiting, answer)
 
     @property
-    def may_come(self) -> bool:
+    def is_pending(self) -> bool:
         """Somebody who was asked has not answered."""
         return any([identifier in connection.in_flight for connection, identifier in self._asked])
 
-    def awaits(self, connection: Connection | None) -> bool:
+    def is_pending_on(self, connection: Connection | None) -> bool:
         """Who was asked there may answer yet."""
         return any([asked is connection and identifier in asked.in_flight for asked, identifier in self._asked])
 
-    async def answer(self, seconds: float) -> Answered:
+    async def wait(self, seconds: float) -> Answered:
         """Wait so long for any of those who were asked."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Answered] = loop.create_future()
         self._is_last = True
-        self.waits(future)
+        self.deliver_to(future)
         timer = after(seconds, _resolve, future, (LOST, b"no answer within %.3g s" % seconds, 0))
         try:
             return await future
@@ -121,7 +120,7 @@ class Read:
             connection.forget(identifier)
 
 
-class Held:
+class WaitQueue:
     """Calls that wait for a node to come back, and go on together in the order in which they came.
 
     Not an Event, which takes time in proportion to all that wait for each one that gives up.
@@ -137,7 +136,7 @@ class Held:
         future: asyncio.Future[None] = loop.create_future()
         self._waiting[future] = None
         for link in links:
-            link.probe_if_silent()
+            link.probe_if_unresponsive()
         if self._probing is None:
             self._probing = loop.call_later(2 * _PROBE_S, self._probe, links)
         timer = loop.call_later(seconds, _resolve, future, None)
@@ -153,7 +152,7 @@ class Held:
     def _probe(self, links: list[Link]) -> None:
         # Again and again, since a machine that was reset says so only when something is sent to it.
         for link in links:
-            link.probe_if_silent()
+            link.probe_if_unresponsive()
         self._probing = asyncio.get_running_loop().call_later(2 * _PROBE_S, self._probe, links)
 
     def release(self) -> None:
@@ -165,7 +164,7 @@ class Held:
 class Link:
     """One node of the cluster: its connection while there is one, and the task that makes a new one when not."""
 
-    def __init__(self, address: Address, hooks: Hooks, everybody: list[Health]) -> None:
+    def __init__(self, address: Address, hooks: Hooks, group: list[Health], pin: ClusterPin) -> None:
         self.host, self.port = address
         self.address = str(address)
         self._name = Name(self.host)
@@ -173,10 +172,13 @@ class Link:
         """Since it was last connected, somebody was told that it is not."""
         self.connection: Connection | None = None
         self.reason = ""
-        self.admitted = False
-        """It has been a node of this cluster before."""
-        self.health = Health(everybody, self._hangs)
-        self._everybody = everybody
+        self.mismatch = ""
+        """Set if the latest connection attempt reached a node of another cluster."""
+        self.was_verified = False
+        """Whether this address has ever served the pinned cluster."""
+        self._pin = pin
+        self.health = Health(group, self._on_unresponsive)
+        self._group = group
         self._hooks = hooks
         self._rng = random.Random()
         self._task: asyncio.Task[None] | None = None
@@ -195,10 +197,10 @@ class Link:
     @property
     def usable(self) -> bool:
         """Connected, and not known to be hanging."""
-        return self.connection is not None and not self.connection.suspect
+        return self.connection is not None and self.connection.verified and not self.connection.suspect
 
     @property
-    def is_silent(self) -> bool:
+    def is_unresponsive(self) -> bool:
         """Connected and suspected, though it has not said that it stops."""
         return self.connection is not None and self.connection.suspect and not self.connection.leaving
 
@@ -241,10 +243,10 @@ class Link:
             try:
                 connection = await self._connect()
             except NotReached as error:
-                self.reason = str(error)
+                self.reason, self.mismatch = str(error), ""
                 if not self._warned:
                     self._warned = True
-                    rest = "calls wait for it" if len(self._everybody) == 1 else "the other nodes are asked meanwhile"
+                    rest = "calls wait for it" if len(self._group) == 1 else "the other nodes are asked meanwhile"
                     _log.warning("%s; %s", self.reason, rest)
             except Exception as error:
                 # Names cannot be looked up any more while the interpreter ends, for one. This task is the only one
@@ -252,22 +254,17 @@ class Link:
                 self.reason = f"{self.address}: {type(error).__name__}: {error}"
             else:
                 # It may have been lost before we came to hear of it.
-                if not connection.closed and not self._hooks.admit(self, connection):
-                    connection.close(self.reason)
-                elif not connection.closed:
+                if not connection.closed and self._verify(connection):
                     if self._warned:
                         self._warned = False
                         _log.info("%s: connected", self.address)
-                    self.connection = connection
                     connection.on_room = self._wake
                     connection.on_leaving = self.wake_all
                     connection.on_heard = self._hooks.heard
                     connection.on_route = self._hooks.route
-                    self._hooks.route()
+                    connection.on_hello = self._verify
                     self._lost.clear()
                     self._attempted.set()
-                    self._hooks.connected()
-                    self._hooks.heard()
                     began = asyncio.get_running_loop().time()
                     await self._lost.wait()
                     if asyncio.get_running_loop().time() - began > _BACKOFF_S_MAX:
@@ -275,6 +272,21 @@ class Link:
             self._attempted.set()
             await asyncio.sleep(backoff * self._rng.uniform(0.5, 1.0))
             backoff = min(backoff * 2, _BACKOFF_S_MAX)
+
+    def _verify(self, connection: Connection) -> bool:
+        """Keep the connection, or close it if the node belongs to another cluster. Returns whether it was kept."""
+        try:
+            self._pin.verify(connection)
+        except BadRequest as error:
+            if not self.mismatch:
+                _log.warning("%s", error)
+            self.reason = self.mismatch = str(error)
+            connection.close(self.reason)
+        else:
+            self.connection, self.mismatch = connection, ""
+            self.was_verified |= connection.verified
+        self._hooks.handshake(self, connection)
+        return not self.mismatch
 
     async def _connect(self) -> Connection:
         """To one of the addresses that the node's host has. Raises NotReached with the reason."""
@@ -285,7 +297,9 @@ class Link:
         reason = ""
         for host, seconds in attempts:
             try:
-                return await Connection.open(host, self.port, seconds, self._on_lost, self.address)
+                return await Connection.open(
+                    host, self.port, seconds, self._on_lost, self.address, self._pin.cluster_id
+                )
             except NotReached as error:
                 reason = str(error)
         raise NotReached(reason)
@@ -368,7 +382,7 @@ class Link:
         if connection is not None and self.has_room and len(connection.in_flight) + 1 < _IN_FLIGHT_MAX:
             self._wake()
 
-    async def exchange(
+    async def write(
         self,
         kind: int,
         key: bytes,
@@ -416,30 +430,30 @@ class Link:
             self.health.took(False, loop.time() - began)
         return answer
 
-    async def read(self, key: bytes, patience: float, seconds: float, read: Read) -> Answered:
-        """Send a get, and wait for `patience`; LOST as status when no answer came by then. For `seconds` it may yet."""
+    async def read(self, key: bytes, attempt_s: float, seconds: float, read: HedgedRead) -> Answered:
+        """Send a get. Returns LOST after `attempt_s`, but `read` accepts a late reply for up to `seconds`."""
         connection = self.connection
         assert connection is not None
         loop = connection.loop
         future: asyncio.Future[Answered] = loop.create_future()
-        read.waits(future)
+        read.deliver_to(future)
 
         def answered(status: int, value: Argument, version: int, *expiry: int) -> None:
             answer: Answered = (status, value, version, expiry[0], expiry[1]) if expiry else (status, value, version)
             if future.done():
-                read.late(answer, self.address)
+                read.record_late_reply(answer, self.address)
             else:
                 future.set_result(answer)
 
         def expired() -> None:
             if not future.done():
                 self.suspect(connection)
-                future.set_result((LOST, b"no answer within %.3g s" % patience, 0))
+                future.set_result((LOST, b"no answer within %.3g s" % attempt_s, 0))
 
         identifier = connection.submit(operations.GET, key, None, None, node_timeout_ms(seconds), answered)
-        read.asked(connection, identifier)
+        read.record_attempt(connection, identifier)
         began = loop.time()
-        deadline = self._read_deadlines.add(began, patience, expired)
+        deadline = self._read_deadlines.add(began, attempt_s, expired)
         is_timed = self._begin()
         self._reads.add(future)
         try:
@@ -454,9 +468,15 @@ class Link:
         return answer
 
     async def scan(
-        self, start: bytes, end: bytes | None, cursor: bytes | None, keys_only: bool, limit: int | None, patience: float
+        self,
+        start: bytes,
+        end: bytes | None,
+        cursor: bytes | None,
+        keys_only: bool,
+        limit: int | None,
+        attempt_s: float,
     ) -> Page:
-        """Ask for a page of at most `limit` keys, and wait for `patience`; LOST as status when none came by then."""
+        """Ask for a page of at most `limit` keys, and wait for `attempt_s`; LOST as status when none came by then."""
         connection = self.connection
         assert connection is not None
         loop = asyncio.get_running_loop()
@@ -468,11 +488,11 @@ class Link:
         def expired() -> None:
             if not future.done():
                 self.suspect(connection)
-                future.set_result((LOST, b"no answer within %.3g s" % patience, (), None))
+                future.set_result((LOST, b"no answer within %.3g s" % attempt_s, (), None))
 
-        timeout_ms = node_timeout_ms(patience)
+        timeout_ms = node_timeout_ms(attempt_s)
         identifier = connection.submit_scan(start, end, cursor, keys_only, timeout_ms, limit, answered)
-        timer = after(patience, expired)
+        timer = after(attempt_s, expired)
         self._begin()
         self._scans.add(future)
         try:
@@ -489,7 +509,7 @@ class Link:
             health.watch(self.connection)
         return health.samples
 
-    def _hangs(self, connection: Connection) -> None:
+    def _on_unresponsive(self, connection: Connection) -> None:
         """The node says nothing. Reads go elsewhere, and everything that is asked from now on."""
         self.suspect(connection)
         for future in self._reads:
@@ -509,7 +529,7 @@ class Link:
             connection.probe()
             self._verdict = after(_SILENCE_S_MAX, self._judge, connection)
 
-    def probe_if_silent(self) -> None:
+    def probe_if_unresponsive(self) -> None:
         """Ask a node that is suspected to say something, unless this has done so a moment ago."""
         connection = self.connection
         if connection is not None and connection.suspect and (now := connection.loop.time()) >= self._probe_at:

@@ -14,11 +14,12 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from paxoskv.client.connection import UNSENT, Connection, favoured
+from paxoskv.client.connection import UNSENT, Connection, find_leader
 from paxoskv.client.endpoints import parse_endpoints
+from paxoskv.client.identity import ClusterPin, explain_unverified
 from paxoskv.client.linger import Linger
 from paxoskv.core import operations
-from paxoskv.core.errors import NotReached, OutOfLimits, PaxosKVError, Unavailable
+from paxoskv.core.errors import BadRequest, NotReached, OutOfLimits, PaxosKVError, Unavailable
 from paxoskv.core.operations import Argument
 from paxoskv.core.scan import next_limit, prefix_end
 from paxoskv.load.calls import Call, Lane, Loading, ScanUnderWay, Shot, error_class
@@ -56,9 +57,12 @@ class Generator:
         self._endpoints = sorted(parse_endpoints(plan.endpoints))
         self._addresses = list(map(str, self._endpoints))
         self._connections: list[Connection | None] = [None] * len(self._endpoints)
-        self._favoured: int | None = None
+        self._leader: int | None = None
         """Whose connection writes go to, whatever their key, where a leader takes them."""
         self._linger = Linger()
+        self._pin = ClusterPin()
+        self._mismatches = [""] * len(self._endpoints)
+        """The error for each endpoint that belongs to another cluster."""
         self._dialing: set[asyncio.Task[None]] = set()
         self._measuring = False
         self._in_flight = 0
@@ -80,7 +84,7 @@ class Generator:
     async def run(self, ready: Callable[[], Awaitable[None]] | None = None) -> Outcome:
         """Connect, write every key once, await `ready`, warm up, measure, and wait for what is in flight.
 
-        Raises NotReached, OutOfLimits for what the cluster does not take, and what a write of `load` failed with.
+        Raises NotReached, OutOfLimits, BadRequest for mixed or rebuilt clusters, or the error of a preload write.
         """
         try:
             await self._connect()
@@ -97,6 +101,8 @@ class Generator:
                 sweeping.cancel()
         finally:
             await self._close()
+        if all(self._mismatches):
+            raise BadRequest(self._mismatches[0])
         return self.outcome
 
     async def load(self) -> None:
@@ -164,6 +170,8 @@ class Generator:
 
     async def _connect(self) -> None:
         attempts = await asyncio.gather(*[self._dial(index) for index in range(len(self._endpoints))])
+        if mismatch := next(filter(None, self._mismatches), ""):
+            raise BadRequest(mismatch)
         hello = next((connection.hello for connection in self._connections if connection is not None), None)
         if hello is None:
             raise NotReached("; ".join(reason for reason in attempts if reason))
@@ -177,13 +185,35 @@ class Generator:
             )
         self._values = [self._rng.randbytes(self.plan.value_size) for _ in range(_VALUES)]
 
-    async def _dial(self, index: int) -> str:
+    async def _open_verified(self, index: int) -> Connection:
+        """Connect to a node of the pinned cluster. Raises NotReached, or BadRequest for a node of another cluster."""
         host, port = self._endpoints[index]
+        connection = await Connection.open(host, port, _CONNECT_S, self._lost, cluster_id=self._pin.cluster_id)
         try:
-            connection = self._connections[index] = await Connection.open(host, port, _CONNECT_S, self._lost)
-        except NotReached as error:
+            await connection.wait_for_cluster_id(_CONNECT_S)
+            self._pin.verify(connection)
+        finally:
+            # Pinning an id also disqualifies connections to nodes that predate ids.
+            for each in (connection, *self._connections):
+                if each is not None and not each.verified:
+                    each.close()
+        if connection.closed:
+            raise NotReached(f"{connection.address}: the node closed the connection")
+        if not connection.verified:
+            raise NotReached(explain_unverified(connection))
+        return connection
+
+    async def _dial(self, index: int) -> str:
+        """Connect to one node. On failure, schedule another attempt and return the reason."""
+        try:
+            connection = self._connections[index] = await self._open_verified(index)
+        except (NotReached, BadRequest) as error:
+            self._mismatches[index] = str(error) if isinstance(error, BadRequest) else ""
+            if all(self._mismatches):
+                self.stop()
             self._redial(index)
             return str(error)
+        self._mismatches[index] = ""
         connection.on_route = self._note_route
         if self.plan.linger:
             self._linger.add(connection)
@@ -192,11 +222,11 @@ class Generator:
 
     def _note_route(self) -> None:
         """As the client library does."""
-        self._favoured = favoured(self._connections)
+        self._leader = find_leader(self._connections)
 
     def _home(self, kind: int, index: int) -> int:
         """Through which connection an operation on a key goes."""
-        return self._keys.homes[index] if kind == operations.GET or self._favoured is None else self._favoured
+        return self._keys.homes[index] if kind == operations.GET or self._leader is None else self._leader
 
     def _lost(self, connection: Connection, reason: str) -> None:
         if connection in self._connections:

@@ -378,7 +378,7 @@ def answers(node: NodeConfig, cluster: str) -> bool:
     """Whether that node of that cluster says HELLO."""
     try:
         with socket.create_connection((node.client.host, node.client.port), timeout=1.0) as connection:
-            connection.sendall(client.pack_hello())
+            connection.sendall(client.pack_legacy_hello())  # Nodes of every release accept it.
             frames = framing.FrameBuffer(64 * 1024)
             while data := connection.recv(65536):
                 for body in frames.feed(data):

@@ -29,6 +29,8 @@ class FakeNode:
         self.store: Store = {} if store is None else store
         self.node = node
         self.cluster = "fake"
+        self.cluster_id: str | None = "a" * 32
+        """Empty before the cluster has formed. None makes this a version 3 node, which cannot negotiate."""
         self.port = 0
         self.silent_at_hello = False
         """Takes connections, and never introduces itself."""
@@ -116,6 +118,19 @@ class FakeNode:
         for session, frame in self._held:
             session.write(frame)
         self._held.clear()
+
+    def hello(self) -> bytes:
+        """Encode this node's handshake."""
+        version = wire.LEGACY_VERSION if self.cluster_id is None else wire.WIRE_VERSION
+        return wire.pack_node_hello(
+            wire.NodeHello(self.cluster, self.node, 1024, VALUE_BYTES_MAX, self.cluster_id), version
+        )
+
+    def learn_id(self, cluster_id: str) -> None:
+        """Adopt a cluster id and announce it on every connection."""
+        self.cluster_id = cluster_id
+        for session in self.connections:
+            session.write(self.hello())
 
     def say_writes_to(self, number: object) -> None:
         """Tell whoever is connected where writes are best sent."""
@@ -262,9 +277,12 @@ class _Session(asyncio.Protocol):
             elif body[0] == wire.HELLO and node.instead_of_hello is not None:
                 self.write(node.instead_of_hello)
             elif body[0] == wire.HELLO and not node.silent_at_hello:
-                hello = wire.pack_node_hello(wire.NodeHello(node.cluster, node.node, 1024, VALUE_BYTES_MAX))
+                if node.cluster_id is None and body != (wire.HELLO, wire.LEGACY_VERSION):
+                    self.write(framing.pack((wire.GOODBYE, wire.LEGACY_REFUSAL)))
+                    self.close()
+                    return
                 route = framing.pack((wire.WRITES_TO, node.leader_hint)) if node.leader_hint is not None else b""
-                self.write(hello + route + (node.after_hello or b""))
+                self.write(node.hello() + route + (node.after_hello or b""))
                 if node.after_hello is not None:
                     self.close()
 

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 import paxoskv
 from paxoskv.client import link as link_module
+from paxoskv.client.identity import ClusterPin
 from paxoskv.cluster.placement import home_index
 from paxoskv.core import errors, operations
 from paxoskv.core.address import Address
@@ -686,7 +687,7 @@ async def test_a_read_that_nobody_answers_is_unavailable_and_not_unknown(pair: P
         await ready(kv, 2)
         for node in pair:
             node.hang = True
-        with pytest.raises(paxoskv.Unavailable, match=r"no node answered this read within 0\.3 s; asked last was 127"):
+        with pytest.raises(paxoskv.Unavailable, match=r"no node answered this read within 0\.3 s; last tried 127"):
             await kv.get("k")
 
 
@@ -709,7 +710,7 @@ async def test_an_answer_that_does_not_fit_the_question_leaves_the_outcome_unkno
     node.answer_as = lambda identifier: (identifier, operations.OK, value, version)
     calls: dict[str, Call] = WRITES | {"get": lambda kv: kv.get("k")}
     async with paxoskv.connect(node.address) as kv:
-        with pytest.raises(paxoskv.OutcomeUnknown, match=r"nonsense|malformed ANSWERS"):
+        with pytest.raises(paxoskv.OutcomeUnknown, match=r"wrong type|malformed ANSWERS"):
             await calls[name](kv)
 
 
@@ -1013,7 +1014,7 @@ async def test_a_node_that_is_late_now_and_then_does_not_end_the_pause_after_ref
         refused = asyncio.create_task(kv.put("k", "v"))
         await node.until(lambda: bool(node.seen))
         await turns()
-        (link,) = kv._links
+        (link,) = kv._router.links
         assert link.connection is not None
         link.suspect(link.connection)
         await node.until(lambda: node.statuses_seen == 1)
@@ -1048,7 +1049,11 @@ async def test_a_write_does_not_wait_for_room_at_a_silent_node_when_another_is_b
     first, second = pair
     async with both(pair) as kv:
         await ready(kv, 2)
-        key = next(key for key in map(str, range(99)) if kv._orders[home_index(key.encode(), 2)][0] is kv._links[0])
+        key = next(
+            key
+            for key in map(str, range(99))
+            if kv._router._orders[home_index(key.encode(), 2)][0] is kv._router.links[0]
+        )
         first.hang = True
         in_the_way = asyncio.create_task(kv.put(key, "v"))
         await fall_silent(kv, clock, first, second)
@@ -1103,7 +1108,7 @@ async def test_a_write_that_was_given_up_does_not_arrive_after_the_connection_is
 async def test_a_client_that_asks_nothing_hears_of_a_machine_that_is_gone(node: FakeNode) -> None:
     """Else its first write after that machine's reboot would be in doubt."""
     async with paxoskv.connect(node.address) as kv:
-        connection = kv._links[0].connection
+        connection = kv._router.links[0].connection
         assert connection is not None
         assert connection._transport is not None
         assert connection._transport.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
@@ -1310,8 +1315,8 @@ async def test_a_node_whose_connection_had_lasted_is_sought_at_once_and_one_that
 
     monkeypatch.setattr(asyncio, "sleep", note)
     connected = asyncio.Event()
-    hooks = link_module.Hooks(admit=lambda *_: True, connected=connected.set, heard=lambda: None, route=lambda: None)
-    link = link_module.Link(Address("127.0.0.1", node.port), hooks, [])
+    hooks = link_module.Hooks(handshake=lambda *_: connected.set(), heard=lambda: None, route=lambda: None)
+    link = link_module.Link(Address("127.0.0.1", node.port), hooks, [], ClusterPin())
     # Pauses grow while it is not to be had.
     node.instead_of_hello = b"\0\0\0\0"
     link.start()

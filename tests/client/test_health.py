@@ -133,8 +133,8 @@ class Group:
     def __init__(self, count: int, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 100.0
         monkeypatch.setattr(health_module.asyncio, "get_running_loop", lambda: self)
-        everybody: list[Health] = []
-        self.nodes = [Health(everybody, lambda connection: None) for _ in range(count)]
+        group: list[Health] = []
+        self.nodes = [Health(group, lambda connection: None) for _ in range(count)]
 
     def time(self) -> float:
         return self.now
@@ -150,24 +150,24 @@ def test_a_node_that_has_become_slow_is_tried_once_a_second_until_it_is_not(monk
     group.take(0.001, 0.002, 0.001)
     for _ in range(2):
         group.take(0.001, 0.002, 0.1)
-        assert not slow.avoids(False), "it may have been a hiccup"
+        assert not slow.should_avoid(False), "it may have been a hiccup"
     group.take(0.001, 0.002, 0.1)
-    assert [slow.avoids(False) for _ in range(4)] == [False, True, True, True]
-    assert not slow.avoids(True), "reads are another matter"
+    assert [slow.should_avoid(False) for _ in range(4)] == [False, True, True, True]
+    assert not slow.should_avoid(True), "reads are another matter"
     group.now += 1.1
-    assert [slow.avoids(False) for _ in range(2)] == [False, True]
+    assert [slow.should_avoid(False) for _ in range(2)] == [False, True]
     slow.took(False, 0.001)
-    assert not any(slow.avoids(False) for _ in range(4))
+    assert not any(slow.should_avoid(False) for _ in range(4))
 
 
 def test_a_node_that_is_far_away_and_a_time_when_all_are_slow_mean_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     group = Group(3, monkeypatch)
     for _ in range(5):
         group.take(0.001, 0.001, 0.08)
-    assert not any(node.avoids(False) for node in group.nodes)
+    assert not any(node.should_avoid(False) for node in group.nodes)
     for _ in range(5):
         group.take(0.3, 0.3, 0.4)
-    assert not any(node.avoids(False) for node in group.nodes)
+    assert not any(node.should_avoid(False) for node in group.nodes)
 
 
 async def test_what_is_asked_of_a_connection_that_has_ended_meanwhile_goes_elsewhere(threaded: ThreadedNodes) -> None:

@@ -1,0 +1,200 @@
+"""The client's links to the nodes, and the choice of node for each request.
+
+Any node can coordinate any request. The router tries the user's preferred node, then the Raft leader for writes, then
+the nodes in an order given by the key's hash. All clients use the same order, so a key keeps its owner and a write
+needs one round trip instead of two. Unresponsive and slow nodes come last.
+"""
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Iterable
+from typing import Any, Final
+
+from paxoskv.client.connection import Connection, find_leader
+from paxoskv.client.endpoints import parse_endpoints
+from paxoskv.client.health import Health
+from paxoskv.client.identity import ClusterPin, explain_unverified
+from paxoskv.client.linger import Linger
+from paxoskv.client.link import CONNECT_S, Hooks, Link, WaitQueue
+from paxoskv.cluster.placement import home_index
+from paxoskv.core.errors import BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
+
+CLOSED: Final = "the client is closed; create a new one with connect()"
+
+# Once one node has connected, the others get twice as long as it took, within these bounds.
+_GRACE_S_MIN: Final = 0.01
+_GRACE_S_MAX: Final = 0.1
+
+
+class Router:
+    """Owns one link per endpoint. It holds no reference to the client, so an abandoned client can be collected."""
+
+    def __init__(self, endpoints: str | Iterable[str], prefer: str | int | None = None, linger: bool = False) -> None:
+        self.closed = False
+        self.has_sent = False
+        """Whether any request was sent, which commits the client to the pinned cluster."""
+        self._changed = asyncio.Event()
+        """Set after each handshake and on close."""
+        self._stalled = WaitQueue()
+        """Writes waiting for an unresponsive node to respond."""
+        self._backing_off = WaitQueue()
+        """Calls that every node has refused. Only a new connection ends their wait early."""
+        hooks = Hooks(self._on_handshake, self._stalled.release, self._update_leader)
+        pin = ClusterPin()
+        group: list[Health] = []
+        self.links = [Link(address, hooks, group, pin) for address in parse_endpoints(endpoints)]
+        self._preferred = _find_preferred(self.links, prefer)
+        self._leader: Link | None = None
+        ring = sorted(self.links, key=lambda link: (link.host, link.port))
+        self._orders = [ring[home:] + ring[:home] for home in range(len(ring))]
+        self._linger = Linger() if linger else None
+        self._rng = random.Random()
+        self._conflict = ""
+        """Set permanently if the endpoints turn out to span clusters before the first request."""
+
+    def start(self) -> None:
+        """Start connecting to every node."""
+        if not self.closed:
+            for link in self.links:
+                link.start()
+
+    async def wait_connected(self, timeout: float) -> None:
+        """Wait for the first connection, then briefly for the others. Raises NotReached."""
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        try:
+            async with asyncio.timeout(timeout):
+                while not self.closed and not any(link.connection or link.mismatch for link in self.links):
+                    await self._wait_for_change()
+        except TimeoutError:
+            raise self.unreachable(timeout) from None
+        if self._preferred is not None and not self._preferred.usable:
+            await self._preferred.first_attempt(min(CONNECT_S, timeout))
+        # This lets keys start at their usual coordinators, and exposes mixed endpoints before any write.
+        grace = min(max(_GRACE_S_MIN, 2 * (loop.time() - began)), _GRACE_S_MAX, timeout)
+        await asyncio.gather(*[link.first_attempt(grace) for link in self.links])
+        self.check_open()
+
+    def stop(self) -> None:
+        """Start closing every link, and wake all waiting calls."""
+        self.closed = True
+        self._stalled.release()
+        self._backing_off.release()
+        self._changed.set()
+        for link in self.links:
+            link.stop()
+
+    async def close(self) -> None:
+        """Close every link. Cancelling this leaves nothing running."""
+        self.stop()
+        for link in self.links:
+            await link.stopped()
+
+    def check_open(self) -> None:
+        """Raise if no request may be sent any more."""
+        if self.closed:
+            raise ClientClosed(CLOSED)
+        if self._conflict:
+            raise BadRequest(self._conflict)
+
+    async def status(self, timeout: float) -> list[dict[str, Any]]:
+        """Return each node's status, in endpoint order."""
+        if self.closed:
+            raise ClientClosed(CLOSED)
+        return await asyncio.gather(*[link.status(timeout) for link in self.links])
+
+    def pick(self, key: bytes, avoid: set[Link], is_read: bool) -> Link | None:
+        """Return the best verified link outside `avoid`, if there is one."""
+        preferred = self._preferred
+        if preferred is None and not is_read:
+            preferred = self._leader
+        if preferred is not None and preferred.usable and preferred not in avoid:
+            return preferred
+        fallback = None
+        for link in self._orders[home_index(key, len(self._orders))]:
+            connection = link.connection
+            if connection is None or not connection.verified or link in avoid:
+                continue
+            if not connection.suspect and not link.health.should_avoid(is_read):
+                return link
+            if fallback is None or (link.usable and not fallback.usable):
+                fallback = link
+        return fallback
+
+    async def wait_for_handshake(self, deadline: float) -> bool:
+        """Wait for any node's next handshake. Returns False at the deadline, which is in loop time.
+
+        Raises BadRequest if every endpoint now belongs to another cluster.
+        """
+        if all(link.mismatch for link in self.links):
+            raise BadRequest(self.links[0].mismatch)
+        try:
+            async with asyncio.timeout_at(deadline):
+                await self._wait_for_change()
+        except TimeoutError:
+            return False
+        return True
+
+    async def wait_for_response(self, seconds: float) -> None:
+        """Wait up to `seconds` for an unresponsive or disconnected node to respond."""
+        await self._stalled.wait(seconds, self.links)
+
+    async def back_off(self, seconds: float) -> None:
+        """Sleep up to `seconds`, with jitter. Ends early if a node reconnects or the client closes."""
+        await self._backing_off.wait(self._rng.uniform(0.5, 1.0) * seconds, self.links)
+
+    def unreachable(self, timeout: float) -> PaxosKVError:
+        """Build the error for a call that found no node to send to."""
+        reasons = "; ".join(map(_explain, self.links))
+        if any(link.connection for link in self.links):
+            return Unavailable(f"no node was ready within {timeout:g} s: {reasons}")
+        return NotReached(f"no node could be reached within {timeout:g} s: {reasons}")
+
+    async def _wait_for_change(self) -> None:
+        self._changed.clear()
+        await self._changed.wait()
+
+    def _on_handshake(self, link: Link, connection: Connection) -> None:
+        self._changed.set()
+        if connection.verified:
+            if self._linger is not None:
+                self._linger.add(connection)
+            self._update_leader()
+            self._backing_off.release()
+            self._stalled.release()
+        elif link.mismatch and not (link.was_verified or self.has_sent):
+            # A race between handshakes must not decide which cluster gets the data. Later, a foreign node is only
+            # skipped: it may have been given the address of a node that is down.
+            self._conflict = link.mismatch
+
+    def _update_leader(self) -> None:
+        index = find_leader([link.connection for link in self.links])
+        former = self._leader
+        self._leader = None if index is None else self.links[index]
+        if former is not None and former is not self._leader:
+            former.wake_all()  # Writes queued for the former leader are routed again.
+
+
+def _explain(link: Link) -> str:
+    if link.connection is not None and not link.connection.verified:
+        return explain_unverified(link.connection)
+    return link.reason or f"{link.address}: no answer"
+
+
+def _find_preferred(links: list[Link], prefer: str | int | None) -> Link | None:
+    if prefer is None:
+        return None
+    if not isinstance(prefer, str):
+        if type(prefer) is not int:
+            raise BadRequest(f"prefer is {prefer!r}; it must be one of the endpoints or its index")
+        if not 0 <= prefer < len(links):
+            raise BadRequest(f"prefer is {prefer}; there are {len(links)} endpoints, counted from 0")
+        return links[prefer]
+    with contextlib.suppress(BadRequest):
+        wanted = parse_endpoints(prefer)
+        for link in links:
+            if wanted == [(link.host, link.port)]:
+                return link
+    known = ", ".join(link.address for link in links)
+    raise BadRequest(f"prefer is {prefer!r}, which is none of the endpoints; those are {known}")
