@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
 
-from paxoskv.cli.streams import output_errors, repair_standard_streams, say, whatever_becomes_of_it
+from paxoskv.cli.streams import ignore_output_errors, output_errors, repair_standard_streams, say
 from paxoskv.core.build import COMPILED
 from paxoskv.core.errors import BadRequest, ConditionFailed, ConfigurationError, PaxosKVError
 
@@ -31,46 +31,32 @@ NOT_THERE = 1
 BAD_USAGE = 2
 DEFINITE_ERROR = 3
 OUTCOME_UNKNOWN = 4
-# Beyond those: what shells and supervisors understand.
+# Conventional codes: EX_SOFTWARE and 128 + SIGINT.
 DEFECT = 70
 INTERRUPTED = 130
 _AS_JSON = "paxoskv.json"
 _JSON_VARIABLE = "PAXOSKV_JSON"
-_YES = ("1", "on", "t", "true", "y", "yes")  # As click has it.
-# A value that is longer is not part of a sentence.
+_YES = ("1", "on", "t", "true", "y", "yes")  # The values that click reads as true.
+# Longer values are left out of error messages.
 _SHOWN_BYTES_MAX = 60
 
-_COMMANDS = {
-    "serve": "paxoskv.cli.serve",
-    "cluster": "paxoskv.cli.cluster",
-    "get": "paxoskv.cli.data",
-    "put": "paxoskv.cli.data",
-    "delete": "paxoskv.cli.data",
-    "cas": "paxoskv.cli.data",
-    "incr": "paxoskv.cli.data",
-    "append": "paxoskv.cli.data",
-    "swap": "paxoskv.cli.data",
-    "expire": "paxoskv.cli.data",
-    "persist": "paxoskv.cli.data",
-    "ttl": "paxoskv.cli.data",
-    "scan": "paxoskv.cli.data",
-    "status": "paxoskv.cli.status",
-    "raft": "paxoskv.cli.raft",
-    "bench": "paxoskv.cli.bench",
-    "demo": "paxoskv.cli.demo",
-    "verify": "paxoskv.cli.verify",
-    "simulate": "paxoskv.cli.simulate",
-    "explore": "paxoskv.cli.explore",
-    "check": "paxoskv.cli.check",
-    "film": "paxoskv.cli.film",
+_DATA_COMMANDS = ("get", "put", "delete", "cas", "incr", "append", "swap", "expire", "persist", "ttl", "scan")
+_SECTIONS = {
+    "Run a cluster": ("cluster", "serve", "status", "raft"),
+    "Read and write keys": _DATA_COMMANDS,
+    "Test and measure": ("demo", "bench", "verify", "check"),
+    "Study the protocols": ("simulate", "explore", "film"),
 }
-# Of these, what a Ctrl-C left undone is no question.
-_CHANGE_NOTHING = {"get", "ttl", "scan", "status"}
-_ASK_NOBODY = {"simulate", "explore", "check", "film"}
+_COMMANDS = {
+    name: f"paxoskv.cli.{'data' if name in _DATA_COMMANDS else name}" for names in _SECTIONS.values() for name in names
+}
+# Interrupting these commands cannot leave a write in doubt.
+_READ_ONLY = {"get", "ttl", "scan", "status"}
+_OFFLINE = {"simulate", "explore", "check", "film"}
 
 
 class _Group(click.Group):
-    """Loads a command's module on demand, and turns errors into a sentence, an object, and an exit code."""
+    """Loads commands on demand, and maps errors to messages, JSON and exit codes."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(_COMMANDS)
@@ -82,26 +68,33 @@ class _Group(click.Group):
         command: click.Command = getattr(importlib.import_module(module), name)
         return command
 
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, _COMMANDS))
+        for title, names in _SECTIONS.items():
+            commands = {name: command for name in names if (command := self.get_command(ctx, name))}
+            with formatter.section(title):
+                formatter.write_dl([(name.ljust(width), each.get_short_help_str()) for name, each in commands.items()])
+
     def main(self, *args: Any, **options: Any) -> Any:
-        """As click has it, but the exit code stands whatever becomes of the words: 1 means that nothing changed."""
+        """Run a command and keep its exit code even if output fails. Scripts rely on 1 meaning no change."""
         repair_standard_streams()
-        # Python's last collection, of all that was imported, takes a fifth of a short command's time.
+        # Skip the garbage collection at exit, which takes a fifth of a short command's time.
         atexit.register(gc.freeze)
         try:
-            # What click answers here is the code of --help, --version and the like.
+            # In this mode click returns the exit code of --help and --version.
             options["standalone_mode"] = False
             code: str | int | None = super().main(*args, **options) or 0
         except SystemExit as error:
             code = error.code
         except click.ClickException as error:
-            with whatever_becomes_of_it():
+            with ignore_output_errors():
                 error.show()
             code = error.exit_code
         except click.Abort:
             code = INTERRUPTED
         for stream in (sys.stdout, sys.stderr):
-            # Or else Python does so at its end, and exits with 120 if it cannot.
-            with whatever_becomes_of_it():
+            # Python would exit with 120 if its own final flush failed.
+            with ignore_output_errors():
                 stream.flush()
         sys.exit(code)
 
@@ -110,7 +103,7 @@ class _Group(click.Group):
             return super().make_context(*args, **options)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        # Before anything is parsed, because what cannot be parsed is reported as well.
+        # Detect --json before parsing, so that usage errors are also reported as JSON.
         ctx.meta[_AS_JSON] = "--json" in itertools.takewhile(lambda arg: arg != "--", args) or (
             os.environ.get(_JSON_VARIABLE, "").strip().lower() in _YES
         )
@@ -137,11 +130,11 @@ class _Group(click.Group):
                 _print_error("bad-usage", error.format_message())
             raise
         except KeyboardInterrupt:
-            if ctx.invoked_subcommand in _ASK_NOBODY:
-                _end(INTERRUPTED, "interrupted", "it had not come to its end", as_json, definite=True)
-            if ctx.invoked_subcommand in _CHANGE_NOTHING:
+            if ctx.invoked_subcommand in _OFFLINE:
+                _end(INTERRUPTED, "interrupted", "the command did not finish", as_json, definite=True)
+            if ctx.invoked_subcommand in _READ_ONLY:
                 _end(INTERRUPTED, "interrupted", "no key was changed", as_json, definite=True)
-            _end(INTERRUPTED, "interrupted", "what was under way may or may not have happened", as_json)
+            _end(INTERRUPTED, "interrupted", "operations in flight may or may not have happened", as_json)
         except OSError as error:
             if as_json and not isinstance(error, BrokenPipeError):
                 _print_error("io", f"something could not be read or written: {error.strerror or error}", False)
@@ -149,16 +142,16 @@ class _Group(click.Group):
         except (click.ClickException, click.Abort, click.exceptions.Exit):
             raise
         except Exception:
-            # Python's own exit code for this is 1, by which a script would understand that a key is absent.
-            with whatever_becomes_of_it():
+            # Python would exit with 1, which scripts read as an absent key.
+            with ignore_output_errors():
                 traceback.print_exc()
-            _end(DEFECT, "defect", "this is a defect of paxoskv; please report it with the lines above", as_json)
+            _end(DEFECT, "defect", "this is a bug in paxoskv; please report it with the lines above", as_json)
 
 
-def _end(code: int, name: str, sentence: str, as_json: bool, *, definite: bool = False) -> NoReturn:
+def _end(code: int, name: str, message: str, as_json: bool, *, definite: bool = False) -> NoReturn:
     if as_json:
-        _print_error(name, sentence, definite)
-    say(f"{name}: {sentence}", err=True)
+        _print_error(name, message, definite)
+    say(f"{name}: {message}", err=True)
     raise SystemExit(code) from None
 
 
@@ -172,32 +165,32 @@ def json_option(help_text: str) -> Callable[[F], F]:
 
 
 def is_given(name: str) -> bool:
-    """Whether the caller of the present command gave this parameter, in words or in the environment."""
+    """Whether the parameter was set by a flag or an environment variable."""
     source = click.get_current_context().get_parameter_source(name)
     return source is not None and source.name not in ("DEFAULT", "DEFAULT_MAP")
 
 
 def to_write(context: click.Context, parameter: click.Parameter, path: Path | None) -> Path | None:
-    """An option's callback: refuse a place where nothing can be written before the work, and not after it."""
+    """Option callback that rejects an unwritable output path before any work is done."""
     if path is not None:
         if str(path) == "-":
             raise click.BadParameter("this is written to a file, not to standard output; give its name")
         folder = path.absolute().parent
         if not folder.is_dir():
-            raise click.BadParameter(f"there is no folder {folder}")
+            raise click.BadParameter(f"there is no directory {folder}")
         if not os.access(path if path.exists() else folder, os.W_OK):
             raise click.BadParameter(f"{path} cannot be written")
     return path
 
 
 def check_not_input(path: Path | None, source: str | Path, option: str) -> None:
-    """Refuse to write over what is read."""
+    """Refuse to overwrite the input file."""
     if path is not None and source != "-" and path.is_file() and Path(source).exists() and path.samefile(source):
         raise click.UsageError(f"{option} {path} is the file that is read; give another one")
 
 
 def make_console(*, stderr: bool = False) -> "Console":
-    """Rich's, to print to. A reader that has seen enough is what it is everywhere else; rich would exit with 1."""
+    """Create a rich console that propagates BrokenPipeError instead of exiting with 1."""
     from rich.console import Console
 
     class Ours(Console):
@@ -208,41 +201,43 @@ def make_console(*, stderr: bool = False) -> "Console":
 
 
 class Number(click.FloatRange):
-    """A number within bounds, and neither infinite nor none at all."""
+    """A finite number within optional bounds."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         found = super().convert(value, param, ctx)
         if not math.isfinite(found):
-            self.fail(f"{value!r} is no number that can be used here", param, ctx)
+            self.fail(f"{value!r} is not a finite number", param, ctx)
         return found
 
     def _describe_range(self) -> str:
-        # Click's own says x<=None of what has no bounds.
+        # click would describe an unbounded range as x<=None.
         return "" if self.min is None and self.max is None else super()._describe_range()
 
 
 def make_folder(out: Path, option: str, mode: int = 0o777) -> None:
-    """Make the folder for a report, or refuse it, before the work, and not after it."""
+    """Create a report directory and check that it is writable, before any work is done."""
     try:
         out.mkdir(mode=mode, parents=True, exist_ok=True)
         writable = os.access(out, os.W_OK | os.X_OK)
     except OSError:
         writable = False
     if not writable:
-        raise ConfigurationError(f"the report cannot be written to {out}: it is no folder to write to; give {option}")
+        raise ConfigurationError(
+            f"the report cannot be written to {out}: it is not a writable directory; give {option}"
+        )
 
 
 def check_asserts() -> None:
-    """Refuse to judge an engine whose invariants, which are asserts, are switched off."""
+    """Refuse to run with assertions disabled, because they enforce the engine's invariants."""
     if not __debug__:
         raise ConfigurationError("paxoskv refuses to run under python -O: its invariants are asserts; drop the -O")
 
 
 def exit_code(error: PaxosKVError) -> int:
-    """The exit code that tells scripts what became of the operation."""
+    """Return the exit code for an error."""
     if not error.definite:
         return OUTCOME_UNKNOWN
-    # Not their kin, such as NotAnInteger and OutOfLimits: a script that tries again after 1 would do so for ever.
+    # Exclude subclasses such as NotAnInteger: a script that retries on 1 would loop forever.
     if type(error) is ConditionFailed:
         return NOT_THERE
     if type(error) is BadRequest or isinstance(error, ConfigurationError):
@@ -251,21 +246,21 @@ def exit_code(error: PaxosKVError) -> int:
 
 
 def report(error: PaxosKVError, as_json: bool) -> None:
-    """One sentence on standard error; with --json one object on standard output."""
-    sentence = str(error)
+    """Print the error on standard error, and with --json also as an object on standard output."""
+    message = str(error)
     if isinstance(error, ConditionFailed):
         if as_json:
-            fields = {"error": error.code, "definite": True, "message": sentence}
+            fields = {"error": error.code, "definite": True, "message": message}
             say(json.dumps(fields | value_fields(error.value) | {"version": error.version}))
         elif error.value is not None and len(error.value) <= _SHOWN_BYTES_MAX:
-            sentence += f"; its value is {ascii(error.value)[1:]}"
+            message += f"; its value is {ascii(error.value)[1:]}"
     elif as_json:
-        _print_error(error.code, sentence, error.definite)
-    say(f"{error.code}: {sentence}", err=True)
+        _print_error(error.code, message, error.definite)
+    say(f"{error.code}: {message}", err=True)
 
 
 def how_to_call(*arguments: str) -> str:
-    """A command line that does these things, to be pasted into another shell."""
+    """Return a paxoskv command line that can be pasted into another shell."""
     program = sys.argv[0]
     if os.path.basename(program) == "__main__.py":
         words = [sys.executable, "-m", "paxoskv"]
@@ -277,7 +272,7 @@ def how_to_call(*arguments: str) -> str:
 
 
 def value_fields(value: bytes | None) -> dict[str, object]:
-    """A value for JSON: text where it is text, base64 where it is not."""
+    """Encode a value for JSON: as text if it is valid UTF-8, otherwise as base64."""
     if value is None:
         return {"value": None}
     try:
@@ -295,16 +290,16 @@ def value_fields(value: bytes | None) -> dict[str, object]:
 
     \b
     Exit codes:
-        0    done
-        1    absent, or the condition does not hold: nothing was changed
-        2    bad usage: the command line, or the configuration
-        3    a definite error: what was asked for did not happen
-        4    outcome unknown: it may or may not have happened
-        70   a defect of paxoskv, or a node's disk that failed
-        74   a file, or the output, could not be read or written
-        130  interrupted: a write under way may or may not have happened
+        0    success
+        1    key absent or condition failed; nothing changed
+        2    invalid command line or configuration
+        3    definite failure; the operation had no effect
+        4    outcome unknown; the operation may have taken effect
+        70   internal error, or disk failure on a node
+        74   I/O error on a file or standard stream
+        130  interrupted; a write in flight may have taken effect
 
-    bench, demo, verify, simulate, explore and check say in their --help what 1 and 3 mean there.
+    For bench, demo, verify, simulate, explore and check, see the command's --help for codes 1 and 3.
     """,
 )
 @click.version_option(
@@ -313,10 +308,10 @@ def value_fields(value: bytes | None) -> dict[str, object]:
     message="%(prog)s, version %(version)s" + (" (compiled)" if COMPILED else ""),
 )
 def main() -> None:
-    """A durable key-value store in which every key is its own Paxos register: any node takes any write.
+    """A durable key-value store in which every key is its own Paxos register. Any node accepts any write.
 
     \b
-    To begin:
+    Quick start:
         paxoskv demo                            # see a cluster survive
         paxoskv cluster --nodes 3 --dir ./data  # run one on this machine
     and then, in another shell:
@@ -325,5 +320,5 @@ def main() -> None:
         paxoskv status
 
     Commands go to the nodes named by --endpoints or PAXOSKV_ENDPOINTS, by default 127.0.0.1:7401, 7402 and 7403.
-    A KEY or VALUE of - is read from standard input, whatever bytes it has.
+    A KEY or VALUE of - is read from standard input, as raw bytes.
     """

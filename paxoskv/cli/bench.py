@@ -24,12 +24,12 @@ from paxoskv.load.plan import Outcome, Plan
 from paxoskv.load.processes import Show
 from paxoskv.load.processes import run as run_load
 
-# As in YCSB's workload E: the share of scans among the operations, and how many keys the longest wants.
+# The scan ratio and maximum scan length of YCSB workload E.
 _SCANS: Final = 0.95
 _SCAN_LENGTH: Final = 100
 
 
-@click.command(short_help="Put load on a cluster, and measure.")
+@click.command(short_help="Measure throughput and latency.")
 @endpoints_option
 @click.option(
     "--clients",
@@ -37,7 +37,7 @@ _SCAN_LENGTH: Final = 100
     metavar="N",
     default=256,
     show_default=True,
-    help="Each has one operation in flight. Not with --rate.",
+    help="Number of clients, each with one operation in flight. Ignored with --rate.",
 )
 @click.option(
     "--processes",
@@ -45,7 +45,7 @@ _SCAN_LENGTH: Final = 100
     metavar="N",
     default=1,
     show_default=True,
-    help="To divide the clients, or the rate, over.",
+    help="Number of load generator processes.",
 )
 @click.option(
     "--duration",
@@ -53,7 +53,7 @@ _SCAN_LENGTH: Final = 100
     metavar="SECONDS",
     default=10.0,
     show_default=True,
-    help="How long to measure.",
+    help="Length of the measurement.",
 )
 @click.option(
     "--warmup",
@@ -61,7 +61,7 @@ _SCAN_LENGTH: Final = 100
     metavar="SECONDS",
     default=0.0,
     show_default=True,
-    help="Load before that, not measured.",
+    help="Length of the unmeasured warm-up.",
 )
 @click.option(
     "--timeout",
@@ -70,7 +70,7 @@ _SCAN_LENGTH: Final = 100
     default=5.0,
     envvar="PAXOSKV_TIMEOUT",
     show_default=True,
-    help="When to give an operation up.",
+    help="Time limit for each operation.",
 )
 @click.option(
     "--keys",
@@ -78,73 +78,79 @@ _SCAN_LENGTH: Final = 100
     metavar="N",
     default=10_000,
     show_default=True,
-    help="How many different ones. Each takes some 70 bytes of every process.",
+    help="Number of distinct keys. Each uses about 70 bytes per process.",
 )
-@click.option("--value-size", type=Size(minimum=0), default=64, show_default=True, help="Of puts.")
+@click.option(
+    "--value-size",
+    type=Size(minimum=0),
+    default=64,
+    show_default=True,
+    help="Size of each written value, such as 100 or 1.5Ki.",
+)
 @click.option(
     "--read-ratio",
     type=Number(0, 1),
     metavar="SHARE",
-    help="Of gets among the operations, or of scans with --op scan, 0 to 1.  [default: 0; 0.95 with --op scan]",
+    help="Fraction of operations that are gets, or scans with --op scan.  [default: 0; 0.95 with --op scan]",
 )
 @click.option(
     "--distribution",
     type=Keyword(["uniform", "zipf", "latest", "one-key", "sequential"]),
     default="uniform",
     show_default=True,
-    help="Of operations over keys. sequential: every key once before any twice. latest: writes insert new keys, reads "
-    "prefer the newest, as zipf prefers some.",
+    help="Key distribution. sequential cycles through the keys. latest inserts new keys and mostly reads recent ones.",
 )
 @click.option(
     "--op",
     type=Keyword(["put", "incr", "rmw", "scan"]),
     default="put",
     show_default=True,
-    help="What is not a get. rmw: a get, and a put on the condition that nobody wrote meanwhile, again until it holds. "
-    "scan: no gets, but scans, keys with their values in order from a drawn key on; what is no scan inserts a new key.",
+    help="Operation mixed with the reads. rmw retries a get and a conditional put until it succeeds. scan mixes "
+    "range scans with inserts.",
 )
 @click.option(
     "--scan-length",
     type=click.IntRange(1, 1_000_000),
     metavar="N",
-    help="With --op scan: each wants from 1 to N keys, uniformly, fewer where the --prefix ends.  [default: 100]",
+    help="With --op scan, read 1 to N keys per scan, chosen uniformly.  [default: 100]",
 )
 @click.option(
     "--route",
     type=Keyword(["key", "any"]),
-    help="key: as the client library does, each key through the node that its hash chooses, and in raft mode writes "
-    "through the leader. any: each client through one node, whatever the key, until that refuses.  "
-    "[default: key; any with one-key]",
+    help="key routes like the client library: by key hash, with Raft writes sent to the leader. any keeps each "
+    "client on one node until it is refused.  [default: key; any with one-key]",
 )
 @click.option(
     "--linger/--no-linger",
     default=True,
-    help="As the client library does, let writes wait for each other, for 5 ms at most, while that is seen to shorten "
-    "their wait. It counts as latency.  [default: linger]",
+    help="Batch writes for up to 5 ms when that lowers latency, like the client library. The delay counts as "
+    "latency.  [default: linger]",
 )
 @click.option(
     "--rate",
     type=Number(0),
     metavar="N",
     default=0.0,
-    help="Operations a second, sent when they are due whether earlier ones were answered or not; latency counts from "
-    "then.  [default: each client sends when it was answered]",
+    help="Send N operations per second in an open loop, measuring latency from each scheduled time.  [default: "
+    "closed loop]",
 )
-@click.option("--seed", type=int, metavar="N", default=0, show_default=True, help="Of keys and operations.")
-@click.option("--prefix", default="bench/", metavar="TEXT", show_default=True, help="Of the keys.")
+@click.option(
+    "--seed", type=int, metavar="N", default=0, show_default=True, help="Random seed for key and operation selection."
+)
+@click.option("--prefix", default="bench/", metavar="TEXT", show_default=True, help="Prefix of all benchmark keys.")
 @click.option(
     "--load/--no-load",
     default=True,
-    help="Write every key once before measuring. Without, and with a fresh --prefix, writes are first touches: "
-    "one round trip at a key's home, two elsewhere.  [default: load]",
+    help="Write every key once before measuring. Use --no-load and a new --prefix to measure first writes.  "
+    "[default: load]",
 )
 @click.option(
     "--timeline",
     is_flag=True,
-    help="With --json: also when the measurement began, what was answered in every 10 ms, and each client's longest "
-    "gap. Standard error says 'measuring' when the load begins, for who wants to break something meanwhile.",
+    help="Add the start time, counts per 10 ms and each client's longest gap to --json. Prints 'measuring' on "
+    "standard error when the load starts.",
 )
-@json_option("Print one JSON object, errors too.")
+@json_option("Print the result or error as JSON.")
 def bench(
     endpoints: str,
     clients: int,
@@ -167,7 +173,9 @@ def bench(
     timeline: bool,
     as_json: bool,
 ) -> None:
-    """Put load on a running cluster, and print throughput, latency and errors. Ctrl-C ends it early.
+    """Measure the throughput, latency and errors of a running cluster. Ctrl-C stops early.
+
+    The benchmark overwrites keys that start with --prefix.
 
     \b
     Examples:
@@ -179,16 +187,13 @@ def bench(
         paxoskv bench --op scan --distribution zipf --value-size 1000
                                                  # YCSB's workload E
 
-    Latency is that of operations that succeeded. Exits with 3 if none did. What is in flight at the end is waited for,
-    and counts for latency and errors. Increments of one key are counted: if its final value does not fit what was
-    acknowledged, or cannot be read, the exit code is 3 as well.
+    Latency covers successful operations, including those still in flight at the end. The longest gap is the longest
+    time without a success for one client, or for one process with --rate.
 
-    The longest gap is the longest time without a success: of one client, or with --rate of one process.
-
-    The keys are overwritten: they all begin with --prefix.
+    Exits with 3 if no operation succeeds, or if the final value of a one-key counter is wrong or unreadable.
     """
     if op != "scan" and scan_length is not None:
-        raise click.UsageError("--scan-length says how long scans are; add --op scan")
+        raise click.UsageError("--scan-length applies only to scans; add --op scan")
     if op == "scan" and read_ratio == 0:
         raise click.UsageError("--op scan with --read-ratio 0 makes no scan at all: the ratio is that of scans")
     if op == "scan" and distribution == "one-key":
@@ -219,10 +224,10 @@ def bench(
     )
     counted = plan.op == "incr" and plan.distribution == "one-key"
     if counted:
-        # A key of its own, so that nobody else's increments are in the count.
+        # Use a unique key, so that only this run's increments are counted.
         plan = dataclasses.replace(plan, prefix=f"{plan.prefix}{secrets.token_hex(4)}/")
     if not plan.rate:
-        processes = min(processes, plan.clients)  # None may have nobody to work for.
+        processes = min(processes, plan.clients)  # Every process needs at least one client.
     outcome = _run(plan, processes)
     result = {**outcome.to_json(), "clients": plan.clients, "processes": processes, "route": plan.route}
     if counted:
@@ -244,7 +249,7 @@ def _run(plan: Plan, processes: int) -> Outcome:
 
 @contextlib.contextmanager
 def _progress(plan: Plan) -> Iterator[Show]:
-    """A bar on standard error, on terminals only; with a timeline, a word there when the load has begun."""
+    """Show a progress bar on terminals. With --timeline, also announce the start on standard error."""
     console = make_console(stderr=True)
     columns = (BarColumn(), TextColumn("{task.description}"), TimeRemainingColumn())
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
@@ -273,7 +278,7 @@ def _count(plan: Plan, outcome: Outcome) -> dict[str, Any]:
     try:
         with sync.connect(plan.endpoints, timeout=10) as kv:
             final = int(kv.get(os.fsencode(f"{plan.prefix}0")).value or 0)
-    except PaxosKVError as error:  # What was measured is worth more than this.
+    except PaxosKVError as error:  # Report the measurements anyway.
         return counter | {"final": None, "correct": None, "error": str(error)}
     return counter | {"final": final, "correct": least <= final <= most}
 

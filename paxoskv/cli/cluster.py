@@ -20,13 +20,13 @@ from paxoskv.server import config
 _POLL_S = 0.1
 
 
-@click.command(short_help="Start a cluster of node processes on this machine.")
+@click.command(short_help="Run a whole cluster on this machine.")
 @click.option(
     "--nodes",
     type=click.IntRange(1, 9),
     metavar="N",
     envvar="PAXOSKV_NODES",
-    help="How many.  [default: 3, or as DIR has it]",
+    help="Number of nodes.  [default: 3, or from DIR]",
 )
 @click.option(
     "--dir",
@@ -35,33 +35,40 @@ _POLL_S = 0.1
     metavar="DIR",
     required=True,
     envvar="PAXOSKV_DIR",
-    help="Folder for data, logs and cluster.toml; made if it does not exist.",
+    help="Directory for data, logs and cluster.toml. Created if missing.",
 )
 @click.option(
     "--base-port",
     type=click.IntRange(1, 65_000),
     metavar="PORT",
     envvar="PAXOSKV_BASE_PORT",
-    help="Node i listens for clients on PORT+i and for peers on PORT+100+i.  [default: 7400, or as DIR has it]",
+    help="Node i listens for clients on PORT+i and for peers on PORT+100+i.  [default: 7400, or from DIR]",
 )
-@click.option("--mode", type=Keyword(MODE_NAMES), envvar="PAXOSKV_MODE", help="[default: paxos]")
+@click.option(
+    "--mode", type=Keyword(MODE_NAMES), envvar="PAXOSKV_MODE", help="Consensus protocol.  [default: paxos, or from DIR]"
+)
 @click.option(
     "--replace",
     type=click.IntRange(1, 255),
     metavar="ID",
     multiple=True,
-    help="Put a new node in the place of this one, whose data is lost; once for each. A majority has to stay.",
+    help="Replace a node whose data is lost. May be repeated, but a majority must remain.",
 )
-@click.option("--cache-bytes", type=Size(), envvar="PAXOSKV_CACHE_BYTES", help="As for `paxoskv serve`.")
-@click.option("--fault-injection", is_flag=True, envvar="PAXOSKV_FAULT_INJECTION", help="As for `paxoskv serve`.")
+@click.option("--cache-bytes", type=Size(), envvar="PAXOSKV_CACHE_BYTES", help="Size of each node's record cache.")
+@click.option(
+    "--fault-injection",
+    is_flag=True,
+    envvar="PAXOSKV_FAULT_INJECTION",
+    help="Let any client inject disk stalls and clock jumps. Never use this in production.",
+)
 @click.option(
     "--trace",
     type=UserPath(file_okay=False),
     metavar="DIR",
     envvar="PAXOSKV_TRACE",
-    help="Write what happens to DIR/node-N.jsonl, for `paxoskv film DIR/*.jsonl`.",
+    help="Write event traces to DIR/node-N.jsonl, for `paxoskv film DIR/*.jsonl`.",
 )
-@json_option("Print one JSON object a line.")
+@json_option("Print one JSON object per event.")
 def cluster(
     nodes: int | None,
     folder: Path,
@@ -73,16 +80,16 @@ def cluster(
     trace: Path | None,
     as_json: bool,
 ) -> None:
-    """Start a cluster of real node processes on loopback, in the foreground. Ctrl-C stops all of them.
+    """Run a cluster on loopback, one process per node. Ctrl-C stops all nodes.
 
     \b
     Examples:
         paxoskv cluster --nodes 3 --dir ./data
         paxoskv cluster --dir ./data     # the same cluster again, with its data
-        paxoskv cluster --dir ./data --replace 3    # node 3's folder is lost
+        paxoskv cluster --dir ./data --replace 3    # node 3's data is lost
 
-    The configuration is written to DIR/cluster.toml, each node's log to DIR/node-N.log. Every option but --replace can
-    be given as an environment variable, --base-port 8400 as PAXOSKV_BASE_PORT=8400, and so can others of
+    The configuration is in DIR/cluster.toml and the logs in DIR/node-N.log. Every option except --replace has an
+    environment variable: --base-port 8400 is PAXOSKV_BASE_PORT=8400. Nodes also inherit the tuning variables of
     `paxoskv serve`.
     """
     options = ["--fault-injection"] if fault_injection else []
@@ -93,7 +100,7 @@ def cluster(
     if replace:
         launcher.check_is_as_asked(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode)
         if trace is not None:
-            _make(trace)  # Or it could fail when the nodes are replaced already.
+            _make(trace)  # Fail before any node is replaced.
         for old, new in launcher.replace(folder, replace).items():
             _say(
                 as_json,
@@ -121,18 +128,18 @@ def cluster(
         local.check_ports()
     except ConfigurationError:
         if is_new:
-            # Nothing was started on it, so another --base-port may be given for the same folder.
+            # Nothing has started, so allow a retry in the same directory with another --base-port.
             local.config.path.unlink()
             if not had_folder:
                 folder.rmdir()
         raise
     if trace is not None:
-        _make(trace)  # Not before: it may lie in the cluster's folder, which had to be empty.
+        _make(trace)  # It may be inside the cluster directory, which had to be empty until now.
     try:
         for number in local.config.nodes:
             local.start(number)
         for number, node in local.nodes.items():
-            # Stopping or not, until every node has its data; see there.
+            # Even when stopping, wait until every node has created its data directory.
             seconds = local.wait_ready(number, given_up=lambda: stopping)
             if not stopping:
                 _say_ready(as_json, node, seconds)
@@ -187,7 +194,7 @@ def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
 
 def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int, options: list[str]) -> None:
     how = launcher.describe_exit(code) + ("" if code < 0 else f" ({local.nodes[number].log_tail})")
-    # Not by their processes: one that was started again in another shell is none of ours.
+    # Probe the ports, because a node may have been restarted from another shell.
     nodes = local.config.nodes
     running = sum([launcher.answers(node, local.config.cluster) for node in nodes.values()])
     if 2 * running > len(nodes):
@@ -195,7 +202,7 @@ def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: i
     else:
         answer = "answers" if running == 1 else "answer"
         rest = f"nothing is read or written until a majority runs, and {running} of {len(nodes)} {answer}"
-    # Not where a link leads: the data lies beside the link.
+    # Do not resolve symlinks: data paths are relative to the link.
     again = how_to_call("serve", "--config", str(local.config.path.absolute()), "--node", str(number), *options)
     _say(
         as_json,

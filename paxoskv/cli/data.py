@@ -1,4 +1,4 @@
-"""The commands that work on one key."""
+"""The commands that read and write keys."""
 
 import difflib
 import itertools
@@ -27,19 +27,20 @@ _STDIN = "-"
 
 
 def endpoints_option(command: F) -> F:
-    """--endpoints."""
+    """Add --endpoints."""
     return click.option(
         "--endpoints",
         default=DEFAULT_ENDPOINTS,
         envvar="PAXOSKV_ENDPOINTS",
         show_envvar=True,
         metavar="HOST:PORT,...",
-        help="Client addresses of the nodes.  [default: ports 7401 to 7403 of 127.0.0.1]",
+        help="Node addresses or tcp:// or redis:// URLs, separated by commas or whitespace.  [default: ports 7401 to "
+        "7403 of 127.0.0.1]",
     )(command)
 
 
 def timeout_option(command: F) -> F:
-    """--timeout."""
+    """Add --timeout."""
     return click.option(
         "--timeout",
         type=Number(min=0, min_open=True),
@@ -47,28 +48,28 @@ def timeout_option(command: F) -> F:
         envvar="PAXOSKV_TIMEOUT",
         show_default=True,
         metavar="SECONDS",
-        help="When to give up.",
+        help="Time limit for connecting and for each request.",
     )(command)
 
 
 def connection_options(command: F) -> F:
-    """--endpoints, --prefer, --timeout and --json."""
+    """Add --endpoints, --prefer, --timeout and --json."""
     prefer = click.option(
         "--prefer",
         envvar="PAXOSKV_PREFER",
         metavar="HOST:PORT",
-        help="The endpoint to go to while it can be reached.  [default: by the key]",
+        help="Use this endpoint while it is reachable.  [default: chosen by key]",
     )
-    return endpoints_option(prefer(timeout_option(json_option("Print one JSON object, errors too.")(command))))
+    return endpoints_option(prefer(timeout_option(json_option("Print the result or error as JSON.")(command))))
 
 
 class _ValueCommand(click.Command):
-    """A value may begin with a dash, as numbers do; what looks like a misspelt option is not taken for a value."""
+    """Accepts values that start with a dash, such as negative numbers, but rejects misspelt long options."""
 
     ignore_unknown_options = True
 
     def get_help_option_names(self, ctx: click.Context) -> list[str]:
-        # With -h, a value that has a dash and an h in it would be taken for short options: help, and exit code 0.
+        # With -h enabled, a value such as -high would print help and exit with 0.
         return ["--help"]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -78,11 +79,11 @@ class _ValueCommand(click.Command):
         for argument in itertools.takewhile(lambda argument: argument != "--", args):
             name = argument.partition("=")[0]
             if argument == "-h":
-                raise click.UsageError("For help say --help. The value -h goes behind all options and a --.", ctx)
+                raise click.UsageError("For help use --help. The value -h must follow all options and a --.", ctx)
             if name.startswith("--") and name not in known:
                 hint = "".join(f" Did you mean {other}?" for other in difflib.get_close_matches(name, known, 1))
                 raise click.UsageError(
-                    f"No such option {name!r}.{hint} A value that begins with -- goes behind all options and a --.", ctx
+                    f"No such option {name!r}.{hint} A value that begins with -- must follow all options and a --.", ctx
                 )
         return super().parse_args(ctx, args)
 
@@ -92,13 +93,13 @@ def _client(options: dict[str, Any]) -> BlockingClient:
 
 
 def _arguments(*texts: str) -> list[bytes]:
-    """Arguments of the command line as the bytes they were typed as; - reads standard input, to its end and unchanged.
+    """Convert arguments to their original bytes; - reads all of standard input.
 
-    Called before anything is connected, so that a slow pipe does not hold a connection.
+    Call this before connecting, so that a slow pipe does not hold a connection open.
     """
     if texts.count(_STDIN) > 1:
         raise click.UsageError("standard input can be only one of the arguments: give - once")
-    # The shell's bytes came through the file system's encoding, which can undo itself.
+    # Python decoded the arguments reversibly with the file system encoding.
     encoding = sys.getfilesystemencoding()
     return [_read_stdin() if text == _STDIN else text.encode(encoding, "surrogateescape") for text in texts]
 
@@ -106,7 +107,7 @@ def _arguments(*texts: str) -> list[bytes]:
 def _read_stdin() -> bytes:
     data = sys.stdin.buffer.read(VALUE_BYTES_CEILING + 1)
     if len(data) > VALUE_BYTES_CEILING:
-        raise OutOfLimits(f"standard input has more than {VALUE_BYTES_CEILING} bytes, which no cluster takes")
+        raise OutOfLimits(f"standard input has more than {VALUE_BYTES_CEILING} bytes, the largest possible value size")
     return data
 
 
@@ -119,13 +120,13 @@ def _print(options: dict[str, Any], fields: dict[str, Any], text: str | None = N
 
 
 def _print_value(options: dict[str, Any], value: bytes | None, fields: dict[str, Any]) -> None:
-    """The bytes as they are; a newline only for a person's terminal."""
+    """Print the raw value, adding a newline only on a terminal."""
     if options["as_json"]:
         click.echo(json.dumps(value_fields(value) | fields))
     elif value is not None:
         if sys.stdout.isatty() and not value.endswith(b"\n"):
             value += b"\n"
-        # With PYTHONUNBUFFERED this is the bare file, which may take less than it is given.
+        # With PYTHONUNBUFFERED this is a raw file, so writes may be partial.
         left = memoryview(value)
         while left:
             left = left[sys.stdout.buffer.write(left) :]
@@ -139,7 +140,7 @@ def _absent(name: bytes, options: dict[str, Any]) -> None:
 
 
 class _Duration(click.ParamType[float]):
-    """A number with a unit; in seconds."""
+    """A duration with an optional unit, converted to seconds."""
 
     name = "duration"
     _UNITS = MappingProxyType({"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0, "": 1.0})
@@ -151,7 +152,9 @@ class _Duration(click.ParamType[float]):
         seconds = float(match[1]) * self._UNITS[match[2]] if match is not None else 0.0
         if not 0 < seconds <= TTL_S_MAX:
             self.fail(
-                f"{value!r} is no time such as 30s, 500ms, 15m, 1.5h or 7d, above 0 and up to 1000 years", param, ctx
+                f"{value!r} is not a duration such as 30s, 500ms, 15m, 1.5h or 7d, above 0 and up to 1000 years",
+                param,
+                ctx,
             )
         return seconds
 
@@ -162,26 +165,26 @@ _IF_VERSION = click.option(
     "--if-version",
     type=click.IntRange(min=0),
     metavar="VERSION",
-    help="Only if the key has this version; 0: only if it is absent.",
+    help="Require this version of the key. 0 requires the key to be absent.",
 )
 
 
 def _lifetime_options(command: F) -> F:
-    """--ttl and --keep-ttl, of what sets a value."""
+    """Add --ttl and --keep-ttl."""
     ttl = click.option(
         "--ttl",
         type=DURATION,
         metavar="TIME",
-        help="Have it cease to exist after so long: 30s, 500ms, 1.5h, 7d.  [default: never, even if it would have]",
+        help="Time to live, such as 30s, 500ms, 1.5h or 7d.  [default: remove any expiry]",
     )
-    return ttl(click.option("--keep-ttl", is_flag=True, help="Keep the time to live that it has.")(command))
+    return ttl(click.option("--keep-ttl", is_flag=True, help="Keep the key's current time to live.")(command))
 
 
 @click.command(short_help="Print a key's value.")
 @click.argument("key")
 @connection_options
 def get(key: str, **options: Any) -> None:
-    """Print the value of KEY, exactly its bytes. Exits with 1 if there is none.
+    """Print the raw value of KEY. Exits with 1 if the key is absent.
 
     \b
     Examples:
@@ -220,13 +223,13 @@ def put(key: str, value: str, if_version: int | None, ttl: float | None, keep_tt
     _print(options, {"version": version}, str(version))
 
 
-@click.command(short_help="Set when a key ceases to exist.")
+@click.command(short_help="Set a key's time to live.")
 @click.argument("key")
 @click.argument("ttl", type=DURATION, metavar="TIME")
 @_IF_VERSION
 @connection_options
 def expire(key: str, ttl: float, if_version: int | None, **options: Any) -> None:
-    """Have KEY cease to exist after TIME, and print its new version. Exits with 1 if it is not there.
+    """Make KEY expire after TIME and print its new version. Exits with 1 if the key is absent.
 
     \b
     Examples:
@@ -245,12 +248,12 @@ def _print_lifetime_set(options: dict[str, Any], name: bytes, version: int) -> N
         _absent(name, options)
 
 
-@click.command(short_help="Have a key live until it is deleted.")
+@click.command(short_help="Remove a key's time to live.")
 @click.argument("key")
 @_IF_VERSION
 @connection_options
 def persist(key: str, if_version: int | None, **options: Any) -> None:
-    """Forget when KEY would cease to exist, and print its new version. Exits with 1 if it is not there.
+    """Remove the time to live of KEY and print its new version. Exits with 1 if the key is absent.
 
     \b
     Examples:
@@ -262,11 +265,11 @@ def persist(key: str, if_version: int | None, **options: Any) -> None:
     _print_lifetime_set(options, name, version)
 
 
-@click.command(short_help="Print how long a key will live.")
+@click.command(short_help="Print a key's remaining time to live.")
 @click.argument("key")
 @connection_options
 def ttl(key: str, **options: Any) -> None:
-    """Print in how many seconds KEY ceases to exist. Prints nothing, and exits with 1, if it does not, or is absent.
+    """Print the seconds until KEY expires. Exits with 1 if the key is absent or does not expire.
 
     \b
     Examples:
@@ -287,17 +290,16 @@ def ttl(key: str, **options: Any) -> None:
     raise SystemExit(NOT_THERE)
 
 
-@click.command(short_help="Print keys in order.")
+@click.command(short_help="List keys in order.")
 @click.argument("prefix", default="")
 @click.option("--keys-only", is_flag=True, help="Print the keys without their values.")
-@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Stop after so many.")
+@click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Maximum number of keys to print.")
 @connection_options
 def scan(prefix: str, keys_only: bool, limit: int | None, **options: Any) -> None:
-    """Print the keys that begin with PREFIX (all, without one) in order, each with a tab and its value on a line.
+    """List all keys, or those that start with PREFIX, in byte order. Exits with 1 if there are none.
 
-    Bytes that would break a line, or are no text, are shown as \\xNN, and a backslash by two; --json prints an object a
-    line, exactly. A key that exists all the while is in it; memory does not grow with the number of keys. Exits with 1
-    if there is none.
+    Each line has a key, a tab and the value. Unprintable bytes appear as \\xNN and backslashes are doubled; --json
+    prints one object per line. A scan is not a snapshot, but it includes every key that exists throughout.
 
     \b
     Examples:
@@ -323,7 +325,7 @@ def scan(prefix: str, keys_only: bool, limit: int | None, **options: Any) -> Non
 
 
 def _line(data: bytes) -> str:
-    """On one line, and no other bytes alike: what does not print is shown byte by byte, a backslash by two."""
+    """Escape unprintable bytes and backslashes, giving one unambiguous line."""
     return "".join(map(_shown, data.decode(errors="surrogateescape")))
 
 
@@ -335,12 +337,12 @@ def _shown(character: str) -> str:
     return "".join([f"\\x{byte:02x}" for byte in character.encode(errors="surrogateescape")])
 
 
-@click.command(short_help="Remove a key.")
+@click.command(short_help="Delete a key.")
 @click.argument("key")
 @_IF_VERSION
 @connection_options
 def delete(key: str, if_version: int | None, **options: Any) -> None:
-    """Remove KEY. Exits with 1 if it was not there.
+    """Delete KEY. Exits with 1 if the key is absent.
 
     \b
     Examples:
@@ -355,22 +357,22 @@ def delete(key: str, if_version: int | None, **options: Any) -> None:
         _absent(name, options)
 
 
-@click.command(short_help="Set a key if it has a certain value.", cls=_ValueCommand)
+@click.command(short_help="Compare and set a value.", cls=_ValueCommand)
 @click.argument("key")
 @click.argument("values", nargs=-1, required=True, metavar="EXPECTED VALUE")
-@click.option("--absent", is_flag=True, help="Only if KEY is absent; leave EXPECTED out.")
+@click.option("--absent", is_flag=True, help="Require KEY to be absent. Omit EXPECTED.")
 @_lifetime_options
 @connection_options
 def cas(key: str, values: tuple[str, ...], absent: bool, ttl: float | None, keep_ttl: bool, **options: Any) -> None:
-    """Compare and set: make KEY VALUE if it is EXPECTED now, and print its new version. Exits with 1 if it is not.
+    """Set KEY to VALUE if its value is EXPECTED, and print the new version. Otherwise exit with 1.
 
-    One of them may be -, for standard input.
+    One argument may be -, which reads standard input.
 
     \b
     Examples:
         paxoskv cas state idle running
         paxoskv cas state running --absent
-        paxoskv cas session/7 ada bob --keep-ttl    # else it would live for ever
+        paxoskv cas session/7 ada bob --keep-ttl    # keep the current expiry
     """
     if len(values) != (1 if absent else 2):
         raise click.UsageError("give KEY EXPECTED VALUE, or KEY VALUE --absent")
@@ -380,18 +382,16 @@ def cas(key: str, values: tuple[str, ...], absent: bool, ttl: float | None, keep
     _print(options, {"version": version}, str(version))
 
 
-@click.command(short_help="Add to a number.", cls=_ValueCommand)
+@click.command(short_help="Increment an integer.", cls=_ValueCommand)
 @click.argument("key")
 @click.argument("by", type=int, default=1)
-@click.option(
-    "--ttl", type=DURATION, metavar="TIME", help="Have it cease to exist so long after this.  [default: as before]"
-)
+@click.option("--ttl", type=DURATION, metavar="TIME", help="Set a new time to live.  [default: keep the current one]")
 @connection_options
 def incr(key: str, by: int, ttl: float | None, **options: Any) -> None:
-    """Add BY (1 if not given, may be negative) to the number that KEY holds, and print the sum.
+    """Add BY (default 1, may be negative) to the integer in KEY and print the result.
 
-    An absent key counts as 0. What is no signed 64-bit decimal number, or would become none, is left alone, and the
-    exit code is 3.
+    An absent key counts as 0. If the value or the result is not a signed 64-bit decimal integer, the key is unchanged
+    and the exit code is 3.
 
     \b
     Examples:
@@ -425,15 +425,15 @@ def append(key: str, suffix: str, **options: Any) -> None:
     _print(options, {"length": length, "version": version}, str(length))
 
 
-@click.command(short_help="Set a key, and print what it was.", cls=_ValueCommand)
+@click.command(short_help="Set a key and print its previous value.", cls=_ValueCommand)
 @click.argument("key")
 @click.argument("value")
 @_lifetime_options
 @connection_options
 def swap(key: str, value: str, ttl: float | None, keep_ttl: bool, **options: Any) -> None:
-    """Set KEY to VALUE, or to standard input if it is -, and print the value that it replaced, exactly its bytes.
+    """Set KEY to VALUE, or to standard input if VALUE is -, and print the raw previous value.
 
-    Prints nothing if there was none, which --json tells from an empty value.
+    Prints nothing if the key was absent. Use --json to distinguish that from an empty value.
 
     \b
     Examples:

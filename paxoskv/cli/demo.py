@@ -1,4 +1,4 @@
-"""`paxoskv demo`: see it survive."""
+"""`paxoskv demo`: kill a node under load and check the result."""
 
 import contextlib
 import json
@@ -32,10 +32,15 @@ _VERDICTS = {
 }
 
 
-@click.command(short_help="Kill a node under load, and count what is lost.")
-@click.option("--nodes", type=click.IntRange(1, 9), metavar="N", default=3, show_default=True, help="Of the cluster.")
+@click.command(short_help="Kill a node under load and check that no write is lost.")
+@click.option("--nodes", type=click.IntRange(1, 9), metavar="N", default=3, show_default=True, help="Number of nodes.")
 @click.option(
-    "--clients", type=click.IntRange(1, 1000), metavar="N", default=24, show_default=True, help="Spread over the nodes."
+    "--clients",
+    type=click.IntRange(1, 1000),
+    metavar="N",
+    default=24,
+    show_default=True,
+    help="Number of concurrent clients.",
 )
 @click.option(
     "--seconds",
@@ -43,27 +48,28 @@ _VERDICTS = {
     metavar="N",
     default=12.0,
     show_default=True,
-    help="Length of the load.",
+    help="Duration of the load.",
 )
+@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
 @click.option(
-    "--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Which engine the nodes run."
+    "--base-port",
+    type=click.IntRange(1, 65_000),
+    metavar="PORT",
+    help="Base of the cluster's port range.  [default: a free range]",
 )
-@click.option("--base-port", type=click.IntRange(1, 65_000), metavar="PORT", help="[default: a free one]")
-@click.option(
-    "--seed", type=int, metavar="N", default=1, show_default=True, help="Of the operations that clients choose."
-)
+@click.option("--seed", type=int, metavar="N", default=1, show_default=True, help="Random seed for the workload.")
 @click.option(
     "--dir",
     "folder",
     type=UserPath(),
     metavar="DIR",
-    help="Keep data and logs in this new folder.  [default: a temporary one, removed if all is well]",
+    help="Keep data and logs in this new directory.  [default: temporary, removed on success]",
 )
 @click.option(
     "--out",
     type=UserPath(file_okay=False),
     metavar="DIR",
-    help="Folder for the recorded history and its report.  [default: that of --dir, or paxoskv-demo]",
+    help="Directory for the history and report.  [default: --dir, or paxoskv-demo]",
 )
 @json_option("Print the table as one JSON object.")
 def demo(
@@ -77,17 +83,18 @@ def demo(
     out: Path | None,
     as_json: bool,
 ) -> None:
-    """Start a cluster of real processes on real disks, write and read through all coordinators at once, kill one node
-    (in raft mode the leader) with SIGKILL in the middle, start it again, read back every key through every node, and
-    print a table. Every call is recorded, the history is checked for linearizability, and report.html shows it.
+    """Start a local cluster, kill one node under load, restart it and check the result.
 
-    Exits with 0 if every acknowledged write is there once and the history is linearizable, with 3 if not.
+    Every key is read back through every node. The recorded history is checked for linearizability and shown in
+    report.html.
+
+    Exits with 0 if every acknowledged write was applied exactly once and the history is linearizable, otherwise with 3.
 
     \b
     Examples:
         paxoskv demo
         paxoskv demo --nodes 5 --clients 100 --seconds 30
-        paxoskv demo --mode raft     # the one that is killed is the leader
+        paxoskv demo --mode raft     # kills the leader
     """
 
     def say(text: str) -> None:
@@ -118,7 +125,7 @@ def demo(
 
 
 def complaints_about(found: demonstration.Verdict, judged: Result) -> list[str]:
-    """Everything that is wrong, in sentences; none if all is well."""
+    """Return a message for each problem found."""
     complaints = found.sentences[:_SENTENCES_MAX]
     wrong = [f"{quote(key.key)}: {key.sentence}" for key in judged.keys if key.sentence]
     complaints += wrong[:_SENTENCES_MAX]
@@ -130,7 +137,7 @@ def complaints_about(found: demonstration.Verdict, judged: Result) -> list[str]:
 
 
 def _check(report: demonstration.Report, out: Path, say: Callable[[str], None]) -> tuple[Result, Path]:
-    """The verdict on the history, and the page that shows it."""
+    """Check the history and write the report. Returns the result and the report's path."""
     history = report.ledger.history.history()
     say(f"checking {len(history):,} recorded operations")
     result = check(history)
@@ -145,7 +152,7 @@ def _check(report: demonstration.Report, out: Path, say: Callable[[str], None]) 
 
 @contextlib.contextmanager
 def _folder(given: Path | None) -> Iterator[Path]:
-    """A folder for the data; a temporary one goes unless what happens in it fails."""
+    """Provide the data directory. A temporary one is removed unless the demo fails."""
     if given is not None and (given / launcher.CONFIG_NAME).exists():
         raise ConfigurationError(f"{given} holds a cluster already; give the demo a folder of its own")
     place = given or Path(tempfile.mkdtemp(prefix="paxoskv-demo-"))
@@ -162,7 +169,7 @@ def _folder(given: Path | None) -> Iterator[Path]:
 
 
 def _rows(report: demonstration.Report) -> list[tuple[str, str, object]]:
-    """By JSON key, the words for people and the value."""
+    """Return (JSON key, label, value) for each row of the summary."""
     ledger, verdict = report.ledger, report.verdict
     operations = sum(ledger.operations.values())
     return [
@@ -199,7 +206,7 @@ def _print(rows: list[tuple[str, str, object]]) -> None:
     table = Table(show_header=False)
     for key, name, value in rows:
         if key == "report":
-            continue  # A path in a table breaks, and can be neither clicked nor copied.
+            continue  # A table would wrap the path, making it hard to copy.
         bad = (key in ("lost", "applied_twice") and value) or (key == "verdict" and value != "ok")
         shown = _VERDICTS[Verdict(value)] if key == "verdict" else _text(value)
         table.add_row(name, Text(shown, "red" if bad else ""))

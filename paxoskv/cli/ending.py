@@ -1,4 +1,4 @@
-"""SIGTERM ends long work as Ctrl-C does: with everything put back in order, and what was found so far."""
+"""Makes SIGTERM behave like Ctrl-C, so that long commands clean up and report partial results."""
 
 import asyncio
 import contextlib
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 @contextlib.contextmanager
 def ended_by_sigterm() -> Iterator[None]:
-    """Have SIGTERM end what goes on here as Ctrl-C does: with everything put back in order."""
+    """Raise KeyboardInterrupt on SIGTERM within this block."""
 
     def on_terminate(number: int, frame: object) -> None:
         raise KeyboardInterrupt
@@ -24,10 +24,9 @@ def ended_by_sigterm() -> Iterator[None]:
 
 
 def run_until_sigterm(main: Coroutine[Any, Any, T]) -> T:
-    """asyncio.run, of which SIGTERM cancels the main task, as Ctrl-C does; a second one ends it where it stands.
+    """Like asyncio.run, but SIGTERM cancels the main task. A second SIGTERM interrupts immediately.
 
-    KeyboardInterrupt in the midst of a loop, which `ended_by_sigterm` would raise, is nothing that a task could put
-    itself in order after.
+    Cancellation lets tasks clean up, which a KeyboardInterrupt inside the event loop does not.
     """
     tasks: list[asyncio.Task[Any] | None] = []
 
@@ -39,7 +38,7 @@ def run_until_sigterm(main: Coroutine[Any, Any, T]) -> T:
         task = tasks.pop() if tasks else None
         if task is None or task.done():
             raise KeyboardInterrupt
-        # At once, since a task that awaits nothing more would end as if nothing had happened. The loop may be asleep.
+        # Cancel now, or a task with no await left would finish normally. Then wake the loop.
         task.cancel()
         task.get_loop().call_soon_threadsafe(lambda: None)
 

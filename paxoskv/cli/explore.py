@@ -35,7 +35,7 @@ def _operations(
             or not rest
         ):
             raise click.BadParameter(
-                f"{part.strip()!r} is no operation; write NODE: KIND KEY [VALUE] [if VALUE], as {_EXAMPLES!r}; "
+                f"{part.strip()!r} is not an operation; write NODE: KIND KEY [VALUE] [if VALUE], as {_EXAMPLES!r}; "
                 f"kinds are {', '.join(KINDS)}"
             )
         kind = operations.KIND_NAMES.index(name)
@@ -50,60 +50,67 @@ def _operations(
         except ValueError:
             raise click.BadParameter(f"{part.strip()!r}: a number was expected") from None
         if not operations.is_well_formed(kind, argument, expected):
-            raise click.BadParameter(f"{part.strip()!r}: {name} takes other words than these")
+            raise click.BadParameter(f"{part.strip()!r}: {name} does not take these arguments")
         found.append((int(node), (kind, rest[0].encode(), argument, expected)))
     return tuple(found)
 
 
-@click.command(short_help="Visit every interleaving of a few operations.")
-@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Which engine to run.")
+@click.command(short_help="Model-check every interleaving of a few operations.")
+@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
 @click.option(
-    "--operations", default=_EXAMPLES, show_default=True, callback=_operations, help="What clients ask, by node."
+    "--operations",
+    default=_EXAMPLES,
+    show_default=True,
+    callback=_operations,
+    help="Client operations as NODE: KIND KEY [VALUE] [if VALUE], separated by semicolons.",
 )
-@click.option("--nodes", type=click.IntRange(1, 5), default=3, show_default=True, help="Of the cluster.")
-@click.option("--losses", type=click.IntRange(0), default=0, show_default=True, help="Frames that may be lost.")
+@click.option("--nodes", type=click.IntRange(1, 5), default=3, show_default=True, help="Number of nodes.")
+@click.option("--losses", type=click.IntRange(0), default=0, show_default=True, help="Maximum number of lost frames.")
 @click.option(
-    "--duplicates", type=click.IntRange(0), default=0, show_default=True, help="Frames that may arrive twice."
+    "--duplicates", type=click.IntRange(0), default=0, show_default=True, help="Maximum number of duplicated frames."
 )
 @click.option(
-    "--crashes", type=click.IntRange(0), default=0, show_default=True, help="Nodes that may crash and start again."
+    "--crashes", type=click.IntRange(0), default=0, show_default=True, help="Maximum number of crashes with restart."
 )
 @click.option(
     "--ticks",
     type=click.IntRange(0),
     default=0,
     show_default=True,
-    help="How often all time-outs may pass; raft: how often a leader's heartbeat may be due.",
+    help="Maximum number of timer expirations (heartbeats in Raft mode).",
 )
 @click.option(
     "--forgets",
     type=click.IntRange(0),
     default=0,
     show_default=True,
-    help="Paxos: how often a deleted key's home may have its tombstone forgotten.",
+    help="Paxos only: maximum number of tombstone collections.",
 )
 @click.option(
     "--crowded",
     is_flag=True,
-    help="Paxos: nodes relay plain puts to a key's holder, as under load. Node 1 has put 0 into every key.",
+    help="Paxos only: start with node 1 owning every key, each set to 0.",
 )
 @click.option(
     "--timeouts",
     type=click.IntRange(0),
     default=0,
     show_default=True,
-    help="Raft: how often a node may hear of no leader for too long, and so how many elections there are.",
+    help="Raft only: maximum number of election timeouts.",
 )
 @click.option(
     "--begin",
     type=Keyword(["elected", "cold", "earlier-term"]),
     default="elected",
     show_default=True,
-    help="Raft: node 1 leads; nobody leads, all logs are empty; or figure 3.7 of Raft's dissertation, (c).",
+    help="Raft only: initial state. elected: node 1 leads. cold: no leader and empty logs. earlier-term: figure "
+    "3.7(c) of the Raft dissertation.",
 )
-@click.option("--slow-disks", is_flag=True, help="Let everything else happen between a turn and its commit.")
-@click.option("--states", type=click.IntRange(1), default=200_000, show_default=True, help="Stop there.")
-@json_option("One JSON object on standard output.")
+@click.option("--slow-disks", is_flag=True, help="Interleave other events between a disk write and its commit.")
+@click.option(
+    "--states", type=click.IntRange(1), default=200_000, show_default=True, help="Maximum number of states to visit."
+)
+@json_option("Print the result or error as JSON.")
 def explore(
     mode: str,
     operations: tuple[tuple[int, tuple[int, bytes, bytes | int | None, bytes | int | None]], ...],
@@ -120,13 +127,13 @@ def explore(
     states: int,
     as_json: bool,
 ) -> None:
-    """Visit every interleaving of a few operations, over the engine that serves.
+    """Model-check the production engine on every interleaving of a few operations.
 
-    Breadth first: deliveries in every order, and as many losses, duplicates, crashes and time-outs as are allowed, at
-    every point. Checked in every state: the invariants, and that what clients were told is linearizable; where nothing
-    is in flight any more, also what every node then reads; in raft mode the five safety properties of its paper. Prints
-    the shortest way to a violation, if there is one. Exit code 0: none within the bounds; 1: a violation; 3: none so
-    far, but --states ended the search.
+    A breadth-first search tries all delivery orders and faults within the given bounds. It checks invariants and
+    linearizability in every state, reads from every node in quiescent states, and checks Raft's five safety properties
+    in Raft mode. It prints the shortest path to any violation.
+
+    Exits with 0 if there is no violation, 1 if there is one, and 3 if the search reached --states first.
 
     \b
     Examples:
@@ -156,13 +163,13 @@ def explore(
             raise click.UsageError(f"there is no node {node}; there are {nodes}")
 
     if mode == "paxos" and (timeouts or begin != "elected"):
-        raise click.UsageError("--timeouts and --begin are about leaders: they need --mode raft")
+        raise click.UsageError("--timeouts and --begin need --mode raft")
     if mode == "raft" and forgets:
-        raise click.UsageError("--forgets is about tombstones of --mode paxos")
+        raise click.UsageError("--forgets needs --mode paxos")
     if mode == "raft" and crowded:
-        raise click.UsageError("--crowded is about who holds a key in --mode paxos")
+        raise click.UsageError("--crowded needs --mode paxos")
     if begin == "earlier-term" and nodes != 3:
-        raise click.UsageError("--begin earlier-term is a story of three nodes")
+        raise click.UsageError("--begin earlier-term needs three nodes")
 
     def progress(count: int, depth: int) -> None:
         if sys.stderr.isatty() and not as_json:

@@ -1,4 +1,4 @@
-"""`paxoskv film`: a trace as a film."""
+"""`paxoskv film`: render a trace as an HTML animation."""
 
 import contextlib
 import json
@@ -20,34 +20,34 @@ _BOTH = "both"
 _MODES = (*MODE_NAMES, _BOTH)
 
 
-@click.command(short_help="Turn a trace into a film: one HTML file to watch.")
+@click.command(short_help="Render a trace as an HTML animation.")
 @click.argument("traces", metavar="[TRACE]...", nargs=-1, type=UserPath())
 @click.option(
     "--html",
     type=UserPath(dir_okay=False),
     callback=to_write,
-    help="Where to write the film.  [default: film.html]",
+    help="Output file.  [default: film.html]",
 )
-@click.option("--scenario", metavar="NAME", help="A ready story instead of a trace; see --list.")
+@click.option("--scenario", metavar="NAME", help="Animate a built-in scenario instead of a trace; see --list.")
 @click.option(
     "--mode",
     type=Keyword(_MODES),
     default="paxos",
     show_default=True,
-    help="Who plays the scenario; both: side by side, on one clock.",
+    help="Consensus protocol for the scenario. both shows the two side by side.",
 )
 @click.option("--list", "as_list", is_flag=True, help="List the scenarios.")
-@click.option("--from", "start", type=Number(), metavar="SECONDS", help="Begin there, in the trace's seconds.")
-@click.option("--to", "end", type=Number(), metavar="SECONDS", help="End there.")
-@click.option("--key", "keys", multiple=True, metavar="KEY", help="Only what concerns this key; may be repeated.")
+@click.option("--from", "start", type=Number(), metavar="SECONDS", help="Start time within the trace.")
+@click.option("--to", "end", type=Number(), metavar="SECONDS", help="End time within the trace.")
+@click.option("--key", "keys", multiple=True, metavar="KEY", help="Show only events for this key. May be repeated.")
 @click.option(
     "--events-max",
     type=click.IntRange(1),
     default=200_000,
     show_default=True,
-    help="Events past which a film ends; what was left out is said.",
+    help="Maximum number of events. Truncation is reported.",
 )
-@json_option("One JSON object on standard output.")
+@json_option("Print the result or error as JSON.")
 def film(
     traces: tuple[Path, ...],
     html: Path | None,
@@ -60,11 +60,10 @@ def film(
     events_max: int,
     as_json: bool,
 ) -> None:
-    """Turn a TRACE into a film: one self-contained HTML file in which it happens again, slowly.
+    """Render a TRACE or a built-in scenario as a self-contained HTML animation.
 
-    Two traces stand side by side on one clock. The traces of several live nodes of one cluster become one film. A
-    trace comes from `paxoskv simulate --trace`, `paxoskv serve --trace` or `paxoskv verify --trace`; a scenario needs
-    none. docs/films.md says how to read a film.
+    Record traces with the --trace option of simulate, serve or verify. Traces from the nodes of one cluster are merged;
+    two independent traces play side by side.
 
     \b
     Examples:
@@ -74,10 +73,7 @@ def film(
         paxoskv film 17.jsonl --html 17.html
         paxoskv film node-1.jsonl node-2.jsonl node-3.jsonl --key cart
 
-    \b
-    Exit codes:
-        0  the film is written
-        2  a trace cannot be read, or the film not be written
+    Exits with 2 if a trace cannot be read or the output cannot be written.
     """
     if as_list:
         _list(as_json)
@@ -147,7 +143,7 @@ def _list(as_json: bool) -> None:
 
 @contextlib.contextmanager
 def _progress(as_json: bool) -> Iterator[Callable[[int], None]]:
-    """Count lines on standard error, on terminals only, and leave nothing of it."""
+    """Show a temporary line count on standard error if it is a terminal."""
     wanted = sys.stderr.isatty() and not as_json
 
     def advance(count: int) -> None:

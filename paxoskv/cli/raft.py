@@ -1,4 +1,4 @@
-"""`paxoskv raft`: what only a cluster in raft mode can be asked."""
+"""`paxoskv raft`: administration commands for Raft mode."""
 
 import asyncio
 import json
@@ -11,28 +11,28 @@ from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.client.leadership import transfer_to
 
 
-@click.group(short_help="What only raft mode has: hand leadership over.")
+@click.group(short_help="Administer a cluster in Raft mode.")
 def raft() -> None:
-    """What only a cluster in raft mode can be asked.
+    """Administer a cluster in Raft mode.
 
     \b
     Examples:
         paxoskv raft transfer --to 2
-        paxoskv status               # who leads, and how far the others are
+        paxoskv status               # show the leader and replication progress
     """
 
 
-@raft.command(short_help="Have another node lead.")
-@click.option("--to", "target", type=int, metavar="ID", required=True, help="The node that shall lead.")
+@raft.command(short_help="Transfer leadership to another node.")
+@click.option("--to", "target", type=int, metavar="ID", required=True, help="Id of the new leader.")
 @endpoints_option
 @timeout_option
-@json_option("Print one JSON object, errors too.")
+@json_option("Print the result or error as JSON.")
 def transfer(target: int, endpoints: str, timeout: float, as_json: bool) -> None:
-    """Have the leader hand over to another node: it takes nothing new, lets that node catch up, and has it elected.
+    """Transfer leadership to another node. Requests wait while that node catches up and is elected.
 
-    Nothing is lost, and what clients ask meanwhile waits. A node that is stopped with SIGTERM hands over by itself.
+    A leader also transfers leadership automatically on SIGTERM.
 
-    Exits with 0 when that node leads, also if it did before, and with 3 when it does not in time: the leader goes on.
+    Exits with 0 once the node is the leader, or with 3 on timeout.
 
     \b
     Examples:

@@ -25,29 +25,27 @@ from paxoskv.server.signals import shutdown_signals
     required=True,
     envvar="PAXOSKV_CONFIG",
     type=UserPath(dir_okay=False),
-    help="The cluster.toml that all nodes share.",
+    help="Path of the cluster.toml shared by all nodes.",
 )
 @click.option(
-    "--node", type=int, metavar="ID", required=True, envvar="PAXOSKV_NODE", help="Which of its nodes this process is."
+    "--node", type=int, metavar="ID", required=True, envvar="PAXOSKV_NODE", help="This node's id in cluster.toml."
 )
+@click.option("--data", envvar="PAXOSKV_DATA", metavar="DIR", help="Data directory.  [default: from cluster.toml]")
 @click.option(
-    "--data", envvar="PAXOSKV_DATA", metavar="DIR", help="Folder of this node's data.  [default: as in cluster.toml]"
+    "--listen-client", envvar="PAXOSKV_LISTEN_CLIENT", metavar="HOST:PORT", help="Address to bind for clients."
 )
-@click.option(
-    "--listen-client", envvar="PAXOSKV_LISTEN_CLIENT", metavar="HOST:PORT", help="Where to listen for clients."
-)
-@click.option("--listen-peer", envvar="PAXOSKV_LISTEN_PEER", metavar="HOST:PORT", help="Where to listen for peers.")
+@click.option("--listen-peer", envvar="PAXOSKV_LISTEN_PEER", metavar="HOST:PORT", help="Address to bind for peers.")
 @click.option(
     "--advertise-client",
     envvar="PAXOSKV_ADVERTISE_CLIENT",
     metavar="HOST:PORT",
-    help="Where clients reach this node, as it says of itself; put it into the other nodes' cluster.toml, too.",
+    help="Client address that this node reports. Also set it in the other nodes' cluster.toml.",
 )
 @click.option(
     "--advertise-peer",
     envvar="PAXOSKV_ADVERTISE_PEER",
     metavar="HOST:PORT",
-    help="The same for peers. They dial what their own cluster.toml says; this is for log and status.",
+    help="Peer address shown in logs and status. Peers dial the address in their own cluster.toml.",
 )
 @click.option(
     "--cache-bytes",
@@ -55,7 +53,7 @@ from paxoskv.server.signals import shutdown_signals
     default="256m",
     show_default=True,
     envvar="PAXOSKV_CACHE_BYTES",
-    help="Memory for records; the rest is read back from disk.",
+    help="Size of the record cache, such as 512m or 1.5Gi.",
 )
 @click.option(
     "--journal-bytes",
@@ -63,18 +61,18 @@ from paxoskv.server.signals import shutdown_signals
     default="32m",
     show_default=True,
     envvar="PAXOSKV_JOURNAL_BYTES",
-    help="Journal size that starts a checkpoint; also bounds the time to start.",
+    help="Journal size that triggers a checkpoint. Bounds recovery time.",
 )
 @click.option(
     "--operations-max",
-    # Each may need two of the steps that a ballot has, and operations of one key come from all nodes.
-    # With fewer than 1,024, a Redis command of many keys would fail half done on a node that is idle.
+    # Upper bound: each operation may use two of a ballot's sequence numbers, and all nodes forward to one owner. Lower
+    # bound: a multi-key Redis command must fit on an idle node.
     type=click.IntRange(1024, STEP_MAX // 8),
     metavar="N",
     default=65_536,
     show_default=True,
     envvar="PAXOSKV_OPERATIONS_MAX",
-    help="Operations in flight past which new ones are refused as overloaded.",
+    help="Maximum operations in flight. Further ones are rejected as overloaded.",
 )
 @click.option(
     "--log-level",
@@ -82,33 +80,33 @@ from paxoskv.server.signals import shutdown_signals
     default="info",
     show_default=True,
     envvar="PAXOSKV_LOG_LEVEL",
-    help="What is logged, and everything that weighs more.",
+    help="Minimum severity to log.",
 )
 @click.option(
     "--fault-injection",
     is_flag=True,
     envvar="PAXOSKV_FAULT_INJECTION",
-    help="Let any client make this node's disk hang and its clock jump, for tests. Never in production.",
+    help="Let any client inject disk stalls and clock jumps. Never use this in production.",
 )
 @click.option(
     "--lease-reads",
     is_flag=True,
     envvar="PAXOSKV_LEASE_READS",
-    help="Raft mode: a leader that a majority has just answered reads without asking again. Give it to all nodes; it "
-    "needs clocks whose speeds differ by less than 10 %, others may read what is old.",
+    help="Raft only: serve reads under a leader lease. Set it on all nodes. Reads can be stale if clock rates "
+    "differ by 10% or more.",
 )
 @click.option(
     "--redis-serial",
     is_flag=True,
     envvar="PAXOSKV_REDIS_SERIAL",
-    help="Do the commands of a Redis connection one after the other, as Redis does, for applications that rely on a "
-    "pipeline's order across keys. Each then takes a round trip of its own.",
+    help="Run each Redis connection's commands one at a time. Preserves pipeline order across keys, at one round "
+    "trip per command.",
 )
 @click.option(
     "--trace",
     type=UserPath(),
     envvar="PAXOSKV_TRACE",
-    help="Write what happens, for `paxoskv film`: to a file, or to node-ID.jsonl in a folder.",
+    help="Write an event trace for `paxoskv film` to this file, or to node-ID.jsonl in this directory.",
 )
 @click.option(
     "--trace-bytes",
@@ -116,7 +114,7 @@ from paxoskv.server.signals import shutdown_signals
     default="16m",
     show_default=True,
     envvar="PAXOSKV_TRACE_BYTES",
-    help="Size of the trace; past half of it the older half moves to a file beside it, over the one before.",
+    help="Maximum trace size. The file is rotated at half this size, and one old file is kept.",
 )
 @click.option("--stop-with-stdin", is_flag=True, hidden=True, help="Stop when standard input ends.")
 @json_option("Report an error as one JSON object.")
@@ -140,25 +138,25 @@ def serve(
     stop_with_stdin: bool,
     as_json: bool,
 ) -> None:
-    """Run one node of a cluster in the foreground, until SIGTERM or Ctrl-C.
+    """Run one node in the foreground until SIGTERM or Ctrl-C.
 
-    All nodes read the same cluster.toml; `paxoskv cluster` writes one to begin with.
+    All nodes read the same cluster.toml. `paxoskv cluster` generates one that you can adapt.
 
     \b
     Examples:
         paxoskv serve --config cluster.toml --node 2
         PAXOSKV_CONFIG=cluster.toml PAXOSKV_NODE=2 paxoskv serve
 
-    Every option can be given as an environment variable: --cache-bytes 1g as PAXOSKV_CACHE_BYTES=1g.
+    Every option has an environment variable: --cache-bytes 1g is PAXOSKV_CACHE_BYTES=1g.
 
-    SIGTERM finishes what is in flight and exits with 0; a node that is still starting just ends, with 0 as well. A
-    failed commit ends the process with 70, and it is safe to start it again.
+    On SIGTERM the node finishes pending operations and exits with 0. After a failed disk commit it exits with 70 and
+    can safely be restarted.
     """
-    # Until the node looks after signals itself: nothing has begun that would have to be ended.
+    # Until the node installs its own handlers, there is nothing to clean up.
     for number in shutdown_signals():
         signal.signal(number, _leave)
     check_asserts()
-    # It takes a while to load.
+    # This import is slow, so it follows the signal handlers.
     from paxoskv.server import resources, run
 
     given = {
@@ -184,13 +182,13 @@ def serve(
     cluster = config.load(config_path)
     if warning := config.override(cluster.node(node), options.overrides).data_setting.expand().warning:
         warn(warning)
-    # Around the loop, which starts another thread when it is closed.
+    # Closing the loop also starts a thread, so this wraps the whole run.
     with resources.threads_explained():
         code = loops.run(lambda: run.serve(cluster, node, options))
     raise SystemExit(code)
 
 
 def _leave(number: int, frame: FrameType | None) -> NoReturn:
-    # Not SystemExit: whatever is being loaded would be told, and not everything hands on what it is told. Raised in a
-    # callback of a weak reference, of which the import system has many, it is gone, and the node would start and stay.
+    # SystemExit could be swallowed during an import, for example in a weakref callback, and the node would keep
+    # running.
     os._exit(0)

@@ -1,4 +1,4 @@
-"""`paxoskv simulate`: hostile universes, many of them."""
+"""`paxoskv simulate`: deterministic simulation with fault injection."""
 
 import json
 import os
@@ -27,7 +27,7 @@ _SEEDS_HELP = "One seed, or FIRST:LAST with LAST not included."
 
 
 def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -> range:
-    """The seeds of an option's value."""
+    """Parse a seed or a FIRST:LAST range."""
     first, colon, last = text.partition(":")
     try:
         begin = int(first)
@@ -41,26 +41,34 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
     return range(begin, end)
 
 
-@click.command(short_help="Run the engine where everything fails, many times.")
-@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Which engine to run.")
+@click.command(short_help="Run deterministic simulations with injected faults.")
+@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
 @click.option("--seeds", default="0:1000", show_default=True, callback=parse_seeds, help=_SEEDS_HELP)
-@click.option("--nodes", type=click.IntRange(1, 9), help="Nodes in every universe. [default: drawn, mostly 3]")
+@click.option("--nodes", type=click.IntRange(1, 9), help="Number of nodes.  [default: random, usually 3]")
+@click.option("--ops", "operations", type=click.IntRange(1), default=300, show_default=True, help="Operations per run.")
 @click.option(
-    "--ops", "operations", type=click.IntRange(1), default=300, show_default=True, help="Operations in every universe."
+    "--jobs",
+    type=click.IntRange(1),
+    default=os.cpu_count() or 1,
+    show_default="all cores",
+    help="Number of worker processes.",
 )
+@click.option("--swarm", is_flag=True, help="Use harsher settings that combine rare faults.")
 @click.option(
-    "--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, show_default="all cores", help="Processes to use."
+    "--change",
+    "changes",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Override a randomly chosen parameter. May be repeated.",
 )
-@click.option("--swarm", is_flag=True, help="Harsher universes, in which troubles meet that are rare in the others.")
-@click.option("--change", "changes", multiple=True, metavar="NAME=VALUE", help="Overrule what is drawn; see below.")
 @click.option(
     "--trace",
     type=UserPath(dir_okay=False),
     callback=to_write,
-    help="Write what happened; one seed only.",
+    help="Write an event trace to this file. Requires a single seed.",
 )
-@click.option("--shrink/--no-shrink", default=True, help="Look for a smaller universe that fails. [default: shrink]")
-@json_option("One JSON object on standard output.")
+@click.option("--shrink/--no-shrink", default=True, help="Minimize the first failing run.  [default: shrink]")
+@json_option("Print the result or error as JSON.")
 def simulate(
     mode: str,
     seeds: range,
@@ -73,12 +81,12 @@ def simulate(
     shrink: bool,
     as_json: bool,
 ) -> None:
-    """Run the engine through universes in which everything fails: network, disks, processes, clocks.
+    """Run the engine in a deterministic simulator with network, disk, process and clock faults.
 
-    Every seed draws a cluster, a workload and faults. Checked in each: the engine's invariants, that what clients saw
-    is linearizable, and that everything comes to its end once the faults do. The same seed is the same universe, byte
-    for byte. Exit code 0: all is well; 1: some universe failed, and the command that replays it was printed. The run
-    ends at the tenth that fails; of the first, a smaller universe that still fails is looked for.
+    Each seed determines a cluster, a workload and a fault schedule. Every run checks invariants, linearizability, and
+    progress after the faults end. The command stops after ten failures.
+
+    Exits with 0 if all runs pass. Otherwise it prints a replay command for each failure and exits with 1.
 
     \b
     Examples:
@@ -86,14 +94,14 @@ def simulate(
         paxoskv simulate --seeds 17 --trace 17.jsonl
         paxoskv simulate --seeds 17 --change operations=40 --change faults=0,1
 
-    --change takes any field of a universe: operations, clients, keys, nodes, loss, duplicate, straggle, turn_s,
-    cache_bytes, journal_bytes, ...; faults=0,1 keeps the first two of the faults drawn, faults= none.
+    --change accepts any simulation parameter, including operations, clients, keys, nodes, loss, duplicate, straggle,
+    turn_s, cache_bytes and journal_bytes. faults=0,1 keeps only the first two faults, and faults= removes all.
     """
     from paxoskv.sim import run
 
     check_asserts()
     if trace is not None and len(seeds) > 1:
-        raise click.UsageError("--trace writes one universe; give one seed")
+        raise click.UsageError("--trace records one run; give one seed")
     universes = run.Simulations(mode, nodes, operations, changes, swarm)
     started = time.monotonic()
     totals = run.Totals()
@@ -139,7 +147,7 @@ def _reports(universes: "Simulations", seeds: range, jobs: int, trace: Path | No
     from paxoskv.sim import run
     from paxoskv.sim.trace import Trace
 
-    # Before anything runs or is written: what makes no universe of the first seed is the command line's fault.
+    # Validate the options on the first seed before anything runs or is written.
     first = universes.configuration(seeds[0])
     if trace is None:
         yield from run.simulate_all(universes, seeds, min(jobs, len(seeds)))
@@ -149,7 +157,7 @@ def _reports(universes: "Simulations", seeds: range, jobs: int, trace: Path | No
 
 
 class _Progress:
-    """A bar on standard error, on terminals only."""
+    """Show a progress bar on standard error if it is a terminal."""
 
     def __init__(self, total: int, wanted: bool) -> None:
         from rich.progress import Progress
@@ -166,14 +174,14 @@ class _Progress:
         self._bar.stop()
 
     def advance(self, failures: int) -> None:
-        """One universe is done; so many failed by now."""
+        """Count a finished run and show the number of failures so far."""
         description = f"universes, {failures} failed" if failures else "universes"
         self._bar.update(self._task, advance=1, description=description)
 
 
 def _say_shrinking(count: int, as_json: bool) -> None:
     if sys.stderr.isatty() and not as_json:
-        click.echo(f"\rlooking for a smaller universe that fails: {count} tried", err=True, nl=False)
+        click.echo(f"\rminimizing the failing run: {count} tried", err=True, nl=False)
 
 
 def _command(universes: "Simulations", seed: int, smaller: Sequence[str] = ()) -> str:
@@ -235,6 +243,6 @@ def _show(
         if failure["smaller"]:
             click.echo(f"  smaller: {failure['smaller']}")
     if interrupted:
-        click.echo("interrupted; the figures are of what was done")
+        click.echo("interrupted; the figures cover the completed runs")
     elif not failures:
         click.echo("no violation, no stall")

@@ -1,4 +1,4 @@
-"""Standard input, output and error, which may be closed, full, or read by nobody any more."""
+"""Handling of standard streams that are closed, full or no longer read."""
 
 import contextlib
 import io
@@ -10,16 +10,16 @@ from typing import Final, TextIO
 
 import click
 
-# Exit codes of what cannot be read or written, and of an output whose reader has seen enough.
+# Conventional exit codes: EX_IOERR and 128 + SIGPIPE.
 IO_ERROR: Final = 74
 BROKEN_PIPE: Final = 141
 
 
 def repair_standard_streams() -> None:
-    """Have the three standard streams, of which a supervisor may have closed any.
+    """Fill any of file descriptors 0 to 2 that a supervisor has closed.
 
-    The next file or socket would get its number, and libuv aborts when it is to close one below 3. What stands in for
-    it cannot be read or written, so that who needs it is told.
+    Otherwise a socket would get that number, and libuv aborts when it closes one. The placeholders for standard input
+    and output are opened in the wrong direction, so using them still fails.
     """
     for number, flags in ((0, os.O_WRONLY), (1, os.O_RDONLY), (2, os.O_WRONLY)):
         try:
@@ -33,26 +33,26 @@ def repair_standard_streams() -> None:
     if sys.stderr is None:
         sys.stderr = open(2, "w", encoding="utf-8", closefd=False)  # noqa: SIM115
     if isinstance(sys.stdout, io.TextIOWrapper):
-        # A value may hold what the terminal's encoding has no signs for.
+        # Values may contain characters that the terminal's encoding lacks.
         sys.stdout.reconfigure(errors="backslashreplace")
 
 
 def _mute(stream: TextIO) -> None:
-    """Have what is still to be written to a stream that takes nothing go nowhere; Python tries again at its end."""
+    """Redirect a broken stream to the null device, since Python flushes it again at exit."""
     with contextlib.suppress(OSError, ValueError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
 def do_not_wait_for_output() -> None:
-    """For a signal's handler: if standard output takes nothing now, drop what is and will be written to it."""
+    """Discard standard output if writing to it would block. For use in signal handlers."""
     with contextlib.suppress(OSError, ValueError):
         if not select.select([], [sys.stdout], [], 0)[1]:
             _mute(sys.stdout)
 
 
 @contextlib.contextmanager
-def whatever_becomes_of_it() -> Iterator[None]:
-    """For words that must not hide the exit code: if nobody takes them, so be it."""
+def ignore_output_errors() -> Iterator[None]:
+    """Ignore output errors, so that they do not replace the exit code."""
     try:
         yield
     except OSError:
@@ -62,25 +62,25 @@ def whatever_becomes_of_it() -> Iterator[None]:
 
 @contextlib.contextmanager
 def output_errors() -> Iterator[None]:
-    """Exit with what shells understand when something cannot be read or written, and nothing worse has happened."""
+    """Convert I/O errors to conventional exit codes."""
     try:
         yield
     except BrokenPipeError:
-        # Whoever read our output has seen enough.
+        # The reader closed the pipe, as `head` does.
         _mute(sys.stdout)
         raise SystemExit(BROKEN_PIPE) from None
     except OSError as error:
-        # Standard output above all, on a disk that is full. What was asked for may have been done all the same.
+        # Typically standard output on a full disk. The operation itself may have succeeded.
         _mute(sys.stdout)
         what = f"{error.strerror or error}" + (f": {error.filename}" if error.filename else "")
-        with whatever_becomes_of_it():
+        with ignore_output_errors():
             click.echo(f"failed: something could not be read or written: {what}", err=True)
         raise SystemExit(IO_ERROR) from None
 
 
 @contextlib.contextmanager
 def answers() -> Iterator[None]:
-    """For the answer of an operation: if standard output does not take it, say that the operation was done."""
+    """If printing a result fails, report that the operation itself succeeded."""
     try:
         yield
     except BrokenPipeError:
@@ -92,7 +92,7 @@ def answers() -> Iterator[None]:
 
 
 def say(text: str, *, err: bool = False) -> None:
-    """Say what became of it, to whoever still listens."""
+    """Print a line, ignoring output errors."""
     try:
         click.echo(text, err=err)
     except OSError:

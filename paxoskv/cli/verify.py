@@ -1,4 +1,4 @@
-"""`paxoskv verify`: a live cluster under faults, and the verdict on what its clients saw."""
+"""`paxoskv verify`: inject faults into a live cluster and check the history."""
 
 import contextlib
 import itertools
@@ -20,7 +20,7 @@ from paxoskv.core.engine import MODE_NAMES
 if TYPE_CHECKING:
     from paxoskv.verify.run import Report
 
-# Above this share of its time, what goes through this process waits for it.
+# Above this CPU utilization, this process distorts the latencies that it measures.
 _BUSY = 0.7
 _FAULTS = ("kill", "pause", "partition", "slow-link", "disk-stall", "clock")
 _KEYS_SHOWN_MAX = 3
@@ -37,34 +37,49 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
     return names
 
 
-@click.command(short_help="Break a live cluster, and check what its clients saw.")
+@click.command(short_help="Check a live cluster for linearizability under faults.")
 @click.option(
     "--out",
     type=UserPath(file_okay=False),
-    help="New folder for the history, the report and the summary.  [default: verify, verify-2, ...]",
+    help="New directory for the history, report and summary.  [default: verify, verify-2, ...]",
 )
-@click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Of the cluster.")
-@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Which engine it runs.")
+@click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of nodes.")
+@click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
 @click.option("--duration", type=Number(0.5), default=30.0, show_default=True, help="Seconds of load and faults.")
-@click.option("--clients", type=click.IntRange(1, 10_000), default=24, show_default=True, help="Spread over the nodes.")
-@click.option("--keys", type=click.IntRange(1, 1000), default=8, show_default=True, help="Few, so that clients meet.")
+@click.option(
+    "--clients", type=click.IntRange(1, 10_000), default=24, show_default=True, help="Number of concurrent clients."
+)
+@click.option(
+    "--keys",
+    type=click.IntRange(1, 1000),
+    default=8,
+    show_default=True,
+    help="Number of keys. Fewer keys mean more contention.",
+)
 @click.option(
     "--workload",
     type=Keyword(["mixed", "register", "counter", "append", "contended", "churn"]),
     default="mixed",
     show_default=True,
-    help="What the clients do.",
+    help="Mix of operations.",
 )
-@click.option("--faults", default=",".join(_FAULTS), show_default=True, callback=_faults, help="Or none.")
-@click.option("--seed", type=int, default=1, show_default=True, help="Of workload and faults.")
+@click.option(
+    "--faults",
+    default=",".join(_FAULTS),
+    show_default=True,
+    callback=_faults,
+    help="Comma-separated faults to inject, or none.",
+)
+@click.option("--seed", type=int, default=1, show_default=True, help="Random seed for the workload and faults.")
 @click.option(
     "--endpoints",
-    help="Verify a cluster that runs already, on keys that begin with paxoskv-verify/, without faults in its processes "
-    "and links; --faults disk-stall,clock are possible where its nodes run with --fault-injection, and none are made "
-    "unless they are named.",
+    help="Test a running cluster, using keys under paxoskv-verify/. No faults are injected by default; disk-stall "
+    "and clock are available if its nodes run with --fault-injection.",
 )
-@click.option("--base-port", type=click.IntRange(1, 65_000), help="Ports of the cluster.  [default: free ones]")
-@click.option("--trace", is_flag=True, help="Write trace.jsonl, too: what all nodes did, for `paxoskv film`.")
+@click.option(
+    "--base-port", type=click.IntRange(1, 65_000), help="Base of the cluster's port range.  [default: a free range]"
+)
+@click.option("--trace", is_flag=True, help="Also write all nodes' events to trace.jsonl, for `paxoskv film`.")
 @json_option("Print summary.json.")
 def verify(
     out: Path | None,
@@ -81,12 +96,14 @@ def verify(
     trace: bool,
     as_json: bool,
 ) -> None:
-    """Break a live cluster in every way, and check that what its clients saw is linearizable.
+    """Inject faults into a live cluster and check that its history is linearizable.
 
-    Starts a cluster of real processes, drives all operations through all coordinators, meanwhile kills, pauses and
-    cuts off nodes, slows links, stalls disks and sets clocks; heals, reads every key through every node, and checks.
-    Writes history.jsonl, report.html and summary.json to --out. Exit code 0: linearizable; 1: not; 3: undecided, also
-    where a node did not come back. Ctrl-C ends it early, and has what was recorded so far checked.
+    Starts a local cluster and runs a workload under faults. It then heals the cluster, reads every key through every
+    node, and writes history.jsonl, report.html and summary.json to --out. Ctrl-C stops early and checks the history so
+    far.
+
+    Exits with 0 if the history is linearizable, 1 if it is not, and 3 if the check is undecided or a node did not
+    recover.
 
     \b
     Examples:
@@ -94,9 +111,8 @@ def verify(
         paxoskv verify --seed 7 --faults kill,partition --out verify-7
         paxoskv verify --endpoints 127.0.0.1:7401,127.0.0.1:7402 --faults none
 
-    Kill is SIGKILL and a restart, pause SIGSTOP. Links between nodes go through proxies, which cut one way or both,
-    with or without breaking connections, delay, and break connections now and then. The same seed draws the same
-    faults and operations; real time still differs from run to run.
+    kill is SIGKILL followed by a restart, and pause is SIGSTOP. Proxies between the nodes add delays, resets and
+    one-way or two-way partitions. A seed fixes the faults and operations, but not their exact timing.
     """
     from paxoskv.verify.nemesis import WITHOUT_PROCESSES
     from paxoskv.verify.run import HISTORY_NAME, Plan, judge, record
@@ -105,16 +121,16 @@ def verify(
         for name in ("nodes", "mode", "base_port"):
             if is_given(name):
                 option = f"--{name.replace('_', '-')}"
-                raise click.UsageError(f"{option} is about a cluster that is started; --endpoints names one that runs")
+                raise click.UsageError(f"{option} is about a cluster that is started; omit it with --endpoints")
         if not is_given("faults"):
             faults = ()
         elif impossible := [name for name in faults if name not in WITHOUT_PROCESSES]:
             raise click.UsageError(
-                f"a cluster that runs already cannot be given {', '.join(impossible)}; "
+                f"a running cluster cannot be given {', '.join(impossible)}; "
                 f"{', '.join(WITHOUT_PROCESSES)} can, if its nodes run with --fault-injection"
             )
         if trace:
-            raise click.UsageError("a cluster that runs already writes its traces by itself: `paxoskv serve --trace`")
+            raise click.UsageError("a running cluster writes its own traces: `paxoskv serve --trace`")
     out = out or _free_folder()
     make_folder(out, "another --out")
     plan = Plan(
@@ -145,9 +161,9 @@ def verify(
             report = judge(recording, say)
     except BaseException as error:
         if isinstance(error, KeyboardInterrupt) and history.exists():
-            click.echo(f"not checked to its end; for a verdict: paxoskv check {shlex.quote(str(history))}", err=True)
+            click.echo(f"the check was interrupted; for a verdict: paxoskv check {shlex.quote(str(history))}", err=True)
         with contextlib.suppress(OSError):
-            out.rmdir()  # If nothing came of it: the next one may have the name.
+            out.rmdir()  # Free the name if nothing was written.
         raise
     if as_json:
         click.echo(json.dumps(report.to_json()))
@@ -157,7 +173,7 @@ def verify(
 
 
 def _free_folder() -> Path:
-    """The first of verify, verify-2, ... that there is not."""
+    """Return the first unused name of verify, verify-2, ..."""
     names = itertools.chain(["verify"], (f"verify-{number}" for number in itertools.count(2)))
     return next(path for path in map(Path, names) if not path.exists())
 
@@ -209,7 +225,7 @@ def _show(report: "Report") -> None:
     if len(wrong) > _KEYS_SHOWN_MAX:
         click.echo(f"and {len(wrong) - _KEYS_SHOWN_MAX} more keys, which the report shows")
     for sentence in recording.unmended:
-        click.echo(f"not mended, so there is no verdict: {sentence}")
+        click.echo(f"the cluster did not recover, so there is no verdict: {sentence}")
     if recording.unread:
         console.print(f"{recording.unread} reads after the faults got no answer; see the logs of the nodes")
     click.echo(f"seed {recording.plan.seed}; history and summary are in {recording.plan.out}")

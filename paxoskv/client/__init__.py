@@ -1,1 +1,5 @@
-"""The client library: `client` for asyncio, `blocking` for everybody else, both on `connection`."""
+"""The client library.
+
+A call passes through `client` (the API), `retry` (when to send again), `routing` (which node), `link` (reconnection and
+timeouts for one node) and `connection` (framing). `blocking` runs the same client in a background thread.
+"""

@@ -1,4 +1,4 @@
-"""What nodes answer, and the error that each refusal is."""
+"""Reply types, and the mapping from status codes to exceptions."""
 
 from typing import Final
 
@@ -7,19 +7,19 @@ from paxoskv.core.errors import OutcomeUnknown, PaxosKVError
 from paxoskv.core.operations import Argument
 
 Answered = tuple[int, Argument, int] | tuple[int, Argument, int, int, int]
-"""Status, value, version, and of a key that expires when, and in how many milliseconds."""
+"""Status, value and version. A key with a TTL adds its expiry time and remaining milliseconds."""
 
 
 def text_of(value: Argument) -> str:
-    """The reason that an answer gives."""
+    """Decode the message of an error reply."""
     return value.decode(errors="replace") if type(value) is bytes else str(value)
 
 
 def unknown_outcome(kind: int, address: str, reason: str) -> OutcomeUnknown:
-    """Of what was sent and not answered."""
+    """Build the error for a write that was sent but got no reply."""
     name = operations.KIND_NAMES[kind]
     return OutcomeUnknown(
-        f"{address}: {reason}, after the {name} was sent; it may or may not have happened, or happen yet"
+        f"{address}: {reason}, after the {name} was sent; it may or may not have happened, and may still take effect"
     )
 
 
@@ -34,24 +34,24 @@ TYPES: Final = {
     operations.SWAP: (bytes, _NOTHING),
     operations.EXPIRE: (_NOTHING,),
 }
-"""What an answer's value may be, by kind of operation."""
+"""The valid types of a reply's value, by operation kind."""
 MALFORMED: Final = {
     operations.INCR: "incr adds a signed 64-bit integer",
     operations.EXPIRE: "expire takes a time to live, a number of seconds; persist takes it away",
 }
-"""What an operation of a kind takes."""
+"""The error message for invalid arguments, by operation kind."""
 _FAILURES: Final = {
     operations.CONDITION_FAILED: "the condition does not hold",
-    operations.NOT_AN_INTEGER: "the value is no signed 64-bit decimal number",
+    operations.NOT_AN_INTEGER: "the value is not a signed 64-bit decimal number",
     operations.INTEGER_OVERFLOW: "the number would leave the signed 64-bit range",
     operations.VALUE_TOO_LARGE: "the value would become longer than the cluster allows",
-    operations.NOT_A_NUMBER: "the value is no number that a long double can hold",
+    operations.NOT_A_NUMBER: "the value is not a valid floating-point number",
     operations.NUMBER_OVERFLOW: "the number would become infinite",
 }
 
 
 def error_of(status: int, value: Argument, version: int, address: str) -> PaxosKVError:
-    """The error that the node's answer is."""
+    """Convert an error reply to an exception."""
     kind = errors.BY_STATUS.get(status)
     if kind is None or type(version) is not int:
         return OutcomeUnknown(f"{address} answered with status {status}, which this client does not know")

@@ -1,4 +1,4 @@
-"""What callers give, checked and as nodes take it. Everything here raises BadRequest, with a sentence."""
+"""Validation and conversion of API arguments. Every function raises BadRequest for invalid input."""
 
 import math
 from typing import Final
@@ -15,7 +15,7 @@ _TIMEOUT_S_MAX: Final = wire.TIMEOUT_MS_MAX / 1000
 
 
 def seconds_of(timeout: float) -> float:
-    """A call's timeout."""
+    """Validate a timeout and cap it at the protocol's maximum."""
     # Negated, so that NaN is refused too.
     if type(timeout) is bool or not isinstance(timeout, int | float) or not timeout > 0:
         raise BadRequest(f"a timeout is a number of seconds above 0, not {timeout!r}")
@@ -23,7 +23,7 @@ def seconds_of(timeout: float) -> float:
 
 
 def bytes_of(data: Data, what: str) -> bytes:
-    """A key or a value, which `what` names."""
+    """Convert a key or value to bytes. `what` names the argument in errors."""
     if type(data) is bytes:
         return data
     if isinstance(data, str):
@@ -51,7 +51,7 @@ def lifetime_ms_of(ttl: float | None) -> int | None:
 
 
 def expiry_of(ttl: float | None, keep_ttl: bool) -> tuple[Expiry, int | None]:
-    """What a value that is set gets: an expiry, and a time to live in milliseconds that stands in place of it."""
+    """Return the expiry and lifetime fields of a request that sets a value."""
     if ttl is None:
         return operations.KEEP if keep_ttl else None, None
     if keep_ttl:
@@ -63,4 +63,4 @@ def version_of(if_version: int | None) -> int | None:
     """A condition on the version."""
     if if_version is None or (type(if_version) is int and 0 <= if_version <= operations.CONDITION_MAX):
         return if_version
-    raise BadRequest(f"if_version is a version that an answer named, or 0 for an absent key, not {if_version!r}")
+    raise BadRequest(f"if_version is a version returned by an earlier call, or 0 for an absent key, not {if_version!r}")

@@ -1,4 +1,4 @@
-"""The blocking twin: the same methods for code without an event loop, callable from any number of threads."""
+"""The thread-safe blocking client, for code without an event loop."""
 
 import asyncio
 import contextlib
@@ -17,16 +17,15 @@ from paxoskv.client.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
 
 T = TypeVar("T")
-# Items of a scan that are brought over from the loop's thread at a time.
-_SOME = 64
+# Number of scan results passed between threads at a time.
+_SCAN_BATCH = 64
 
 
 class _Call(Generic[T]):
-    """What one thread waits for and the loop's thread does.
+    """A coroutine that runs on the loop thread while the calling thread blocks.
 
-    A `concurrent.futures.Future` has a lock of its own, which the waiting thread may hold when the garbage collector
-    runs a finalizer in it: should that call the client too, the loop's thread would wait for the lock, and it for the
-    loop's thread.
+    `concurrent.futures.Future` could deadlock here: the caller may hold the future's lock when the garbage collector
+    runs a finalizer that also calls the client.
     """
 
     def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
@@ -42,18 +41,18 @@ class _Call(Generic[T]):
         self._done.acquire()
 
     def outcome(self) -> T:
-        """What came of it, after `wait`."""
+        """Return the result or raise the error. Call `wait` first."""
         error, self._error = self._error, None
         if error is not None:
             try:
                 raise error
             finally:
-                del error  # Or it and its traceback would keep each other, and all that the caller has.
+                del error  # Break the reference cycle through the traceback.
         assert self._task is not None
         return self._task.result()
 
     def refuse(self) -> None:
-        """There is no loop any more to begin with it."""
+        """Fail the call because the loop has stopped."""
         if self._task is None:
             self._coroutine.close()
             self._end(ClientClosed(CLOSED))
@@ -66,7 +65,7 @@ class _Call(Generic[T]):
             self._task.add_done_callback(self._finished)
 
     def give_up(self) -> None:
-        """Nobody waits for it any more."""
+        """Cancel the call because its caller has stopped waiting."""
         self._given_up = True
         if self._task is None:
             self._coroutine.close()
@@ -74,12 +73,12 @@ class _Call(Generic[T]):
             self._task.cancel()
 
     def _finished(self, task: asyncio.Task[T]) -> None:
-        # Cancelled is only what nobody waits for.
+        # A cancelled task has no waiter.
         self._end(None if task.cancelled() else task.exception())
 
     def _end(self, error: BaseException | None) -> None:
         self._error = error
-        with contextlib.suppress(RuntimeError):  # Somebody has, already.
+        with contextlib.suppress(RuntimeError):  # Already released.
             self._done.release()
 
 
@@ -97,9 +96,8 @@ class BlockingClient:
         self._loop = asyncio.new_event_loop()
         self._ending: asyncio.Task[None] | None = None
         self._ended = False
-        """No call begins any more."""
-        # No lock, here and below: whoever is interrupted in the middle, by a signal or the garbage collector, and calls
-        # this client from there, would wait for itself.
+        """Set once new calls are refused."""
+        # No locks are used: a signal handler or finalizer that re-enters the client would deadlock on them.
         self._calls: set[_Call[Any]] = set()
         self._thread = threading.Thread(
             target=_serve, args=(self._loop, self._calls), name="paxoskv client", daemon=True
@@ -125,8 +123,7 @@ class BlockingClient:
                 call.refuse()  # The thread may have ended without seeing this one.
             call.wait()
         except BaseException:
-            # Ctrl-C, for one: the call is given up, and the client stays usable. Whether the loop had it already, only
-            # the loop's thread knows.
+            # On Ctrl-C, cancel the call and keep the client usable. Only the loop thread knows if it has started.
             self._hand_over(_Call.give_up, call)
             raise
         finally:
@@ -134,7 +131,7 @@ class BlockingClient:
         return call.outcome()
 
     def _hand_over(self, step: Callable[[_Call[Any]], None], call: _Call[Any]) -> None:
-        """Have the loop's thread do it."""
+        """Schedule `step(call)` on the loop thread."""
         try:
             self._loop.call_soon_threadsafe(step, call)
         except RuntimeError:
@@ -150,37 +147,37 @@ class BlockingClient:
         if os.getpid() != self._process:
             raise ClientClosed(asynchronous.FORKED)
         if sys.is_finalizing():
-            raise ClientClosed("the interpreter is ending, and this client's thread has already")
+            raise ClientClosed("the interpreter is exiting and the client's thread has stopped")
         if threading.current_thread() is self._thread:
-            # A finalizer, which the garbage collector runs wherever it happens to be.
-            raise BadRequest("a client cannot be called in its own thread, from a __del__; it would wait for itself")
+            # The garbage collector can run a finalizer on any thread.
+            raise BadRequest("a client cannot be called in its own thread, from a __del__; it would deadlock")
 
     def close(self) -> None:
-        """Close every connection and end the thread. Calls of other threads that are in flight raise what fits.
+        """Close all connections and stop the thread. Pending calls fail as described in `Client.close`.
 
-        From a `__del__` it does not wait for that. Interrupted, it goes on in the background; call it again to wait.
+        On the client's own thread this does not wait. If interrupted, closing continues; call it again to wait.
         """
         if os.getpid() != self._process:
-            return  # The connections are the parent's, which goes on with them.
+            return  # The parent process still uses the connections.
         with contextlib.suppress(RuntimeError):  # Closed already.
-            self._loop.call_soon_threadsafe(self._begin_to_end)
+            self._loop.call_soon_threadsafe(self._start_closing)
         if threading.current_thread() is not self._thread and not sys.is_finalizing():
             self._thread.join()
 
     def __del__(self) -> None:
-        thread = getattr(self, "_thread", None)  # Not there if it was refused.
+        thread = getattr(self, "_thread", None)  # Missing if __init__ raised.
         if thread is not None and thread.is_alive() and os.getpid() == self._process and not sys.is_finalizing():
-            warnings.warn("a client of paxoskv was never closed", ResourceWarning, source=self, stacklevel=2)
+            warnings.warn("a paxoskv client was never closed", ResourceWarning, source=self, stacklevel=2)
             with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(self._begin_to_end)
+                self._loop.call_soon_threadsafe(self._start_closing)
 
-    def _begin_to_end(self) -> None:
+    def _start_closing(self) -> None:
         if self._ending is None:
             self._ending = self._loop.create_task(self._end())
 
     async def _end(self) -> None:
         await self._client.close()
-        # Every call hears of it, and its thread is owed what it has to say.
+        # Let every pending call deliver its error to its thread.
         while calls := asyncio.all_tasks() - {asyncio.current_task()}:
             await asyncio.wait(calls)
         self._ended = True
@@ -263,9 +260,9 @@ class BlockingClient:
         found = self._client.scan(prefix, start=start, end=end, keys_only=keys_only, limit=limit, timeout=timeout)
         error: BaseException | None = None
         while error is None:
-            part, error = self._run(_some(found))
+            part, error = self._run(_next_batch(found))
             yield from part
-            if len(part) < _SOME:
+            if len(part) < _SCAN_BATCH:
                 break
         if error is not None:
             raise error
@@ -313,21 +310,21 @@ class BlockingClient:
 
 
 def _serve(loop: asyncio.AbstractEventLoop, calls: set[_Call[Any]]) -> None:
-    """The thread of a client. It does not know the client, which can so be collected as garbage."""
+    """Run the loop thread. It holds no reference to the client, so the client can be collected."""
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         runner.get_loop().run_forever()
-    # What came too late for the loop to begin with it.
+    # Fail the calls that were submitted after the loop stopped.
     for call in list(calls):
         call.refuse()
 
 
-async def _some(found: AsyncIterator[Found[Any]]) -> tuple[list[Found[Any]], PaxosKVError | None]:
-    """The next items, fewer only where they end, and the error that they end with."""
+async def _next_batch(found: AsyncIterator[Found[Any]]) -> tuple[list[Found[Any]], PaxosKVError | None]:
+    """Return the next batch of results and any error that ended it. A short batch is the last."""
     part: list[Found[Any]] = []
     try:
         async for item in found:
             part.append(item)
-            if len(part) == _SOME:
+            if len(part) == _SCAN_BATCH:
                 break
     except PaxosKVError as error:
         return part, error
@@ -341,5 +338,5 @@ async def _opened(client: asynchronous.Client) -> None:
 def connect(
     endpoints: str | Iterable[str], *, timeout: float = 5.0, prefer: str | int | None = None, linger: bool = True
 ) -> BlockingClient:
-    """A blocking client of the cluster with these nodes; see `paxoskv.connect`. Use it in a ``with``, or `close` it."""
+    """Create a blocking client; see `paxoskv.connect`. Use it in a ``with`` statement, or call `close`."""
     return BlockingClient(endpoints, timeout=timeout, prefer=prefer, linger=linger)

@@ -34,16 +34,13 @@ _WELL_FORMED: Final = (operations.GET, operations.PUT)
 
 
 class Client:
-    """A cluster, as one object. Safe for any number of tasks of one event loop; after a fork, in the parent alone.
+    """A client of one cluster. Any number of tasks on one event loop may share it; a forked child may not.
 
-    Any node takes any operation. An operation goes to the node that `prefer` names, or else to the one that the key's
-    hash chooses among those connected: then every client uses the same coordinator for a key as long as nothing is
-    down, and the coordinator, which holds the key, needs one round trip for a write instead of two. Where there is a
-    leader (Raft mode), writes go to that one.
+    Errors are subclasses of `PaxosKVError`. If `error.definite` is true, the operation had no effect. The client
+    retries reads, and writes that definitely failed. Cancelling a call does not withdraw its request. Concurrent calls
+    take effect in any order.
 
-    Errors are subclasses of `PaxosKVError`; `error.definite` says whether the operation certainly did not happen. Only
-    what is definite is retried, and reads. A call that is cancelled is not taken back: what was asked for most likely
-    happens. Calls that are under way at the same time take effect in any order; await one to have it before another.
+    The client stays with the first cluster that it reaches. If that cluster is rebuilt, calls raise BadRequest.
     """
 
     def __init__(
@@ -56,17 +53,18 @@ class Client:
         self._process = 0
 
     def _start(self) -> asyncio.AbstractEventLoop:
-        """Connect, the first time; the running loop. Raises BadRequest in any other loop than that of the first, and
-        ClientClosed in another process."""
+        """Start connecting on first use, and return the running loop.
+
+        Raises BadRequest on a different event loop, and ClientClosed in a forked child.
+        """
         loop = asyncio.get_running_loop()
         if self._loop is None:
             self._loop, self._process = loop, os.getpid()
             self._router.start()
         elif self._process != os.getpid():
-            # Both would send the same ids on one socket, and take each other's answers.
+            # Parent and child would share sockets and read each other's replies.
             raise ClientClosed(FORKED)
         elif self._loop is not loop:
-            # Neither its connections nor its events work from here, though some of them seem to.
             raise BadRequest(
                 "this client belongs to the event loop in which it was first used; connect another one in this loop"
             )
@@ -77,7 +75,7 @@ class Client:
         try:
             await self._router.wait_connected(self._timeout)
         except BaseException:
-            await self.close()  # Nobody else will close what was never opened.
+            await self.close()  # The caller never receives the client, so cannot close it.
             raise
         return self
 
@@ -88,9 +86,9 @@ class Client:
         return await self._open()
 
     def __del__(self) -> None:
-        loop = getattr(self, "_loop", None)  # Not there if it was refused.
+        loop = getattr(self, "_loop", None)  # Missing if __init__ raised.
         if loop is not None and not self._router.closed and not loop.is_closed() and self._process == os.getpid():
-            warnings.warn("a client of paxoskv was never closed", ResourceWarning, source=self, stacklevel=2)
+            warnings.warn("a paxoskv client was never closed", ResourceWarning, source=self, stacklevel=2)
             with contextlib.suppress(RuntimeError):  # Another thread may have closed the loop.
                 loop.call_soon_threadsafe(self._router.stop)
 
@@ -100,15 +98,15 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close every connection. Calls in flight raise what fits: OutcomeUnknown for a write that was sent."""
+        """Close all connections. Writes already sent raise OutcomeUnknown; other pending calls fail definitely."""
         if self._loop is not None:
             if self._process != os.getpid():
-                return  # The connections are the parent's, which goes on with them.
+                return  # The parent process still uses the connections.
             self._start()
         await self._router.close()
 
     async def get(self, key: Data, *, timeout: float | None = None) -> Entry:
-        """The key's value and version, linearizable."""
+        """Return the key's value and version. The read is linearizable."""
         value, version = (await self._call(operations.GET, key, None, None, timeout))[1:3]
         assert not isinstance(value, int)
         return Entry(value, version)
@@ -123,11 +121,11 @@ class Client:
         if_version: int | None = None,
         timeout: float | None = None,
     ) -> int:
-        """Set the value; the new version. With `if_version` only if the key has that version (0: is absent).
+        """Set the value and return the new version.
 
-        With `ttl` the key ceases to exist after so many seconds, from when a node takes the operation; without, or with
-        infinity, a former time to live is forgotten, unless `keep_ttl` says that it stays. Raises ConditionFailed, with
-        the current value and version, if the key has another version.
+        The key expires `ttl` seconds after a node receives the request. Without `ttl`, or with infinity, an existing
+        TTL is removed unless `keep_ttl` is set. With `if_version`, raises ConditionFailed unless the key has that
+        version; 0 means that the key must be absent.
         """
         data, condition = bytes_of(value, "value"), version_of(if_version)
         expiry, lifetime_ms = expiry_of(ttl, keep_ttl)
@@ -136,20 +134,19 @@ class Client:
     async def expire(
         self, key: Data, ttl: float, *, if_version: int | None = None, timeout: float | None = None
     ) -> int:
-        """Have the key cease to exist after so many seconds; its new version, 0 if it was not there.
+        """Set the key's TTL in seconds. Returns the new version, or 0 if the key is absent.
 
-        With `if_version` only if the key has that version. Raises ConditionFailed as `put` does.
+        `if_version` works as in `put`.
         """
         condition, lifetime_ms = version_of(if_version), lifetime_ms_of(ttl)
         return (await self._call(operations.EXPIRE, key, None, condition, timeout, None, lifetime_ms))[2]
 
     async def persist(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> int:
-        """Have the key live until it is deleted; the same otherwise as `expire`."""
+        """Remove the key's TTL. The result and `if_version` are as in `expire`."""
         return (await self._call(operations.EXPIRE, key, None, version_of(if_version), timeout, operations.NEVER))[2]
 
     async def ttl(self, key: Data, *, timeout: float | None = None) -> float | None:
-        """Seconds until the key ceases to exist, by the clock of the node that answers; infinity if it lives until it
-        is deleted, None if it is absent."""
+        """Return the seconds left by the coordinator's clock: infinity without a TTL, None if the key is absent."""
         answer = await self._call(operations.GET, key, None, None, timeout)
         if len(answer) == 5:
             return answer[4] / 1000
@@ -189,11 +186,10 @@ class Client:
         limit: int | None = None,
         timeout: float | None = None,
     ) -> AsyncGenerator[Found[Any], None]:
-        """The keys that begin with `prefix`, or those from `start` on and before `end`, in the order of their bytes;
-        the first `limit` of them, if that is given.
+        """Yield up to `limit` keys in byte order: those with `prefix`, or those in the range [`start`, `end`).
 
-        Pages are fetched as they are needed, so that memory does not grow with the number of keys; `timeout` is for
-        each. Each key is as it was at some moment meanwhile, linearizable; one that exists all the while is there.
+        Pages are fetched on demand, and `timeout` applies to each page. A scan is not a snapshot: each key is read
+        linearizably at some point during the scan. A key that exists throughout is always included.
         """
         if prefix and (start is not None or end is not None):
             raise BadRequest("give a prefix, or start and end, not both")
@@ -219,7 +215,7 @@ class Client:
                 wanted = next_limit(wanted, len(items), left)
 
     async def delete(self, key: Data, *, if_version: int | None = None, timeout: float | None = None) -> bool:
-        """Remove the key; whether it was there. Raises ConditionFailed as `put` does."""
+        """Delete the key and return whether it existed. `if_version` works as in `put`."""
         status, *_ = await self._call(operations.DELETE, key, None, version_of(if_version), timeout)
         return status == operations.OK
 
@@ -233,20 +229,18 @@ class Client:
         keep_ttl: bool = False,
         timeout: float | None = None,
     ) -> int:
-        """Set the value if it is `expected` now (None: if the key is absent); the new version.
+        """Set the value if it equals `expected` (None for an absent key), and return the new version.
 
-        As with `put`, a former time to live is forgotten unless `ttl` gives another one or `keep_ttl` says that it
-        stays. Raises ConditionFailed, with the current value and version, if the value is not the expected one.
+        Otherwise raises ConditionFailed with the current value and version. `ttl` and `keep_ttl` work as in `put`.
         """
         condition = None if expected is None else bytes_of(expected, "value to compare with")
         data, expiry = bytes_of(value, "value"), expiry_of(ttl, keep_ttl)
         return (await self._call(operations.CAS, key, data, condition, timeout, *expiry))[2]
 
     async def incr(self, key: Data, by: int = 1, *, ttl: float | None = None, timeout: float | None = None) -> Counter:
-        """Add to the signed 64-bit decimal number that the value is (an absent key counts as 0).
+        """Add `by` to the value, a signed 64-bit decimal integer. An absent key counts as 0.
 
-        With `ttl` the key ceases to exist after so many seconds; without, it keeps the time to live that it has. Raises
-        NotAnInteger and IntegerOverflow, which change nothing.
+        The key keeps its TTL unless `ttl` is given. Raises NotAnInteger or IntegerOverflow without changing the key.
         """
         lifetime_ms = lifetime_ms_of(ttl)
         _, value, version, *_ = await self._call(operations.INCR, key, by, None, timeout, None, lifetime_ms)
@@ -268,19 +262,14 @@ class Client:
         keep_ttl: bool = False,
         timeout: float | None = None,
     ) -> Swapped:
-        """Set the value, and answer the one that it replaced.
-
-        As with `put`, a former time to live is forgotten unless `ttl` gives another one or `keep_ttl` says that it
-        stays.
-        """
+        """Set the value and return the previous one. `ttl` and `keep_ttl` work as in `put`."""
         data, expiry = bytes_of(value, "value"), expiry_of(ttl, keep_ttl)
         _, old, version, *_ = await self._call(operations.SWAP, key, data, None, timeout, *expiry)
         assert not isinstance(old, int)
         return Swapped(old, version)
 
     async def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
-        """One dictionary for each node, in the order of the endpoints; ``{"address", "up": False, "error"}`` for those
-        that do not answer."""
+        """Return each node's status in endpoint order; ``{"address", "up": False, "error"}`` if it is unreachable."""
         self._start()
         return await self._router.status(self._timeout if timeout is None else seconds_of(timeout))
 
@@ -298,7 +287,7 @@ class Client:
         if kind not in _WELL_FORMED and not operations.is_well_formed(
             kind, argument, condition, expiry if lifetime_ms is None else operations.EXPIRY_MAX
         ):
-            # A node would close the connection, to the harm of other calls.
+            # The node would close the connection, failing other calls too.
             raise BadRequest(answers.MALFORMED[kind])
         hedge = HedgedRead() if kind == operations.GET else None
         request = Write(kind, key, argument, condition, expiry, lifetime_ms) if hedge is None else Get(key, hedge)
@@ -322,12 +311,14 @@ class Client:
 def connect(
     endpoints: str | Iterable[str], *, timeout: float = 5.0, prefer: str | int | None = None, linger: bool = True
 ) -> Client:
-    """A client of the cluster with these nodes, ``"host:port,host:port"`` or an iterable of them.
+    """Create a client. `endpoints` is ``"host:port,host:port"`` or an iterable of addresses.
 
-    Use it as ``async with connect(...) as kv`` or ``kv = await connect(...)`` with ``await kv.close()``. `timeout`, in
-    seconds, is for connecting and for every call that has none of its own. `prefer` is the endpoint, or its index,
-    that gets all operations while it can be reached. With `linger`, concurrent writes wait for each other, 5 ms at
-    most, as long as the client measures that they are answered sooner for it. Raises NotReached when no node answers,
-    and BadRequest for what is no endpoint and for nodes of different clusters.
+    Use ``async with connect(...) as kv``, or ``kv = await connect(...)`` followed by ``await kv.close()``.
+
+    `timeout` is the default, in seconds, for connecting and for each call. `prefer` is an endpoint, or its index, that
+    gets all operations while it is reachable. `linger` batches concurrent writes for up to 5 ms when that measurably
+    lowers their latency.
+
+    Raises NotReached if no node responds, and BadRequest for invalid endpoints or endpoints of different clusters.
     """
     return Client(endpoints, timeout=timeout, prefer=prefer, linger=linger)

@@ -1,7 +1,6 @@
-"""One connection to one node: requests out, answers in, in any order.
+"""A pipelined connection to one node. Replies arrive in any order.
 
-The lowest level that is public: no task and no future for an operation, a callback instead. `client` builds on it,
-and the load generator, which could not keep up otherwise.
+Operations complete through callbacks, so the load generator can use this layer without a task or future per request.
 """
 
 import asyncio
@@ -20,14 +19,14 @@ from paxoskv.net.sockets import discard_unsent, keep_alive
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
-# What a callback gets as status when the connection broke. LOST: the operation was sent, and nobody will say more.
+# Local status codes. LOST: the request was sent and got no reply.
 LOST: Final = -1
-# UNSENT: not a byte of it left, so it certainly did not happen.
+# UNSENT: the request never left this process, so it had no effect.
 UNSENT: Final = -2
 
-# A frame is cut past this, so that with the largest request behind it it still is one that every node takes.
+# Flush at this size, so that a frame stays within the node's limit even after adding the largest request.
 _FRAME_BYTES: Final = 256 * 1024
-# What a request needs besides its key and its values, at most.
+# Maximum encoded size of a request, excluding its key and values.
 _REQUEST_BYTES: Final = 66
 _BUFFER_BYTES: Final = 1024 * 1024
 _PAUSE_S: Final = 0.01
@@ -35,13 +34,13 @@ _URGENT_MS: Final = 100
 
 
 class Callback(Protocol):
-    """Takes an answer: status, value, version, and of a key that expires when, as on the wire."""
+    """Receives a reply: status, value, version, and the expiry fields of a key with a TTL."""
 
     def __call__(self, status: int, value: Argument, version: int, *expiry: int) -> None: ...
 
 
 PageCallback = Callable[[int, Any, tuple[Any, ...], bytes | None], object]
-"""Takes a page of a scan: status, reason, items and the cursor of the next one, as on the wire."""
+"""Receives a scan page: status, error message, items and next cursor."""
 
 
 class Connection(asyncio.Protocol):
@@ -60,17 +59,16 @@ class Connection(asyncio.Protocol):
         """Called when the node repeats its HELLO, as it does on learning its cluster id."""
         self.in_flight: dict[int, Callback] = {}
         self.suspect = False
-        """Another node is better asked: a call to this one has timed out, and it has not said anything since; or it is
-        about to stop."""
+        """Whether to avoid this node: it is shutting down, or has sent nothing since a call timed out."""
         self.closed = False
         self.heard = True
-        """The node has said something since somebody set this to False."""
+        """Set when data arrives; cleared by the health check."""
         self.writable = True
         """False while the transport holds more than it should; submitting then only grows its buffer."""
         self.on_room: Callable[[], object] | None = None
         """Called when `writable` becomes true again."""
         self.leader_hint = 0
-        """The id of the node that takes writes with the least detour, as far as this one knows one."""
+        """The id of the leader according to this node, or 0."""
         self.on_route: Callable[[], object] | None = None
         """Called when `leader_hint` has changed."""
         self.on_heard: Callable[[], object] | None = None
@@ -78,15 +76,15 @@ class Connection(asyncio.Protocol):
         self.on_leaving: Callable[[], object] | None = None
         """Called when the node is about to stop."""
         self.on_submitted: Callable[[Connection], object] | None = None
-        """Called when there is something to write, which is left to it then: it has to `flush` or `hold` soon."""
+        """If set, called instead of scheduling a flush. The callee must call `flush` or `hold` soon."""
         self.on_answered: Callable[[Connection], object] | None = None
         """Called when operations were answered."""
         self.is_urgent = False
-        """Of what is to be written, something is a read, or has little time."""
+        """Whether the unsent requests include a read or one with a short timeout."""
         self.leaving = False
-        """From then on: what is still sent keeps the connection open until the node breaks it, and is in doubt."""
+        """Whether the node is draining. Further requests would delay it and risk an unknown outcome."""
         self._on_lost = on_lost
-        self._introduced: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._handshake: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._identified = asyncio.Event()
         self._frames = framing.FrameBuffer(framing.FRAME_BYTES_CEILING - 1)
         self.loop = asyncio.get_running_loop()
@@ -97,9 +95,9 @@ class Connection(asyncio.Protocol):
         self._requests_bytes = 0
         self._flushing = False
         self._has_given_up = False
-        """Some operation was forgotten before its answer."""
+        """Whether any request was abandoned before its reply."""
         self._waiting_since = 0.0
-        """When the first of those requests was submitted."""
+        """When the oldest unsent request was submitted."""
         self._asked: dict[int, asyncio.Future[Any]] = {}
         self._scans: dict[int, PageCallback] = {}
         self._reason = "the node closed the connection"
@@ -114,7 +112,10 @@ class Connection(asyncio.Protocol):
         name: str = "",
         cluster_id: str = "",
     ) -> "Connection":
-        """Connect and exchange HELLOs. Raises NotReached with the reason. `name`: what to call it, if not by host."""
+        """Connect and negotiate the protocol version. Raises NotReached.
+
+        `name` replaces the address in messages. With `cluster_id`, a node of another cluster rejects all requests.
+        """
         loop = asyncio.get_running_loop()
         address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
 
@@ -126,14 +127,14 @@ class Connection(asyncio.Protocol):
             async with asyncio.timeout(timeout_s):
                 connection = await dial(wire.pack_hello(cluster_id))
                 try:
-                    await connection._introduced
+                    await connection._handshake
                 except ProtocolError as error:
                     if wire.LEGACY_REFUSAL not in str(error):
                         raise
                     connection = await dial(wire.pack_legacy_hello())
-                    await connection._introduced
+                    await connection._handshake
         except TimeoutError:
-            # The reason, too, since who is told of the loss may hear of it after this.
+            # `on_lost` may run later and must report the same reason.
             reason = f"it did not answer within {timeout_s:.1f} s"
             if connection is not None:
                 connection.close(reason)
@@ -167,12 +168,12 @@ class Connection(asyncio.Protocol):
         expiry: Expiry = None,
         lifetime_ms: int | None = None,
     ) -> int:
-        """Send an operation with the others of this round of the loop; its id, for `forget`.
+        """Queue an operation for this loop iteration's batch. Returns its id, for `forget`.
 
-        `lifetime_ms`, from when the node takes the operation, stands in place of `expiry`.
+        `lifetime_ms` replaces `expiry` and counts from when the node receives the request.
         """
         assert not self.closed
-        # Ids come around after 2^32 operations, which takes longer than an operation may: hours against one.
+        # Ids wrap after 2^32 operations, which takes longer than the maximum timeout of one hour.
         identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
         self.in_flight[identifier] = callback
         self._requests.append(wire.Request(identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms))
@@ -190,8 +191,8 @@ class Connection(asyncio.Protocol):
             if len(self._requests) == 1:
                 self._waiting_since = now
             if len(self.in_flight) == 1 and now - self._heard_at > _PAUSE_S:
-                # Nobody may have looked at the socket for long. The loop does once more before anything is written:
-                # what meets a connection that has ended by then certainly did not happen.
+                # After an idle period, poll the socket once before writing. If the connection has closed meanwhile, the
+                # request fails definitely instead of having an unknown outcome.
                 self.loop.call_soon(self.loop.call_soon, self.flush)
             elif self.on_submitted is not None:
                 self.on_submitted(self)
@@ -211,7 +212,7 @@ class Connection(asyncio.Protocol):
         limit: int | None,
         callback: PageCallback,
     ) -> int:
-        """Ask for a page of at most `limit` keys; its id, for `forget`."""
+        """Request a page of at most `limit` keys. Returns the request id, for `forget`."""
         assert self._transport is not None
         identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
         frame = framing.pack((wire.SCAN, identifier, start, end, cursor, keys_only, timeout_ms, limit))
@@ -220,8 +221,8 @@ class Connection(asyncio.Protocol):
         return identifier
 
     @property
-    def is_asked(self) -> bool:
-        """An answer is waited for."""
+    def has_pending(self) -> bool:
+        """Whether any operation or scan awaits a reply."""
         return bool(self.in_flight or self._scans)
 
     @property
@@ -230,7 +231,7 @@ class Connection(asyncio.Protocol):
         return len(self._requests)
 
     def forget(self, identifier: int) -> None:
-        """Drop the callback of an operation whose answer is not waited for any more."""
+        """Drop the callback of an abandoned request."""
         if self.in_flight.pop(identifier, None) is None:
             self._scans.pop(identifier, None)
         else:
@@ -241,7 +242,7 @@ class Connection(asyncio.Protocol):
         self._flushing = False
 
     def flush(self) -> None:
-        """Write what was submitted, except for what has expired by now: this process was busy, or stopped."""
+        """Send the queued requests, except those that expired while this process was busy or suspended."""
         self._flushing = self.is_urgent = False
         requests = self._requests
         if requests and self._transport is not None and not self._transport.is_closing():
@@ -254,7 +255,7 @@ class Connection(asyncio.Protocol):
                 self._transport.write(wire.pack_requests(requests))
 
     def _without_expired(self, requests: list[wire.Request], waited_s: float) -> list[wire.Request]:
-        """Those that are still worth sending after so long; the others are told."""
+        """Fail the expired requests as UNSENT and return the rest."""
         waited_ms = waited_s * 1000
         reason = b"this process had no time to send it for %.3g s" % waited_s
         for request in requests:
@@ -263,7 +264,7 @@ class Connection(asyncio.Protocol):
         return [request for request in requests if request.timeout_ms > waited_ms]
 
     async def status(self) -> dict[str, Any]:
-        """The node's own account of itself."""
+        """Fetch the node's status."""
         text = await self._ask((wire.STATUS,))
         try:
             found = json.loads(text)
@@ -282,10 +283,7 @@ class Connection(asyncio.Protocol):
             raise ProtocolError(f"{self.address}: {refusal}")
 
     async def command(self, name: str, argument: object) -> None:
-        """Have the node's engine do something that is no operation on a key, such as "raft-transfer" to a node.
-
-        Raises BadRequest when the node refuses.
-        """
+        """Run an admin command such as "raft-transfer". Raises BadRequest if the node refuses."""
         if refusal := await self._ask((wire.COMMAND,), name, argument):
             raise BadRequest(f"{self.address}: {refusal}")
 
@@ -301,7 +299,7 @@ class Connection(asyncio.Protocol):
             self._asked.pop(identifier, None)
 
     def probe(self) -> None:
-        """Make the node say something, which ends `suspect`, if it can."""
+        """Send a liveness probe. Any reply clears `suspect`."""
         if self._transport is not None and not self._transport.is_closing():
             self._last_id = (self._last_id + 1) & wire.ID_MAX
             self._transport.write(framing.pack((wire.STATUS, self._last_id)))
@@ -311,11 +309,11 @@ class Connection(asyncio.Protocol):
         if self._transport is not None:
             self._reason = reason
             if not self._transport.is_closing() and (self.in_flight or self._has_given_up):
-                # A write that was given up must not arrive a minute later, over what was written since.
+                # An abandoned write must not arrive much later and overwrite newer data.
                 discard_unsent(self._transport)
             self._transport.abort()
 
-    # asyncio's side.
+    # asyncio.Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -368,8 +366,8 @@ class Connection(asyncio.Protocol):
         kind = body[0]
         if kind == wire.HELLO:
             self.hello = wire.parse_node_hello(body)
-            if not self._introduced.done():
-                self._introduced.set_result(None)
+            if not self._handshake.done():
+                self._handshake.set_result(None)
             if self.hello.cluster_id != "":
                 self._identified.set()
             if self.on_hello is not None:
@@ -394,10 +392,10 @@ class Connection(asyncio.Protocol):
         elif kind == wire.GOODBYE and len(body) == 2:
             raise ProtocolError(f"the node closed the connection: {body[1]}")
         else:
-            raise ProtocolError("the node sent a frame that no client understands")
+            raise ProtocolError("the node sent an unknown frame type")
 
     def _leave(self) -> None:
-        """Close the connection once nothing is asked any more of a node that is about to stop."""
+        """Close the connection to a draining node once all replies have arrived."""
         if self._transport is not None and not (self.in_flight or self._scans or self._asked):
             self._reason = "the node is stopping"
             self._transport.close()
@@ -408,9 +406,9 @@ class Connection(asyncio.Protocol):
         self._transport = None
         if exc is not None:
             self._reason = getattr(exc, "strerror", None) or str(exc)
-        if not self._introduced.done():
-            self._introduced.set_exception(ProtocolError(self._reason))
-            self._introduced.exception()  # Nobody may be waiting for it any more.
+        if not self._handshake.done():
+            self._handshake.set_exception(ProtocolError(self._reason))
+            self._handshake.exception()  # Mark it as retrieved, since there may be no waiter.
         for future in self._asked.values():
             if not future.done():
                 future.set_exception(NotReached(f"{self.address}: {self._reason}"))
@@ -427,7 +425,7 @@ class Connection(asyncio.Protocol):
 
 
 def find_leader(connections: Sequence[Connection | None]) -> int | None:
-    """The index of the connection to which most of these nodes would have writes sent, None if there is none."""
+    """Return the index of the connection to the node that most nodes name as leader, if any."""
     said = collections.Counter([each.leader_hint for each in connections if each is not None and each.leader_hint])
     if said:
         [(favourite, _)] = said.most_common(1)
@@ -438,12 +436,12 @@ def find_leader(connections: Sequence[Connection | None]) -> int | None:
 
 
 def explain(error: OSError) -> str:
-    """Why no connection came about."""
+    """Describe why a connection attempt failed."""
     if isinstance(error, socket.gaierror):
         return f"the host's name cannot be resolved ({error.strerror})"
     if error.errno:
         # asyncio puts its own words in strerror.
         return os.strerror(error.errno)
-    # A name with several addresses; asyncio says only in a text what each of them had to say.
+    # For a host with several addresses, asyncio reports the error numbers only in the message.
     numbers = dict.fromkeys(re.findall(r"\[Errno (\d+)\]", str(error)))
     return ", ".join(os.strerror(int(number)) for number in numbers) or str(error)

@@ -1,4 +1,4 @@
-"""When calls are given up. Those that end at about the same time share a timer, which is dear."""
+"""Request timeouts. Timers are expensive, so calls with nearly equal deadlines share one."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,57 +6,57 @@ from typing import Final
 
 _SHARED_S_MIN: Final = 0.5
 _LATE_S_MAX: Final = 0.01
-"""A call that waits for _SHARED_S_MIN or more may be given up so much later."""
+"""Maximum extra delay of a shared timer. Timeouts below _SHARED_S_MIN are exact."""
 
 
-def after(seconds: float, judge: Callable[..., object], *arguments: object) -> asyncio.TimerHandle:
-    """Have `judge` called in so long, to give up what has not come; it may be called just after it was cancelled.
+def after(seconds: float, callback: Callable[..., object], *arguments: object) -> asyncio.TimerHandle:
+    """Schedule a timeout callback. It may still run just after being cancelled.
 
-    A process that was stopped, as a suspended laptop is, finds its timers due before it looks at its sockets, where
-    the answers are. So the loop turns twice more: what one turn reads is handed out behind what was waiting for it.
+    A process that resumes from suspension runs due timers before it reads its sockets. Deferring the callback by two
+    loop iterations lets replies that have already arrived win.
     """
     loop = asyncio.get_running_loop()
-    return loop.call_later(seconds, loop.call_soon, loop.call_soon, judge, *arguments)
+    return loop.call_later(seconds, loop.call_soon, loop.call_soon, callback, *arguments)
 
 
 class Deadline:
-    """One timer, and who waits until then."""
+    """One timer and the callbacks that share it."""
 
-    __slots__ = ("_timer", "at", "judges")
+    __slots__ = ("_timer", "at", "callbacks")
 
     def __init__(self, now: float, seconds: float) -> None:
         self.at = now + seconds
-        self.judges: dict[Callable[[], None], None] = {}
-        """Empty once nobody waits, for good."""
-        self._timer = after(seconds, _judge, self.judges)
+        self.callbacks: dict[Callable[[], None], None] = {}
+        """Once this is empty, the deadline is not reused."""
+        self._timer = after(seconds, _expire, self.callbacks)
 
-    def cancel(self, judge: Callable[[], None]) -> None:
-        """That call has ended."""
-        judges = self.judges
-        judges.pop(judge, None)
-        if not judges:
+    def cancel(self, callback: Callable[[], None]) -> None:
+        """Remove a callback, and cancel the timer if it was the last."""
+        callbacks = self.callbacks
+        callbacks.pop(callback, None)
+        if not callbacks:
             self._timer.cancel()
 
 
-def _judge(judges: dict[Callable[[], None], None]) -> None:
-    due = list(judges)
-    judges.clear()
-    for judge in due:
-        judge()
+def _expire(callbacks: dict[Callable[[], None], None]) -> None:
+    due = list(callbacks)
+    callbacks.clear()
+    for callback in due:
+        callback()
 
 
 class Deadlines:
-    """Of calls that mostly have the same timeout."""
+    """Assigns shared timers to calls, most of which have the same timeout."""
 
     def __init__(self) -> None:
         self._last: Deadline | None = None
 
-    def add(self, now: float, seconds: float, judge: Callable[[], None]) -> Deadline:
-        """Have `judge` called in so long from `now`, the loop's time, unless it is cancelled at the answer."""
+    def add(self, now: float, seconds: float, callback: Callable[[], None]) -> Deadline:
+        """Run `callback` at `now + seconds` in loop time, unless it is cancelled first."""
         deadline = self._last
         if seconds < _SHARED_S_MIN:
             deadline = Deadline(now, seconds)
-        elif deadline is None or not deadline.judges or not -_LATE_S_MAX <= now + seconds - deadline.at <= 0:
+        elif deadline is None or not deadline.callbacks or not -_LATE_S_MAX <= now + seconds - deadline.at <= 0:
             deadline = self._last = Deadline(now, seconds + _LATE_S_MAX / 2)
-        deadline.judges[judge] = None
+        deadline.callbacks[callback] = None
         return deadline

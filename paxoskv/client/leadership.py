@@ -1,4 +1,4 @@
-"""Having another node lead, in Raft mode."""
+"""Raft leadership transfer."""
 
 import asyncio
 import contextlib
@@ -11,19 +11,19 @@ from paxoskv.client.routing import Router
 from paxoskv.core.errors import BadRequest, NotReached, Unavailable
 
 _POLL_S: Final = 0.05
-# A node that hangs is not waited for longer than this: the others know who leads.
+# Maximum wait for one node's status. The other nodes also know the leader.
 _STATUS_S_MAX: Final = 1.0
-# A leader gives a handover up after its election time-out; it is asked again then.
+# Interval between requests. A leader abandons a transfer after its election timeout.
 _AGAIN_S: Final = 1.0
 
 
-_NOBODY: Final = "no node said that it leads"
+_NOBODY: Final = "no node reports being the leader"
 
 
 async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
-    """Ask whoever leads until node `target` does; the term in which it does. Only in Raft mode.
+    """Make node `target` the leader and return its term.
 
-    Raises Unavailable when it does not in time, in seconds, and BadRequest where it never will.
+    Raises Unavailable after `timeout` seconds, and BadRequest if the transfer is impossible.
     """
     router = Router(endpoints)
     router.start()
@@ -39,10 +39,10 @@ async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
             if any([node["up"] for node in nodes]):
                 silence = ""
             elif not silence and (left > _STATUS_S_MAX or why == _NOBODY):
-                # Of a later one, which had less time, the reason would be that.
+                # Keep the first error: later polls may fail only because they have less time.
                 silence = "no node answers: " + "; ".join([node["error"] for node in nodes])
             if leader is None and (elsewhere := _led_from_elsewhere(nodes)):
-                raise BadRequest(f"node {elsewhere} leads, and is none of the endpoints; give its address, too")
+                raise BadRequest(f"node {elsewhere} leads, and is not among the endpoints; give its address, too")
             if leader is not None and leader["node"] == target:
                 return int(leader["raft"]["term"])
             if leader is not None and str(target) not in leader["peers"]:
@@ -55,7 +55,7 @@ async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
                 try:
                     await _request_transfer(router.links[nodes.index(leader)].connection, target, left)
                 except BadRequest as error:
-                    # Another may lead by now. Whoever it is says the same of what cannot be.
+                    # Leadership may have changed, so keep trying.
                     why = str(error)
             await asyncio.sleep(_POLL_S)
     finally:
@@ -64,21 +64,21 @@ async def transfer_to(target: int, endpoints: str, timeout: float) -> int:
 
 
 def _leader(nodes: Sequence[dict[str, Any]]) -> dict[str, Any] | None:
-    """Whoever leads in the latest term, None if nobody does."""
+    """Return the status of the leader with the highest term, if any."""
     leading = []
     for node in nodes:
         if node["up"]:
             if "raft" not in node:
-                raise BadRequest(f"{node['address']} runs in {node['mode']} mode, in which nobody leads")
+                raise BadRequest(f"{node['address']} runs in {node['mode']} mode, which has no leader")
             if node["raft"]["role"] == "leader":
                 leading.append(node)
     return max(leading, key=lambda node: node["raft"]["term"], default=None)
 
 
 def _led_from_elsewhere(nodes: Sequence[dict[str, Any]]) -> int:
-    """The node that all of these take for the leader, if it is none of them; else 0."""
+    """Return the leader's id if all nodes agree on one outside the endpoints, otherwise 0."""
     if not all([node["up"] for node in nodes]):
-        return 0  # It may be the one that is silent.
+        return 0  # The unreachable node may be the leader.
     [leader, *others] = {node["raft"]["leader"] for node in nodes}
     return 0 if others or leader in [node["node"] for node in nodes] else int(leader or 0)
 

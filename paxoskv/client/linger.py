@@ -1,9 +1,8 @@
-"""Writes that wait for each other, where that is seen to shorten their wait.
+"""Adaptive write batching.
 
-What one node answers comes back as new requests for all nodes, so the batches of callers who wait for their answers
-crumble. Where a batch costs the cluster more than it takes to get there, they are better off if they leave together:
-when most of what was sent before has been answered. Elsewhere they would only wait for the slowest node. Which of the
-two holds, nothing but a measurement tells (docs/design.md, "Lingering").
+With closed-loop callers, one node's replies turn into new requests for all nodes, so batches fragment. When the cost
+per batch dominates network latency, it pays to hold writes until most earlier ones have completed. Otherwise holding
+them only makes every caller wait for the slowest node. The client measures both policies and uses the faster one.
 """
 
 import asyncio
@@ -12,45 +11,45 @@ from typing import Final
 from paxoskv.client.connection import Connection
 
 LINGER_S_MAX: Final = 0.005
-"""No write waits for longer, whatever the nodes do."""
-# Writes leave when they are so many times those that are still to be answered.
-_MAJORITY: Final = 4
-# With fewer calls under way there is no batch to speak of.
+"""Maximum time for which a write is held."""
+# Flush when held writes outnumber outstanding ones by this factor.
+_FLUSH_RATIO: Final = 4
+# Minimum concurrency for batching.
 _CALLS_MIN: Final = 8
-# To linger in vain once is a hiccup. So often in a row is a node that is far away, whatever was won before.
-_IN_VAIN_MAX: Final = 2
-# Of the event loop, from an answer until the write that follows it, if a semaphore or a queue stands between them.
+# This many consecutive linger timeouts indicate a distant node and turn lingering off.
+_TIMEOUTS_MAX: Final = 2
+# Loop iterations allowed between a reply and the caller's next write, for example through a semaphore or queue.
 _CALLER_ROUNDS: Final = 4
 
-# A period is measured for so many round trips of every caller, and for so long at least.
+# Minimum length of a measurement period, in round trips per caller and in seconds.
 _PERIOD_ROUND_TRIPS: Final = 10
 _PERIOD_S_MIN: Final = 0.02
-# A silence that is no round trip any more.
+# A pause this long starts a new workload.
 _IDLE_S: Final = 0.1
-# Callers who wait for their answers keep so much of their number under way. Calls that come by themselves do not.
+# Minimum ratio of mean to peak concurrency for a workload to count as closed-loop.
 _STEADY: Final = 0.75
-# Of the time without lingering, the most that counts as a gain.
+# Lingering wins a trial if it cuts latency below this ratio.
 _GAIN: Final = 0.95
-# And the most that counts twice, since chance seldom makes so much of a difference.
+# Below this ratio the win counts twice, since noise is an unlikely cause.
 _CLEAR_GAIN: Final = 0.8
-# The other way is tried after 2 to the power of the lead periods: seldom where it is lingering, which delays calls.
+# The other policy is tried every 2 ** abs(lead) periods. Trials of lingering are rarer because they delay calls.
 _LEAD_MIN: Final = -8
 _LEAD_MAX: Final = 4
 
 
 class Period:
-    """Some round trips in which writes lingered, or did not."""
+    """A latency measurement under one policy."""
 
-    __slots__ = ("_began", "_calls", "_looks", "_peak", "_sent", "ended")
+    __slots__ = ("_began", "_calls", "_peak", "_samples", "_sent", "ended")
 
     def __init__(self, now: float) -> None:
         self._began = self.ended = now
-        self._looks = self._calls = self._peak = self._sent = 0
+        self._samples = self._calls = self._peak = self._sent = 0
 
     def note(self, now: float, calls: int, sent: int) -> bool:
-        """So many calls are under way, of which so many are sent now. True when that was enough to judge by."""
+        """Record `calls` pending calls, of which `sent` are being sent. Returns whether the period is complete."""
         self.ended = now
-        self._looks += 1
+        self._samples += 1
         self._calls += calls
         self._sent += sent
         if calls > self._peak:
@@ -59,52 +58,52 @@ class Period:
 
     @property
     def is_steady(self) -> bool:
-        """About as many calls were under way all the time."""
-        return self._calls >= _STEADY * self._peak * self._looks
+        """Whether concurrency stayed roughly constant."""
+        return self._calls >= _STEADY * self._peak * self._samples
 
     @property
     def wait_s(self) -> float:
-        """What a call took on average, lingering included, by Little's law."""
-        return self._calls / self._looks * (self.ended - self._began) / self._sent
+        """Mean latency including linger time, by Little's law."""
+        return self._calls / self._samples * (self.ended - self._began) / self._sent
 
 
 class Trials:
-    """Whether writes linger. Mostly the way that has won more often, and now and then the other one, to compare."""
+    """Chooses the policy that has won more trials, and periodically tries the other."""
 
     def __init__(self) -> None:
         self.lingers = False
         self._lead = 0
         """How many more comparisons lingering has won than lost."""
         self._periods_left = 1
-        """Until the next trial."""
+        """Periods until the next trial."""
         self._usual_s = 0.0
-        """What a call took in the period before a trial."""
-        self._in_vain = 0
+        """Mean latency in the period before a trial."""
+        self._timeouts = 0
         self._period: Period | None = None
 
     def note(self, now: float, calls: int, sent: int) -> None:
-        """So many calls are under way, of which so many are sent now."""
+        """Record `calls` pending calls, of which `sent` are being sent."""
         period = self._period
         if period is None:
             self._period = Period(now)
         elif now - period.ended > _IDLE_S:
-            # Another job, which may be too short to be measured: what the last one has won says nothing of it.
+            # Earlier wins do not apply to a new workload, which may be too short to measure.
             self._period = Period(now)
             self._count_as_lost()
         elif period.note(now, calls, sent):
             self._period = Period(now)
             self._judge(period)
 
-    def lingered(self, in_vain: bool) -> None:
-        """Writes that have lingered are sent; `in_vain`, because their time is up."""
-        self._in_vain = self._in_vain + 1 if in_vain else 0
-        if self._in_vain == _IN_VAIN_MAX:
-            self._in_vain = 0
+    def lingered(self, timed_out: bool) -> None:
+        """Record a flush of held writes, and whether the linger timer forced it."""
+        self._timeouts = self._timeouts + 1 if timed_out else 0
+        if self._timeouts == _TIMEOUTS_MAX:
+            self._timeouts = 0
             self._period = None
             self._count_as_lost()
 
     def _count_as_lost(self) -> None:
-        """Lingering, if it is used or tried, has to win anew. Else its next trial stays as near as it was."""
+        """Turn lingering off until it wins another trial. If it is already off, keep the trial schedule."""
         if self.lingers or self._lead > 0:
             self._go_on(min(self._lead - 1, 0))
 
@@ -129,20 +128,20 @@ class Trials:
 
 
 class Linger:
-    """Says when the connections of one client write what was submitted to them."""
+    """Decides when the connections of one client flush."""
 
     def __init__(self) -> None:
         self._trials = Trials()
         self._connections: list[Connection] = []
         self._waiting: dict[Connection, None] = {}
         self._late: set[Connection] = set()
-        """Who was waited for in vain, and has not answered since. Nothing waits for them."""
+        """Connections that caused a linger timeout. They are not waited for until they reply again."""
         self._is_due = False
         self._rounds_left = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def add(self, connection: Connection) -> None:
-        """It is one of them from now on, until it is closed."""
+        """Control the connection's flushes until it closes."""
         self._connections = [
             *(each for each in self._connections if not each.closed and each is not connection),
             connection,
@@ -155,10 +154,10 @@ class Linger:
         self._waiting[connection] = None
         if not self._is_due:
             self._is_due = True
-            connection.loop.call_soon(self._look, connection.loop, False)
+            connection.loop.call_soon(self._flush_or_hold, connection.loop, False)
 
     def _answered(self, connection: Connection) -> None:
-        """What lingers may have nothing left to wait for, though nobody submits anything any more."""
+        """Reconsider held writes after a reply, even if no new request follows it."""
         self._late.discard(connection)
         if self._timer is not None and not self._is_due and not self._rounds_left:
             self._rounds_left = _CALLER_ROUNDS
@@ -169,9 +168,9 @@ class Linger:
             self._rounds_left -= 1
             loop.call_soon(self._wait_for_callers, loop)
         elif self._rounds_left:
-            self._look(loop, False)
+            self._flush_or_hold(loop, False)
 
-    def _look(self, loop: asyncio.AbstractEventLoop, is_time_up: bool) -> None:
+    def _flush_or_hold(self, loop: asyncio.AbstractEventLoop, is_time_up: bool) -> None:
         self._is_due = False
         self._rounds_left = 0
         calls = unsent = 0
@@ -182,10 +181,10 @@ class Linger:
             unsent += connection.unsent
             may_wait = may_wait and not connection.is_urgent
         if is_time_up:
-            self._late.update([connection for connection in self._connections if _owed(connection)])
+            self._late.update([connection for connection in self._connections if _outstanding(connection)])
         if calls < _CALLS_MIN:
             self._send(is_time_up)
-        elif may_wait and unsent < _MAJORITY * (calls - unsent - sum(map(_owed, self._late))):
+        elif may_wait and unsent < _FLUSH_RATIO * (calls - unsent - sum(map(_outstanding, self._late))):
             self._hold(loop)
             self._trials.note(loop.time(), calls, 0)
         else:
@@ -196,7 +195,7 @@ class Linger:
         for connection in self._waiting:
             connection.hold()
         if self._timer is None:
-            self._timer = loop.call_later(LINGER_S_MAX, self._look, loop, True)
+            self._timer = loop.call_later(LINGER_S_MAX, self._flush_or_hold, loop, True)
 
     def _send(self, is_time_up: bool) -> None:
         waiting, self._waiting = self._waiting, {}
@@ -208,6 +207,6 @@ class Linger:
             self._trials.lingered(is_time_up)
 
 
-def _owed(connection: Connection) -> int:
-    """How many answers are to come for what was written."""
+def _outstanding(connection: Connection) -> int:
+    """Count the requests that were sent and await a reply."""
     return len(connection.in_flight) - connection.unsent

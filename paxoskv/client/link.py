@@ -1,6 +1,6 @@
-"""One node of the cluster, as a client sees it."""
+"""The client's link to one node: reconnection, flow control and request timeouts."""
 
-# Or each call would evaluate those of the functions that it makes.
+# Avoids evaluating the annotations of nested functions on every request.
 from __future__ import annotations
 
 import asyncio
@@ -25,41 +25,40 @@ from paxoskv.net.names import Name
 
 T = TypeVar("T")
 Page = tuple[int, Any, tuple[Any, ...], bytes | None]
-"""Of a scan: status, reason, items and the cursor of the next one, as on the wire."""
+"""A scan reply: status, error message, items and next cursor."""
 
 CONNECT_S: Final = 2.0
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 0.5
-# A node that let a call expire, and then says nothing for so long, gets a new connection: the old one may lead to a
-# machine that lost its power, of which TCP would never hear.
+# Reconnect to a node that stays unresponsive this long. TCP does not report a peer that has lost power.
 _SILENCE_S_MAX: Final = 10.0
 _PROBE_S: Final = 0.1
-# Operations in flight on one connection past which callers wait.
+# Maximum operations in flight per connection. Further callers wait.
 _IN_FLIGHT_MAX: Final = 8192
 _SMALL_BYTES: Final = 4096
-# The node gives up so much earlier than the caller, so that its answer, which knows more, comes in time.
+# The node times out this much earlier than the caller, so that its more precise error arrives in time.
 _MARGIN_S: Final = 0.05
 
 
 @dataclass(frozen=True, slots=True)
 class Hooks:
-    """What a client hears of its links."""
+    """Callbacks from a link to its router."""
 
     handshake: Callable[[Link, Connection], None]
     """A node's HELLO was checked against the pinned cluster."""
     heard: Callable[[], None]
-    """A node that was gone, or silent, has said something."""
+    """An unresponsive node has responded."""
     route: Callable[[], None]
-    """A node has said something else about where writes are best sent, or says nothing any more."""
+    """A leader hint changed, or a connection was lost."""
 
 
 _log: Final = logging.getLogger("paxoskv")
-# Who does not listen to it is not to find it on standard error.
+# Stay quiet unless the application configures logging.
 _log.addHandler(logging.NullHandler())
 
 
 class HedgedRead:
-    """A get that is asked of one node after the other. Whoever answers first ends it, also who was asked before."""
+    """A get that may be pending on several nodes. The first successful reply wins."""
 
     __slots__ = ("_answer", "_asked", "_is_last", "_waiting", "answered_by")
 
@@ -67,23 +66,23 @@ class HedgedRead:
         self._asked: list[tuple[Connection, int]] = []
         self._waiting: asyncio.Future[Answered] | None = None
         self._answer: Answered | None = None
-        """Which came when nobody waited."""
+        """A reply from an attempt that had already timed out."""
         self._is_last = False
-        """Nobody is asked any more."""
+        """Whether there are no more nodes to try."""
         self.answered_by = ""
 
     def deliver_to(self, future: asyncio.Future[Answered]) -> None:
-        """From now on it is for this that an answer is wanted."""
+        """Resolve `future` with any late reply."""
         self._waiting = future
         if self._answer is not None:
             future.set_result(self._answer)
 
     def record_attempt(self, connection: Connection, identifier: int) -> None:
-        """That one may answer yet."""
+        """Track a request that was sent."""
         self._asked.append((connection, identifier))
 
     def record_late_reply(self, answer: Answered, address: str) -> None:
-        """Who was given up has answered. An error is of use only where nobody else can say anything."""
+        """Accept a reply to a timed-out attempt. An error counts only if no other reply can come."""
         if 0 <= answer[0] < operations.CONDITION_FAILED or (self._is_last and not self.is_pending):
             self.answered_by = address
             self._answer = answer
@@ -92,15 +91,15 @@ class HedgedRead:
 
     @property
     def is_pending(self) -> bool:
-        """Somebody who was asked has not answered."""
+        """Whether any attempt awaits a reply."""
         return any([identifier in connection.in_flight for connection, identifier in self._asked])
 
     def is_pending_on(self, connection: Connection | None) -> bool:
-        """Who was asked there may answer yet."""
+        """Whether an attempt awaits a reply on this connection."""
         return any([asked is connection and identifier in asked.in_flight for asked, identifier in self._asked])
 
     async def wait(self, seconds: float) -> Answered:
-        """Wait so long for any of those who were asked."""
+        """Wait up to `seconds` for a reply to any attempt."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Answered] = loop.create_future()
         self._is_last = True
@@ -115,15 +114,15 @@ class HedgedRead:
                 self._answer = None
 
     def end(self) -> None:
-        """No answer is wanted any more."""
+        """Abandon all pending attempts."""
         for connection, identifier in self._asked:
             connection.forget(identifier)
 
 
 class WaitQueue:
-    """Calls that wait for a node to come back, and go on together in the order in which they came.
+    """Calls that wait for a node to recover, released together in arrival order.
 
-    Not an Event, which takes time in proportion to all that wait for each one that gives up.
+    Unlike with asyncio.Event, removing a waiter takes constant time.
     """
 
     def __init__(self) -> None:
@@ -131,7 +130,7 @@ class WaitQueue:
         self._probing: asyncio.TimerHandle | None = None
 
     async def wait(self, seconds: float, links: list[Link]) -> None:
-        """Until `release`, for so long at most. Those of `links` that are silent are asked to speak meanwhile."""
+        """Wait up to `seconds` for `release`, probing the unresponsive links meanwhile."""
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
         self._waiting[future] = None
@@ -150,26 +149,26 @@ class WaitQueue:
                 self._probing = None
 
     def _probe(self, links: list[Link]) -> None:
-        # Again and again, since a machine that was reset says so only when something is sent to it.
+        # Keep probing: a rebooted machine resets the connection only when it receives data.
         for link in links:
             link.probe_if_unresponsive()
         self._probing = asyncio.get_running_loop().call_later(2 * _PROBE_S, self._probe, links)
 
     def release(self) -> None:
-        """Let all go on."""
+        """Wake all waiters."""
         for future in self._waiting:
             _resolve(future, None)
 
 
 class Link:
-    """One node of the cluster: its connection while there is one, and the task that makes a new one when not."""
+    """One endpoint, its current connection, and the task that reconnects it."""
 
     def __init__(self, address: Address, hooks: Hooks, group: list[Health], pin: ClusterPin) -> None:
         self.host, self.port = address
         self.address = str(address)
         self._name = Name(self.host)
         self._warned = False
-        """Since it was last connected, somebody was told that it is not."""
+        """Whether the current outage has been logged."""
         self.connection: Connection | None = None
         self.reason = ""
         self.mismatch = ""
@@ -187,7 +186,7 @@ class Link:
         self._waiting: collections.deque[asyncio.Future[bool]] = collections.deque()
         self._suspected_at = 0.0
         self._probe_at = 0.0
-        self._verdict: asyncio.TimerHandle | None = None
+        self._silence_timer: asyncio.TimerHandle | None = None
         self._write_deadlines = Deadlines()
         self._read_deadlines = Deadlines()
         self._reads: set[asyncio.Future[Answered]] = set()
@@ -196,12 +195,12 @@ class Link:
 
     @property
     def usable(self) -> bool:
-        """Connected, and not known to be hanging."""
+        """Whether the node is connected, verified and not suspected."""
         return self.connection is not None and self.connection.verified and not self.connection.suspect
 
     @property
     def is_unresponsive(self) -> bool:
-        """Connected and suspected, though it has not said that it stops."""
+        """Whether the node is suspected for a reason other than a graceful shutdown."""
         return self.connection is not None and self.connection.suspect and not self.connection.leaving
 
     @property
@@ -216,7 +215,7 @@ class Link:
         self._task = asyncio.get_running_loop().create_task(self._keep_connected(), name=f"paxoskv {self.address}")
 
     def stop(self) -> None:
-        """Connect no more, and close the connection; `stopped` waits until that is done."""
+        """Stop reconnecting and close the connection. Await `stopped` for completion."""
         self._attempted.set()
         if self._task is not None:
             self._task.cancel()
@@ -225,14 +224,14 @@ class Link:
             self.connection.close()
 
     async def stopped(self) -> None:
-        """Wait until nothing is left of the connection, after `stop`."""
+        """Wait for `stop` to complete."""
         if self._task is not None:
-            await asyncio.wait([self._task])  # And not `await`, which would hide that we are cancelled ourselves.
+            await asyncio.wait([self._task])  # Awaiting the task directly would mask our own cancellation.
         if self.connection is not None:
             await self._lost.wait()
 
     async def first_attempt(self, seconds: float) -> None:
-        """Wait so long for the first attempt to connect to come to something."""
+        """Wait up to `seconds` for the first connection attempt to succeed or fail."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._attempted.wait()
@@ -246,14 +245,13 @@ class Link:
                 self.reason, self.mismatch = str(error), ""
                 if not self._warned:
                     self._warned = True
-                    rest = "calls wait for it" if len(self._group) == 1 else "the other nodes are asked meanwhile"
+                    rest = "calls wait for it" if len(self._group) == 1 else "using the other nodes meanwhile"
                     _log.warning("%s; %s", self.reason, rest)
             except Exception as error:
-                # Names cannot be looked up any more while the interpreter ends, for one. This task is the only one
-                # that would ever try again, so it does not end.
+                # Only this task reconnects, so it must survive any error, such as a resolver that has shut down.
                 self.reason = f"{self.address}: {type(error).__name__}: {error}"
             else:
-                # It may have been lost before we came to hear of it.
+                # The connection may have closed before this task resumed.
                 if not connection.closed and self._verify(connection):
                     if self._warned:
                         self._warned = False
@@ -289,7 +287,7 @@ class Link:
         return not self.mismatch
 
     async def _connect(self) -> Connection:
-        """To one of the addresses that the node's host has. Raises NotReached with the reason."""
+        """Try each of the host's addresses. Raises NotReached."""
         try:
             attempts = await self._name.attempts(CONNECT_S)
         except OSError as error:
@@ -310,13 +308,13 @@ class Link:
             self._hooks.route()
             self.reason = self._named(reason)
             self._lost.set()
-            if self._verdict is not None:
-                self._verdict.cancel()
-                self._verdict = None
+            if self._silence_timer is not None:
+                self._silence_timer.cancel()
+                self._silence_timer = None
             self.wake_all()
 
     def check(self, key: bytes, argument: Argument, condition: Argument) -> None:
-        """Refuse here what the node would refuse."""
+        """Raise OutOfLimits if the key or a value is outside the node's size limits."""
         assert self.connection is not None
         hello = self.connection.hello
         assert hello is not None
@@ -327,7 +325,7 @@ class Link:
                 raise OutOfLimits(f"a value has at most {hello.value_bytes_max} bytes, this one {len(data)}")
 
     def check_bounds(self, start: bytes, end: bytes | None) -> None:
-        """The same for a scan: no key lies beyond what has one byte more than a key may have."""
+        """Raise OutOfLimits for an oversized scan bound. One extra byte allows a bound just past the longest key."""
         assert self.connection is not None
         hello = self.connection.hello
         assert hello is not None
@@ -335,9 +333,9 @@ class Link:
             raise OutOfLimits(f"a bound of a scan has at most {hello.key_bytes_max + 1} bytes")
 
     async def wait_for_room(self, seconds: float) -> None:
-        """Wait until another operation may be sent here, or may be better sent elsewhere.
+        """Wait until the connection has capacity or the call should be routed again.
 
-        Raises Unavailable when neither comes to pass within so many seconds; others had better not wait here, then.
+        After `seconds`, marks the node as suspect and raises Unavailable.
         """
         loop = asyncio.get_running_loop()
         connection = self.connection
@@ -348,7 +346,7 @@ class Link:
             woken = await future
         except asyncio.CancelledError:
             if future.done() and not future.cancelled():
-                self._pass_on()  # It was woken, and has no use for it.
+                self._pass_on()  # Do not lose the wakeup.
             raise
         finally:
             timer.cancel()
@@ -363,13 +361,13 @@ class Link:
         self._pass_on()
 
     def wake_all(self) -> None:
-        """Have every call that waits for room here look around again."""
+        """Wake all calls that wait for capacity, so that they are routed again."""
         waiting, self._waiting = self._waiting, collections.deque()
         for future in waiting:
             _resolve(future, True)
 
     def _wake(self) -> None:
-        """Let one call go on that waits for room, the first that still does."""
+        """Wake the oldest call that waits for capacity."""
         while self._waiting:
             future = self._waiting.popleft()
             if not future.done():
@@ -377,7 +375,7 @@ class Link:
                 return
 
     def _pass_on(self) -> None:
-        """Wake the next one, if there is room for it, too: whoever was woken may go elsewhere, and end nothing here."""
+        """Wake the next waiter if capacity allows, since the previous one may be routed elsewhere."""
         connection = self.connection
         if connection is not None and self.has_room and len(connection.in_flight) + 1 < _IN_FLIGHT_MAX:
             self._wake()
@@ -393,8 +391,7 @@ class Link:
         expiry: Expiry,
         lifetime_ms: int | None,
     ) -> Answered:
-        """Send one operation, and wait for the `seconds` that are left of the call's `timeout`; LOST as status when no
-        answer came."""
+        """Send a write and wait for the `seconds` left of the call's `timeout`. Returns LOST without a reply."""
         connection = self.connection
         assert connection is not None
         loop = connection.loop
@@ -425,9 +422,9 @@ class Link:
             connection.forget(identifier)
             if self._waiting:
                 self._wake()
-        # A large value takes longer, wherever it goes.
+        # Large values are slow on every node, so they are not sampled.
         if is_timed and answer[0] >= 0 and (type(argument) is not bytes or len(argument) <= _SMALL_BYTES):
-            self.health.took(False, loop.time() - began)
+            self.health.record_latency(False, loop.time() - began)
         return answer
 
     async def read(self, key: bytes, attempt_s: float, seconds: float, read: HedgedRead) -> Answered:
@@ -464,7 +461,7 @@ class Link:
             if self._waiting:
                 self._wake()
         if is_timed and answer[0] >= 0 and not read.answered_by:
-            self.health.took(True, loop.time() - began)
+            self.health.record_latency(True, loop.time() - began)
         return answer
 
     async def scan(
@@ -476,7 +473,7 @@ class Link:
         limit: int | None,
         attempt_s: float,
     ) -> Page:
-        """Ask for a page of at most `limit` keys, and wait for `attempt_s`; LOST as status when none came by then."""
+        """Request a page of at most `limit` keys. Returns LOST after `attempt_s` without a reply."""
         connection = self.connection
         assert connection is not None
         loop = asyncio.get_running_loop()
@@ -503,51 +500,51 @@ class Link:
             connection.forget(identifier)
 
     def _begin(self) -> bool:
-        """Something was asked of the node: see whether it says anything. True if the answer is to be timed."""
+        """Start health checks for a new request. Returns whether to sample its latency."""
         health = self.health
         if health.watched is not self.connection and self.connection is not None:
             health.watch(self.connection)
         return health.samples
 
     def _on_unresponsive(self, connection: Connection) -> None:
-        """The node says nothing. Reads go elsewhere, and everything that is asked from now on."""
+        """Suspect the node, and fail its pending reads over to other nodes."""
         self.suspect(connection)
         for future in self._reads:
-            _resolve(future, (LOST, b"it says nothing", 0))
+            _resolve(future, (LOST, b"the node is unresponsive", 0))
         for page in self._scans:
-            _resolve(page, (LOST, b"it says nothing", (), None))
+            _resolve(page, (LOST, b"the node is unresponsive", (), None))
 
     def suspect(self, connection: Connection) -> None:
-        """Use another node until this one says something, and see to it that it has a reason to."""
+        """Probe the node, and route around it until it responds."""
         if connection.closed or connection.suspect:
             return
         connection.suspect = True
         self.wake_all()
         loop = asyncio.get_running_loop()
         self._suspected_at = self._probe_at = loop.time()
-        if self._verdict is None:  # Else it was asked a moment ago. A node that is late needs no more work.
+        if self._silence_timer is None:  # Otherwise it was probed recently.
             connection.probe()
-            self._verdict = after(_SILENCE_S_MAX, self._judge, connection)
+            self._silence_timer = after(_SILENCE_S_MAX, self._close_if_unresponsive, connection)
 
     def probe_if_unresponsive(self) -> None:
-        """Ask a node that is suspected to say something, unless this has done so a moment ago."""
+        """Probe a suspected node, at most once per _PROBE_S."""
         connection = self.connection
         if connection is not None and connection.suspect and (now := connection.loop.time()) >= self._probe_at:
             self._probe_at = now + _PROBE_S
             connection.probe()
 
-    def _judge(self, connection: Connection) -> None:
-        self._verdict = None
+    def _close_if_unresponsive(self, connection: Connection) -> None:
+        self._silence_timer = None
         if connection.suspect:
             silent = asyncio.get_running_loop().time() - self._suspected_at
             if silent >= _SILENCE_S_MAX * 0.99:
-                connection.close(f"it has said nothing for {silent:.3g} s")
+                connection.close(f"no response for {silent:.3g} s")
             else:
                 connection.suspect = False
                 self.suspect(connection)
 
     async def status(self, seconds: float) -> dict[str, Any]:
-        """What the node says of itself, or that it does not answer."""
+        """Return the node's status, or an entry that marks it as down."""
         asked: Connection | None = None
         try:
             async with asyncio.timeout(seconds):
@@ -567,12 +564,12 @@ class Link:
         return {"address": self.address, "up": False, "error": self._named(reason)}
 
     def _named(self, reason: str) -> str:
-        """The reason with the node's address, once."""
+        """Prefix the reason with the node's address, unless it already has it."""
         return reason if reason.startswith(self.address) else f"{self.address}: {reason}"
 
 
 def node_timeout_ms(seconds: float) -> int:
-    """The node's own timeout, for a caller that waits so long."""
+    """Return the server-side timeout for a caller that waits `seconds`."""
     margin = _MARGIN_S if seconds > 10 * _MARGIN_S else seconds / 10
     return int((seconds - margin) * 1000) or 1
 

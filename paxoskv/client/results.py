@@ -1,4 +1,4 @@
-"""What operations return."""
+"""Result types of the client API."""
 
 from typing import Generic, NamedTuple, TypeVar
 
@@ -13,7 +13,7 @@ class Entry(NamedTuple):
 
 
 class Found(NamedTuple, Generic[Value_co]):
-    """A key that a scan found. The value is None where keys alone were asked for."""
+    """One scan result. The value is None with `keys_only`."""
 
     key: bytes
     value: Value_co

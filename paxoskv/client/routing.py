@@ -197,4 +197,4 @@ def _find_preferred(links: list[Link], prefer: str | int | None) -> Link | None:
             if wanted == [(link.host, link.port)]:
                 return link
     known = ", ".join(link.address for link in links)
-    raise BadRequest(f"prefer is {prefer!r}, which is none of the endpoints; those are {known}")
+    raise BadRequest(f"prefer is {prefer!r}, which is not among the endpoints; those are {known}")

@@ -1,7 +1,7 @@
-"""Every error, and for each the one thing a caller must know: did the operation happen?
+"""The exception classes. Each tells the caller whether the operation can have taken effect.
 
-`definite` errors certainly did not happen and never will; a checker reads histories by that bit. The client retries
-what is `retryable`. The table in `docs/operating.md` is made from these classes.
+After a `definite` error it has not and never will. The client retries `retryable` errors until its deadline. The table
+in docs/reference/errors.md is generated from these classes.
 """
 
 from typing import ClassVar
@@ -10,18 +10,18 @@ from paxoskv.core import operations
 
 
 class PaxosKVError(Exception):
-    """The base of all of them."""
+    """Base class of all paxoskv errors."""
 
     code: ClassVar[str] = "error"
     definite: ClassVar[bool] = True
     retryable: ClassVar[bool] = False
-    """Worth sending again as it is: definite, and the cause may pass."""
+    """Whether the same request may succeed later. Implies `definite`."""
     status: ClassVar[int] = 0
-    """Its number on the client wire, 0 for what never travels."""
+    """The status code in the client protocol, or 0 if the error is only raised locally."""
 
 
 class ConditionFailed(PaxosKVError):
-    """The key was not as the operation demanded; `value` and `version` say how it was. Nothing changed."""
+    """The condition did not hold; `value` and `version` give the key's current state. Nothing changed."""
 
     code, status = "condition-failed", operations.CONDITION_FAILED
 
@@ -32,7 +32,7 @@ class ConditionFailed(PaxosKVError):
 
 
 class NotAnInteger(ConditionFailed):
-    """incr found a value that is no signed 64-bit decimal number. Nothing changed."""
+    """incr found a value that is not a signed 64-bit decimal integer. Nothing changed."""
 
     code, status = "not-an-integer", operations.NOT_AN_INTEGER
 
@@ -50,55 +50,55 @@ class ValueTooLarge(ConditionFailed):
 
 
 class NotANumber(ConditionFailed):
-    """INCRBYFLOAT of the Redis port found a value that is no number a long double can hold. Nothing changed."""
+    """Redis INCRBYFLOAT found a value that is not a valid floating-point number. Nothing changed."""
 
     code, status = "not-a-number", operations.NOT_A_NUMBER
 
 
 class NumberOverflow(ConditionFailed):
-    """INCRBYFLOAT of the Redis port would have come to infinity, or to no number at all. Nothing changed."""
+    """Redis INCRBYFLOAT would have produced infinity or NaN. Nothing changed."""
 
     code, status = "number-overflow", operations.NUMBER_OVERFLOW
 
 
 class BadRequest(PaxosKVError):
-    """The request itself is wrong: an argument of the wrong type, options that contradict each other."""
+    """The request is invalid: a bad argument, conflicting options, or endpoints of another cluster."""
 
     code, status = "bad-request", 16
 
 
 class OutOfLimits(BadRequest):
-    """The key is empty, or key or value are longer than the cluster allows; the operation was never sent."""
+    """The key is empty, or the key or value exceeds the cluster's size limit. The operation was not sent."""
 
     code, status = "out-of-limits", 0
 
 
 class Overloaded(PaxosKVError):
-    """The node has as much to do, or to hand out, as it takes at once; this operation changed nothing."""
+    """The node has reached its limit of pending operations or replies. Nothing changed."""
 
     code, status, retryable = "overloaded", 17, True
 
 
 class Unavailable(PaxosKVError):
-    """No majority could be reached in time, and nothing that could take effect had been sent."""
+    """No majority was reachable before the deadline. Nothing changed."""
 
     code, status, retryable = "unavailable", 18, True
 
 
 class ShuttingDown(PaxosKVError):
-    """The node is stopping and takes no new operations; this one was refused before it began."""
+    """The node is shutting down and rejected the operation. Nothing changed."""
 
     code, status, retryable = "shutting-down", 19, True
 
 
 class NotReached(PaxosKVError):
-    """No node could be connected to, so the operation was never sent."""
+    """The client could not connect to any node. The operation was not sent."""
 
     code, retryable = "not-reached", True
 
 
 class ClientClosed(NotReached):
-    """The client was closed, or made before a fork, so the operation was never sent; only another client will do."""
+    """The client is closed or was created before a fork; create a new one. The operation was not sent."""
 
     code, retryable = "client-closed", False
 
@@ -110,19 +110,19 @@ class OutcomeUnknown(PaxosKVError):
 
 
 class ProtocolError(PaxosKVError):
-    """Bytes that are no frame of ours. Peers and clients that send them are disconnected."""
+    """A frame was malformed or used an unsupported protocol version. The connection is closed."""
 
     code = "protocol-error"
 
 
 class ConfigurationError(PaxosKVError):
-    """A node cannot start, or a command cannot run, with what it was given; the text says the way out."""
+    """The configuration of a node or command is invalid. The message gives the remedy."""
 
     code = "configuration"
 
 
 class StorageError(PaxosKVError):
-    """The data file cannot be used as it is; the text names the file and the way out."""
+    """The data directory cannot be used. The message names the file and the remedy."""
 
     code = "storage"
 

@@ -1,7 +1,4 @@
-"""The clients of a load: who has an operation in flight, and what each does when it is answered.
-
-A client is its own callback: no task and no future for an operation.
-"""
+"""The load generator's clients. Each handles its replies in a callback, with no task or future per operation."""
 
 import asyncio
 from collections.abc import Iterator
@@ -17,36 +14,36 @@ if TYPE_CHECKING:
     from paxoskv.load.generator import Generator
 
 _RETRY_S: Final = 0.05
-# For a client that was refused. A node that refuses everything would be asked a million times a second.
+# Delay after a refusal, which prevents a busy loop against a failing node.
 _REFUSED_S: Final = 0.005
 
 
 def error_class(kind: int, status: int) -> type[PaxosKVError]:
-    """The error that an unsuccessful answer stands for; a read that nobody answered has changed nothing."""
+    """Return the error class for a failed reply. An unanswered read is a definite failure."""
     if status == UNSENT:
         return NotReached
     found = errors.OutcomeUnknown if status == LOST else errors.BY_STATUS.get(status, errors.OutcomeUnknown)
     return errors.Unavailable if kind == operations.GET and not found.definite else found
 
 
-class ScanUnderWay:
+class ScanProgress:
     """A scan, from its first page to its last."""
 
     __slots__ = ("cursor", "found", "index", "length", "limit")
 
     def __init__(self, index: int, length: int) -> None:
         self.index = index
-        """Of the key that it begins at."""
+        """Index of the first key."""
         self.length = length
-        """How many keys it wants."""
+        """Number of keys to read."""
         self.found = 0
         self.cursor: bytes | None = None
         self.limit = min(length, PAGE_KEYS_MAX)
-        """How many keys its present page is made of at most."""
+        """Maximum number of keys in the current page."""
 
 
 class Call:
-    """An operation in flight, or the client that has one after the other; `connection` is None while there is none."""
+    """Holds at most one operation in flight. `connection` is None while idle."""
 
     __slots__ = ("connection", "generator", "home", "identifier", "kind", "modifies", "scan", "sent", "target")
 
@@ -57,23 +54,23 @@ class Call:
         self.identifier = 0
         self.kind = operations.GET
         self.modifies: int | None = None
-        """The index of the key that is read and then written, while that goes on."""
-        self.scan: ScanUnderWay | None = None
+        """Index of the key in the current read-modify-write."""
+        self.scan: ScanProgress | None = None
         self.sent = 0.0
         self.target = 0
 
     def answered(self, status: int, value: Argument, version: int, *expiry: int) -> None:
-        """The node's answer, or what became of it instead."""
+        """Handle a reply or a local failure."""
         raise NotImplementedError
 
     def paged(self, status: int, reason: Any, items: tuple[Any, ...], cursor: bytes | None) -> None:
-        """A page of a scan, or what became of it instead: ask for the next one, or end."""
+        """Handle a scan page or its failure."""
         step = self.generator.scanned(self, status, len(items), cursor)
         if step is not None:
             self.answered(step, reason, 0)
 
     def expire(self) -> None:
-        """Give it up, if it is still in flight."""
+        """Time the operation out if it is still in flight."""
         connection = self.connection
         if connection is not None:
             connection.forget(self.identifier)
@@ -85,8 +82,7 @@ class Call:
 
 
 class Lane(Call):
-    """One client in a closed loop. With route=any it stays with the node `target`, and goes on to the next one when
-    it is refused there."""
+    """A closed-loop client. With route=any it stays on one node until that node refuses a request."""
 
     __slots__ = ("_last_success", "_longest_gap_s")
 
@@ -114,7 +110,7 @@ class Lane(Call):
             self.send()
 
     def answered(self, status: int, value: Argument, version: int, *expiry: int) -> None:
-        """Count it, and go on."""
+        """Record the result and send the next operation."""
         generator = self.generator
         if self.modifies is not None:
             step = generator.modify(self, status, version)
@@ -137,7 +133,7 @@ class Lane(Call):
 
 
 class Shot(Call):
-    """One operation of an open loop, due at a moment that may have been long ago when it is sent."""
+    """One open-loop operation. Its latency counts from its scheduled time."""
 
     __slots__ = ("_due",)
 
@@ -146,7 +142,7 @@ class Shot(Call):
         self._due = due
 
     def answered(self, status: int, value: Argument, version: int, *expiry: int) -> None:
-        """Count it."""
+        """Record the result."""
         if self.modifies is not None:
             step = self.generator.modify(self, status, version)
             if step is None:
@@ -158,7 +154,7 @@ class Shot(Call):
 
 
 class Loading(Call):
-    """Writes one key after the other, of those that several of its kind share."""
+    """A preload client, which writes keys from a shared iterator."""
 
     __slots__ = ("_attempts", "_index", "_keys")
 
@@ -182,7 +178,7 @@ class Loading(Call):
             self.generator.finish_loading(self, NotReached("every connection broke while the keys were written"))
 
     def answered(self, status: int, value: Argument, version: int, *expiry: int) -> None:
-        """Go on, ask another node, or fail for all."""
+        """Continue, retry on another node, or fail the whole preload."""
         self._attempts += 1
         if self.generator.count(self, status, self.sent, self.sent):
             self.send()

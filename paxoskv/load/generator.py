@@ -1,7 +1,7 @@
-"""Clients in closed loops, or operations at a fixed rate, over raw connections.
+"""Closed-loop and open-loop load over raw connections.
 
-Each lane is one client: it has one operation in flight, and its callback sends the next. No task and no future for
-an operation; what goes out in one round of the event loop leaves as one frame for each node.
+A lane is one closed-loop client: its reply callback sends the next operation, with no task or future. The requests of
+one event-loop iteration are sent as one frame per node.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from paxoskv.core import operations
 from paxoskv.core.errors import BadRequest, NotReached, OutOfLimits, PaxosKVError, Unavailable
 from paxoskv.core.operations import Argument
 from paxoskv.core.scan import next_limit, prefix_end
-from paxoskv.load.calls import Call, Lane, Loading, ScanUnderWay, Shot, error_class
+from paxoskv.load.calls import Call, Lane, Loading, ScanProgress, Shot, error_class
 from paxoskv.load.keys import Keys
 from paxoskv.load.plan import Outcome, Plan
 from paxoskv.load.timeline import Timeline
@@ -30,10 +30,10 @@ from paxoskv.net import collector
 
 _CONNECT_S: Final = 5.0
 _REDIAL_S: Final = 0.1
-# So long a node without a majority is left alone.
+# Time to avoid a node that has no quorum.
 _AVOID_S: Final = 1.0
 _OPEN_LOOP_TICK_S: Final = 0.001
-# How often operations are looked for that nobody answered in time.
+# Maximum interval between checks for timed-out operations.
 _SWEEP_S_MAX: Final = 1.0
 _LOAD_IN_FLIGHT: Final = 512
 # Operations that an open loop lets pile up before it counts new ones as not sent.
@@ -58,7 +58,7 @@ class Generator:
         self._addresses = list(map(str, self._endpoints))
         self._connections: list[Connection | None] = [None] * len(self._endpoints)
         self._leader: int | None = None
-        """Whose connection writes go to, whatever their key, where a leader takes them."""
+        """Index of the connection to the Raft leader, which gets all writes."""
         self._linger = Linger()
         self._pin = ClusterPin()
         self._mismatches = [""] * len(self._endpoints)
@@ -76,10 +76,10 @@ class Generator:
         self._timeout_ms = max(1, int(plan.timeout_s * 1000))
         self._prefix_end = prefix_end(os.fsencode(plan.prefix))
         self._values: list[bytes] = []
-        """Made when it is known that the cluster takes them."""
+        """Generated after the value size has been checked against the cluster's limit."""
         self._keys = Keys(plan, self._rng, len(self._endpoints))
 
-    # The course of it.
+    # Phases of a run.
 
     async def run(self, ready: Callable[[], Awaitable[None]] | None = None) -> Outcome:
         """Connect, write every key once, await `ready`, warm up, measure, and wait for what is in flight.
@@ -142,7 +142,7 @@ class Generator:
             self._measuring = False
             self.outcome.seconds = now - self.started_at
             for lane in self._lanes:
-                # A client that waits still has waited so long already.
+                # Include the gap that is still open.
                 self.outcome.longest_gap_s = max(self.outcome.longest_gap_s, lane.gap_s(now))
             if plan.timeline:
                 self.outcome.gaps_s = [lane.gap_s(now) for lane in self._lanes]
@@ -156,7 +156,7 @@ class Generator:
             lane.begin(self.started_at)
 
     async def _stopped(self, seconds: float) -> None:
-        """Wait so long, or until `stop`."""
+        """Wait for `stop`, up to `seconds`."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._stop.wait()
@@ -221,11 +221,11 @@ class Generator:
         return ""
 
     def _note_route(self) -> None:
-        """As the client library does."""
+        """Update the leader from the nodes' hints."""
         self._leader = find_leader(self._connections)
 
     def _home(self, kind: int, index: int) -> int:
-        """Through which connection an operation on a key goes."""
+        """Return the index of the preferred connection for an operation."""
         return self._keys.homes[index] if kind == operations.GET or self._leader is None else self._leader
 
     def _lost(self, connection: Connection, reason: str) -> None:
@@ -261,7 +261,7 @@ class Generator:
     # Operations.
 
     async def _load(self) -> None:
-        """One write for every key, through the node that will be asked for it."""
+        """Preload every key through its preferred coordinator."""
         keys = iter(range(len(self._keys.names)))
         self._loaded = asyncio.get_running_loop().create_future()
         self._loading = [Loading(self, keys) for _ in range(min(_LOAD_IN_FLIGHT, len(self._keys.names)))]
@@ -275,7 +275,7 @@ class Generator:
             self._loading = []
 
     def load_key(self, call: Call, index: int, attempts: int) -> bool:
-        """Make `call` the first write of one key, after so many that were refused. False when no node is connected."""
+        """Send a key's preload write, moving on by one node per failed attempt. Returns False if disconnected."""
         value = b"0" if self.plan.op == "incr" else self._values[0]
         target = (self._home(operations.PUT, index) + attempts) % len(self._endpoints)
         return self._submit(call, operations.PUT, index, target, value)
@@ -302,7 +302,7 @@ class Generator:
         if random_number < plan.read_ratio:
             kind, index = operations.GET, self._keys.draw()
             if plan.op == "scan":
-                call.scan = ScanUnderWay(index, 1 + int(self._rng.random() * plan.scan_length))
+                call.scan = ScanProgress(index, 1 + int(self._rng.random() * plan.scan_length))
         elif plan.distribution == "latest" or plan.op == "scan":
             kind, index, argument = operations.PUT, self._keys.insert(), self._values[0]
         elif plan.op == "incr":
@@ -322,10 +322,7 @@ class Generator:
         return False
 
     def modify(self, call: Call, status: int, version: int) -> int | None:
-        """The next step of a read-modify-write: the write after the read, the read again after somebody else's write.
-
-        None then; otherwise it has ended, and with which status.
-        """
+        """Advance a read-modify-write loop. Returns its final status, or None if another request was sent."""
         index = call.modifies
         assert index is not None
         submitted: bool | None = None
@@ -336,16 +333,13 @@ class Generator:
             target = self._keys.homes[index] if call.home is None else call.home
             submitted = self._submit(call, operations.GET, index, target, None)
         if submitted:
-            self._in_flight -= 1  # It is one operation all the while.
+            self._in_flight -= 1  # All steps count as one operation.
             return None
         call.modifies = None
         return status if submitted is None else UNSENT
 
     def scanned(self, call: Call, status: int, items: int, cursor: bytes | None) -> int | None:
-        """The next step of a scan that got a page, or none: the next page.
-
-        None then; otherwise it has ended, and with which status.
-        """
+        """Advance a scan after a page. Returns its final status, or None if another page was requested."""
         scan = call.scan
         assert scan is not None
         if status == operations.OK:
@@ -355,7 +349,7 @@ class Generator:
                 scan.cursor = cursor
                 scan.limit = next_limit(scan.limit, items, left)
                 if self._submit_page(call, call.target):
-                    self._in_flight -= 1  # It is one operation all the while.
+                    self._in_flight -= 1  # All pages count as one operation.
                     return None
                 status = UNSENT
             elif self._measuring:
@@ -401,7 +395,7 @@ class Generator:
         return connection
 
     def count(self, call: Call, status: int, began: float, now: float) -> bool:
-        """Count one answer; whether it was a success."""
+        """Record a reply and return whether it was a success."""
         connection, call.connection = call.connection, None
         self._in_flight -= 1
         if self.stopping and not self._in_flight:
@@ -434,11 +428,11 @@ class Generator:
         return False
 
     def has_others(self, attempts: int) -> bool:
-        """Whether there are more nodes than that."""
+        """Whether an untried node remains after this many attempts."""
         return attempts < len(self._endpoints)
 
     def next_node(self, index: int) -> int:
-        """Whom to ask instead of a node that refuses."""
+        """Return the node to try after a refusal."""
         return (index + 1) % len(self._endpoints)
 
     def note_success(self, now: float) -> None:
@@ -448,7 +442,7 @@ class Generator:
         self.last_success = now
 
     async def _sweep(self) -> None:
-        """Give up what a node has not answered in time, and let others be asked until it says something."""
+        """Expire timed-out operations, and route around their nodes until they respond."""
         while True:
             await asyncio.sleep(min(_SWEEP_S_MAX, self.plan.timeout_s / 10))
             oldest = self.clock() - self.plan.timeout_s
@@ -466,7 +460,7 @@ class Generator:
         have been sent meanwhile (no coordinated omission).
         """
         clock = self.clock
-        # Processes take turns, and do not all send at the same moments.
+        # Stagger the processes' send times.
         began -= self.plan.part / (self.plan.parts * self.plan.rate)
         sent = 0
         homes: itertools.cycle[int | None] = itertools.cycle(
@@ -476,11 +470,11 @@ class Generator:
             due = int((clock() - began) * self.plan.rate)
             for number in range(sent, due):
                 if self._in_flight >= _OPEN_LOOP_IN_FLIGHT_MAX:
-                    # Nothing is answered before this loop ends, so that goes for the rest of them, however many.
+                    # No reply can arrive during this loop, so all remaining operations are dropped too.
                     if self._measuring:
                         self.outcome.errors["not-sent"] += due - number
                     break
-                # The first one is due after one interval, and not at once: so many are due by now, and no more.
+                # The first operation is due after one interval.
                 shot = Shot(self, next(homes), began + (number + 1) / self.plan.rate)
                 shot.sent = clock()
                 if not self.send(shot):

@@ -40,7 +40,7 @@ class Histogram:
         self.max_us = max(self.max_us, max_us)
 
     def percentile_ms(self, percent: float) -> float:
-        """The latency that so many percent of the operations did not exceed, in milliseconds."""
+        """Return a latency percentile in milliseconds."""
         if not self.total:
             return 0.0
         wanted = max(1, -(-self.total * percent // 100))

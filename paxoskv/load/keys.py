@@ -1,4 +1,4 @@
-"""The keys of a load, and which of them an operation is about."""
+"""Key names and key distributions for the load generator."""
 
 import bisect
 import itertools
@@ -19,20 +19,20 @@ class Keys:
     """All keys of one process's part of a load, by index."""
 
     def __init__(self, plan: Plan, rng: random.Random, nodes: int) -> None:
-        """`nodes`: how many there are, each the home of a part of the keys."""
+        """`nodes` is the number of coordinators that share the keys."""
         self._prefix = os.fsencode(plan.prefix)
         self._nodes = nodes
         self.names = [
             self._prefix + b"%d" % number for number in range(1 if plan.distribution == "one-key" else plan.keys)
         ]
         self.homes = [home_index(name, nodes) for name in self.names]
-        """By which node each is asked for, as the client library has it."""
+        """Each key's preferred coordinator, as in the client library."""
         self._inserts = itertools.count(plan.keys + plan.part, plan.parts)
         self.draw = self._drawer(plan, rng)
-        """The index of a key, of those that the plan's distribution gives."""
+        """Draws a key index from the plan's distribution."""
 
     def insert(self) -> int:
-        """The index of a key that nobody has written yet."""
+        """Add a new key and return its index."""
         self.names.append(self._prefix + b"%d" % next(self._inserts))
         self.homes.append(home_index(self.names[-1], self._nodes))
         return len(self.names) - 1
@@ -47,7 +47,7 @@ class Keys:
             if plan.distribution == "latest":
                 return lambda: len(names) - 1 - bisect.bisect_left(weights, uniform() * total)
             order = list(range(count))
-            # Whatever the seed: it differs between the processes of one load, and hot keys must not.
+            # Use a fixed seed, so that all processes agree on the hot keys.
             random.Random(_SHUFFLED).shuffle(order)
             return lambda: order[bisect.bisect_left(weights, uniform() * total)]
         if plan.distribution == "sequential":

@@ -1,4 +1,4 @@
-"""What a load is, and what came of it."""
+"""The parameters and results of a load run."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from paxoskv.load.timeline import Timeline
 
 @dataclass(slots=True)
 class Plan:
-    """What to do. `rate` is in operations per second for all clients together, 0 for closed loops."""
+    """Load parameters. `rate` is total operations per second, or 0 for closed-loop clients."""
 
     endpoints: list[str]
     clients: int = 256
@@ -21,12 +21,12 @@ class Plan:
     read_ratio: float = 0.0
     distribution: str = "uniform"
     op: str = "put"
-    """put, incr or rmw for what is not a get; scan: scans in place of gets, and inserts of new keys."""
+    """The write operation: put, incr or rmw. With scan, reads are scans and writes are inserts."""
     scan_length: int = 100
-    """Keys that the longest scan wants; each wants from 1 to so many, uniformly."""
+    """Maximum keys per scan. Lengths are uniform from 1 to this value."""
     route: str = "key"
     linger: bool = True
-    """Writes may wait for each other, as those of the client library do."""
+    """Batch writes adaptively, like the client library."""
     rate: float = 0.0
     seed: int = 0
     prefix: str = "bench/"
@@ -34,7 +34,7 @@ class Plan:
     """Write every key once before anything is measured."""
     timeout_s: float = 5.0
     timeline: bool = False
-    """Keep what happened in every 10 ms, and the longest gap of each client."""
+    """Record counts per 10 ms and each client's longest gap."""
     part: int = 0
     """Which of `parts` processes this is, so that sequential keys are divided over them."""
     parts: int = 1
@@ -42,15 +42,15 @@ class Plan:
 
 @dataclass(slots=True)
 class Outcome:
-    """What came of it; of one process, or of several merged.
+    """The results of one process, or of several merged.
 
-    Operations count that were answered while it was measured; increments count always, because a counter does. What
-    was in flight at the end has its latency or its error, or else a cluster that hung by then would look flawless.
+    Throughput counts only the measurement window; increments are always counted. Operations in flight at the end
+    contribute latency and errors, so that a final stall is visible.
     """
 
     histogram: Histogram = field(default_factory=Histogram)
     late: int = 0
-    """Of the latencies, those of operations that were answered after the end."""
+    """Number of latency samples that completed after the measurement window."""
     seconds: float = 0.0
     errors: Counter[str] = field(default_factory=Counter)
     unknown: int = 0
@@ -58,9 +58,9 @@ class Outcome:
     acknowledged_increments: int = 0
     unknown_increments: int = 0
     longest_gap_s: float = 0.0
-    """Between two successes of one client; in an open loop, of all that one process sends."""
+    """Longest time between successes, per client or, in an open loop, per process."""
     began_unix: float = 0.0
-    """When the measurement began, by the wall's clock."""
+    """Wall-clock start of the measurement."""
     timeline: Timeline | None = None
     scans: int = 0
     scanned_keys: int = 0
@@ -70,7 +70,7 @@ class Outcome:
 
     @property
     def operations(self) -> int:
-        """That succeeded while it was measured."""
+        """Number of successes within the measurement window."""
         return self.histogram.total - self.late
 
     def merge(self, other: "Outcome") -> None:

@@ -1,4 +1,4 @@
-"""A load from one process or several, which Ctrl-C or SIGTERM ends early and without losing what was measured."""
+"""Runs a load in one or more processes. Ctrl-C or SIGTERM stops it early and keeps the results."""
 
 import asyncio
 import contextlib
@@ -27,10 +27,9 @@ Show = Callable[[int], None]
 
 
 def run(plan: Plan, processes: int, show: Show) -> Outcome:
-    """Carry out the plan, with its clients and its rate divided over so many processes.
+    """Run the plan, dividing its clients and rate among the processes. Each process needs at least one client.
 
-    There are as many clients as processes, or more. SIGINT or SIGTERM ends the measurement; a second one does what it
-    does by itself. Raises as `Generator.run` does.
+    The first SIGINT or SIGTERM ends the measurement; a second has its default effect. Raises like `Generator.run`.
     """
     if processes == 1:
         return _run_here(plan, show)
@@ -53,7 +52,6 @@ def _run_here(plan: Plan, show: Show) -> Outcome:
         showing: list[asyncio.Task[None]] = []
 
         def restore() -> None:
-            # What Python does by itself.
             for number in _ENDING:
                 loop.remove_signal_handler(number)
 
@@ -65,7 +63,7 @@ def _run_here(plan: Plan, show: Show) -> Outcome:
             for number in _ENDING:
                 loop.add_signal_handler(number, on_interrupt)
             showing.append(loop.create_task(_show(generator, show)))
-            await asyncio.sleep(0)  # It has begun to show.
+            await asyncio.sleep(0)  # Let the progress task start.
 
         try:
             found.append(await generator.run(begin))
@@ -157,8 +155,7 @@ def _stopping_on_interrupt(stop: Callable[[], None]) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _undisturbed_children() -> Iterator[None]:
-    """Who is started meanwhile gets neither signal while it is imported: a terminal, and `timeout`, send them to every
-    process. What came for us comes afterwards."""
+    """Block both signals while spawning, so that a signal to the process group cannot interrupt a child's imports."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, _ENDING)
     try:
         yield
@@ -167,30 +164,30 @@ def _undisturbed_children() -> Iterator[None]:
 
 
 def _work(plan: Plan, started: Any, begun: Any, stop: Any, progress: Any, pipe: Pipe, parent: int) -> None:
-    """One process's part. Answers its Outcome, or the error that it ended with, through the pipe."""
+    """Run one worker, and send its Outcome or error through the pipe."""
     results: list[Outcome | PaxosKVError] = []
 
     async def main() -> int:
         generator = Generator(plan)
 
         async def begin_together() -> None:
-            # Or else the rates of times when not all were there would be added up.
+            # Rates can be summed only if all workers measure the same interval.
             try:
                 await asyncio.to_thread(started.wait, _START_S_MAX)
                 begun.set()
             except threading.BrokenBarrierError:
-                generator.stop()  # Another one could not start, and tells why.
+                generator.stop()  # Another worker failed to start and reports the error.
 
         async def follow() -> None:
             while True:
                 await asyncio.sleep(_POLL_S)
                 progress[plan.part] = generator.outcome.histogram.total
                 if os.getppid() != parent:
-                    os._exit(1)  # Nobody is left to report to.
+                    os._exit(1)  # The parent has exited.
                 if stop.is_set():
                     generator.stop()
 
-        # Of SIGINT the first process tells. SIGTERM comes from it, too, when it ends before its time.
+        # The parent relays SIGINT through `stop`, and sends SIGTERM if it exits early.
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, generator.stop)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})
         following = asyncio.create_task(follow())

@@ -1,4 +1,4 @@
-"""What a load did in every 10 ms: enough to see a leader's death, little enough to keep."""
+"""Operation counts in 10 ms bins, fine enough to show a failover."""
 
 from typing import Any, Final
 
@@ -19,7 +19,7 @@ class Timeline:
         index = int(seconds / BIN_S)
         missing = index + 1 - len(self.ok)
         if missing > 0:
-            # Both, so that they are as long as each other.
+            # Keep both lists the same length.
             self.ok.extend([0] * missing)
             self.errors.extend([0] * missing)
         bins = self.ok if succeeded else self.errors

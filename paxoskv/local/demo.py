@@ -31,7 +31,7 @@ class ClientLog:
     coordinator: int
     last_success: float
     name: str
-    """In the history. Who does not know an outcome goes on under a new one, as what is unknown may happen later."""
+    """The client's name in the history. It changes after an unknown outcome, since that call stays open."""
     longest_gap_s: float = 0.0
 
     def succeeded(self, now: float) -> None:
@@ -42,7 +42,7 @@ class ClientLog:
 
 @dataclass(slots=True)
 class Ledger:
-    """What all clients were told, to be compared with what is there in the end."""
+    """The results that clients received, for comparison with the final state."""
 
     latencies_s: list[float] = field(default_factory=list)
     operations: Counter[str] = field(default_factory=Counter)
@@ -59,7 +59,7 @@ class Ledger:
 
 @dataclass(slots=True)
 class Verdict:
-    """The comparison."""
+    """The result of comparing the ledger with the final state."""
 
     keys: int = 0
     lost: int = 0
@@ -140,7 +140,7 @@ class _Load:
             self.ledger.latencies_s.append(now - began)
             self.ledger.operations[name] += 1
             log.succeeded(now)
-        log.succeeded(time.monotonic())  # Whoever waits for a success at the end has waited so long.
+        log.succeeded(time.monotonic())  # Include the gap that is still open at the end.
 
     def _draw(
         self, rng: random.Random, kv: paxoskv.Client, index: int, count: int, client: str
@@ -198,7 +198,7 @@ class _Load:
 
 @contextlib.contextmanager
 def _told(call: Call) -> Iterator[Call]:
-    """A call, whose failure is recorded for what it says."""
+    """Record a failed call as definite or unknown, according to its error."""
     with call:
         try:
             yield call
@@ -255,7 +255,7 @@ async def _run(cluster: LocalCluster, load: _Load, seconds: float, say: Callable
 
 
 async def _victim(cluster: LocalCluster) -> tuple[int, str]:
-    """The node whose loss costs most, and what to call it: the leader where one leads, any one where nobody does."""
+    """Choose the node to kill, the leader if there is one. Returns its id and description."""
     async with paxoskv.connect(cluster.endpoints) as kv:
         for node in await kv.status():
             if node.get("raft", {}).get("role") == "leader":

@@ -26,16 +26,15 @@ from paxoskv.wire import client, framing
 
 BASE_PORT: Final = 7400
 PEER_PORT_OFFSET: Final = 100
-# Below those that systems give to outgoing connections.
+# Below the ephemeral port range.
 FREE_BASE_PORTS = range(20_000, 31_000)
 READY_S_MAX: Final = 180.0
-"""For a node that hangs: one that ends is noticed at once. Where ten processes wanted each core, the replay of a long
-journal took more than a minute."""
+"""Startup timeout. Replaying a long journal on a busy machine can take over a minute."""
 STOP_S_MAX: Final = 20.0
 CONFIG_NAME: Final = "cluster.toml"
 BEGUN_NAME: Final = ".begun"
-"""Beside it, once a node has had data: a cluster that has lost all of it does not look like a new one."""
-# What is one node's own, and must not come to all of them by the environment.
+"""Marker file that distinguishes a cluster that has lost all its data from a new one."""
+# Per-node settings, which the nodes must not all inherit from the launcher's environment.
 _ONE_NODE_VARIABLES: Final = frozenset(
     "PAXOSKV_" + name
     for name in (
@@ -52,10 +51,9 @@ _ONE_NODE_VARIABLES: Final = frozenset(
 
 
 def prepare(folder: Path, nodes: int | None, base_port: int | None, mode: str | None) -> ClusterConfig:
-    """The configuration in `folder`, written first if the folder is new or empty.
+    """Load the configuration in `folder`, creating it if the directory is new or empty.
 
-    None for what was not asked for. Raises ConfigurationError when the folder holds another cluster, or something
-    else altogether.
+    None leaves a setting unspecified. Raises ConfigurationError if the directory holds anything but a matching cluster.
     """
     path = folder / CONFIG_NAME
     try:
@@ -69,13 +67,13 @@ def prepare(folder: Path, nodes: int | None, base_port: int | None, mode: str | 
     found = config.load(path)
     check_is_as_asked(found, nodes, base_port, mode)
     missing = _without_data(found)
-    # One that takes another's place may not have been started yet.
+    # A replacement node may not have been started yet.
     lost = [number for number in missing if found.epoch == 1 or _log_path(found, number).exists()]
-    # Where none has any, the first start may have failed.
+    # If no node has data, the first start may have failed.
     if lost and (len(missing) < len(found.nodes) or (folder / BEGUN_NAME).exists()):
         raise ConfigurationError(
             f"the data of {_named(lost)} is gone from {folder}, and an empty disk under an old id "
-            f"would break the promises that it made; bring the folder back, or {_way_out(found, lost)}"
+            f"would break the promises that it made; bring the folder back, or {_remedy(found, lost)}"
         )
     return found
 
@@ -86,8 +84,8 @@ def _named(numbers: Collection[int]) -> str:
     return f"nodes {', '.join(others)} and {last}" if others else f"node {last}"
 
 
-def _way_out(found: ClusterConfig, lost: Collection[int]) -> str:
-    """Where these nodes' data cannot be brought back."""
+def _remedy(found: ClusterConfig, lost: Collection[int]) -> str:
+    """Return the remedy for the permanent loss of these nodes' data."""
     if _majority_stays(found, lost):
         options = " ".join(f"--replace {number}" for number in lost)
         return f"give {options}, which puts a new node in {'its' if len(lost) == 1 else 'each'} place"
@@ -99,7 +97,7 @@ def _majority_stays(found: ClusterConfig, lost: Collection[int]) -> bool:
 
 
 def check_is_as_asked(found: ClusterConfig, nodes: int | None, base_port: int | None, mode: str | None) -> None:
-    """Raise ConfigurationError if it is another cluster than was asked for; None for what was not."""
+    """Raise ConfigurationError if the cluster differs from any setting that is not None."""
     folder = found.path.parent
     if nodes is not None and nodes != len(found.nodes):
         raise ConfigurationError(
@@ -117,11 +115,10 @@ def check_is_as_asked(found: ClusterConfig, nodes: int | None, base_port: int | 
 
 
 def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
-    """Put new nodes in the places of some whose disks are lost, in the configuration in `folder`; answers the new ids
-    by the old ones.
+    """Rewrite cluster.toml to replace nodes whose data is lost. Returns a map from old to new ids.
 
-    Raises ConfigurationError, and has changed nothing then, when there is no such node, or nothing wrong with it, when
-    the cluster runs, the others would not take the new ones, or the file was written in a way that this does not know.
+    Raises ConfigurationError and changes nothing if a node is unknown or intact, the cluster is running, the remaining
+    nodes would reject the change, or the file cannot be edited automatically.
     """
     path = folder / CONFIG_NAME
     found = config.load(path)
@@ -140,7 +137,7 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
             )
     named = _named(lost)
     if not _majority_stays(found, lost):
-        raise ConfigurationError(f"{named} cannot be replaced; bring the folder back, or {_way_out(found, lost)}")
+        raise ConfigurationError(f"{named} cannot be replaced; bring the folder back, or {_remedy(found, lost)}")
     for other in found.nodes.values():
         if other.id not in new:
             identity = Identity(found.cluster, other.id, found.mode, nodes, found.epoch + 1)
@@ -164,10 +161,10 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
         written.unlink()
         raise ConfigurationError(
             f"{path} is not as this command writes it; count its epoch up there, and give {named} another id and "
-            "data folder (docs/operating.md)"
+            "data folder (docs/guides/replace-a-node.md)"
         )
     written.rename(path)
-    # Before any disk has the new epoch: none would take the old file then.
+    # The file must be durable before any node stores the new epoch and starts rejecting the old one.
     datafile.sync(folder)
     return new
 
@@ -194,7 +191,7 @@ def _begin(path: Path, nodes: int, base_port: int, mode: str) -> None:
         path.touch(mode=0o600)
         path.write_text(config.render(f"local-{secrets.token_hex(4)}", mode, entries), encoding="utf-8")
     except OSError:
-        path.unlink(missing_ok=True)  # What a full disk has left of it would be in the way of the next attempt.
+        path.unlink(missing_ok=True)  # A partial file would block the next attempt.
         raise
 
 
@@ -203,7 +200,7 @@ def _without_data(configuration: ClusterConfig) -> list[int]:
 
 
 def free_base_port(nodes: int) -> int:
-    """A base port, of `FREE_BASE_PORTS`, none of whose client and peer ports is in use just now."""
+    """Return a base port whose client and peer ports are all currently free."""
     rng = random.Random()
     while True:
         base = rng.choice(FREE_BASE_PORTS)
@@ -218,9 +215,9 @@ def free_base_port(nodes: int) -> int:
 
 
 def own_python() -> list[str]:
-    """The interpreter for a process that is to run the very package that this one runs.
+    """Return the interpreter command for a child that must import this same copy of the package.
 
-    Python puts the working directory first where it looks for ``-m paxoskv``; that may be the folder of other sources.
+    Without -P, ``-m paxoskv`` would prefer another checkout in the working directory.
     """
     here = Path(__file__).parents[2] == Path.cwd()
     return [sys.executable] if here else [sys.executable, "-P"]
@@ -228,13 +225,13 @@ def own_python() -> list[str]:
 
 @dataclass(slots=True)
 class NodeProcess:
-    """One node's process, or its last one."""
+    """A node's current or most recent process."""
 
     config: NodeConfig
     process: subprocess.Popen[bytes]
     log_path: Path
     log_begin: int
-    """Where what this process logs begins; before it are its predecessors'."""
+    """The offset in the log file at which this process's output starts."""
 
     @property
     def log_tail(self) -> str:
@@ -243,10 +240,9 @@ class NodeProcess:
 
 
 class LocalCluster:
-    """Starts, kills, pauses, restarts and stops the nodes of one configuration, each by its pid.
+    """Starts, signals and stops the node processes of one configuration.
 
-    Each node's log goes to ``node-N.log`` beside the configuration. A node stops by itself when this process is gone,
-    however that came about: it watches a pipe from here.
+    Logs go to ``node-N.log`` beside the configuration. Each node watches a pipe and stops when this process exits.
     """
 
     def __init__(
@@ -255,7 +251,7 @@ class LocalCluster:
         options: Sequence[str] = (),
         views: Mapping[int, Path] | None = None,
     ) -> None:
-        """`views`: a configuration file for each node, where they do not reach each other at the same addresses."""
+        """`views` gives nodes separate configuration files, for example to route peer traffic through proxies."""
         self.config = configuration
         self._options = list(options)
         self._views = views or {}
@@ -306,10 +302,10 @@ class LocalCluster:
     def wait_ready(
         self, number: int, timeout_s: float = READY_S_MAX, given_up: Callable[[], bool] = lambda: False
     ) -> float:
-        """Wait until a node answers on its client port; the seconds it took. Raises ConfigurationError if it ends.
+        """Wait for a node's client port and return the seconds taken. Raises ConfigurationError if the node exits.
 
-        Waits no longer once `given_up` says so and every node has its data: a cluster of which only some have would
-        not be started again.
+        `given_up` ends the wait only once every node has data, because a partly initialized cluster cannot be
+        restarted.
         """
         node = self.nodes[number]
         began = time.monotonic()
@@ -328,7 +324,7 @@ class LocalCluster:
         return time.monotonic() - began
 
     def start_all(self) -> None:
-        """Start every node and wait for all. Raises ConfigurationError, and leaves nothing running then."""
+        """Start all nodes and wait for them. On ConfigurationError, no process is left running."""
         self.check_ports()
         try:
             for number in self.config.nodes:
@@ -351,7 +347,7 @@ class LocalCluster:
         _close_pipe(process)
 
     def stop(self, number: int) -> int:
-        """SIGTERM one node and wait until it is gone; its exit code. Raises TimeoutExpired when it does not go."""
+        """SIGTERM one node and return its exit code. Raises TimeoutExpired if it does not exit."""
         process = self.nodes[number].process
         process.terminate()
         code = process.wait(STOP_S_MAX)
@@ -359,7 +355,7 @@ class LocalCluster:
         return code
 
     def stop_all(self) -> None:
-        """SIGTERM all nodes, and SIGKILL after a while those that do not listen."""
+        """SIGTERM all nodes, and SIGKILL any that are still running after STOP_S_MAX."""
         for node in self.nodes.values():
             with contextlib.suppress(ProcessLookupError):
                 node.process.send_signal(signal.SIGCONT)
@@ -375,7 +371,7 @@ class LocalCluster:
 
 
 def answers(node: NodeConfig, cluster: str) -> bool:
-    """Whether that node of that cluster says HELLO."""
+    """Whether the expected node completes a handshake on its client port."""
     try:
         with socket.create_connection((node.client.host, node.client.port), timeout=1.0) as connection:
             connection.sendall(client.pack_legacy_hello())  # Nodes of every release accept it.
@@ -390,7 +386,7 @@ def answers(node: NodeConfig, cluster: str) -> bool:
 
 
 def describe_exit(code: int) -> str:
-    """What a process did that has this `returncode`."""
+    """Describe a process's return code."""
     if code >= 0:
         return f"ended with exit code {code}"
     # Real-time signals have no names.
@@ -398,7 +394,7 @@ def describe_exit(code: int) -> str:
 
 
 def last_line(path: Path, begin: int = 0) -> str:
-    """The last line of a log, from `begin` on, for a sentence about why a process ended."""
+    """Return the last line of a log after offset `begin`."""
     with path.open("rb") as log:
         log.seek(max(begin, os.path.getsize(path) - 4096))
         lines = log.read().decode(errors="replace").strip().splitlines()

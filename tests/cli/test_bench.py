@@ -74,7 +74,7 @@ def test_scans_of_several_processes_are_measured(paxoskv: Call) -> None:
 @pytest.mark.parametrize(
     ("arguments", "sentence"),
     [
-        (["--scan-length", "5"], "--scan-length says how long scans are; add --op scan"),
+        (["--scan-length", "5"], "--scan-length applies only to scans; add --op scan"),
         (["--op", "scan", "--read-ratio", "0"], "makes no scan at all"),
         (["--op", "scan", "--distribution", "one-key"], "reads many keys, and --distribution one-key has one"),
         (["--op", "scan", "--scan-length", "0"], "--scan-length"),

@@ -162,7 +162,7 @@ REQUESTS = {
     "no endpoint": (["get", "k", "--endpoints", "here"], "'here' is not a valid endpoint; it must be host:port"),
     "a stranger preferred": (
         ["get", "k", "--prefer", "here:1"],
-        "which is none of the endpoints; those are 127.0.0.1:",
+        "which is not among the endpoints; those are 127.0.0.1:",
     ),
     "a number beyond 64 bits": (["incr", "k", str(2**63)], "incr adds a signed 64-bit integer"),
 }
@@ -186,7 +186,7 @@ def test_a_bad_request_exits_with_2_and_is_one_sentence(paxoskv: Call, what: str
         ("", 1, "a key has 1 to 1024 bytes, this one 0"),
         ("k" * 1025, 1, "a key has 1 to 1024 bytes, this one 1025"),
         ("k", (1 << 20) + 1, "a value has at most 1048576 bytes, this one 1048577"),
-        ("k", 17 << 20, "standard input has more than 16777216 bytes, which no cluster takes"),
+        ("k", 17 << 20, "standard input has more than 16777216 bytes, the largest possible value size"),
     ],
     ids=["an empty key", "a long key", "a long value", "input that may have no end"],
 )
@@ -369,7 +369,7 @@ def test_a_script_hears_in_json_of_input_that_cannot_be_read(environment: dict[s
 @pytest.mark.parametrize(
     ("arguments", "definite", "sentence"),
     [
-        (["put", "k", "v"], False, "what was under way may or may not have happened"),
+        (["put", "k", "v"], False, "operations in flight may or may not have happened"),
         (["get", "k"], True, "no key was changed"),
     ],
 )

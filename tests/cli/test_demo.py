@@ -180,5 +180,5 @@ def test_a_folder_that_cannot_be_written_to_is_refused_before_the_load(tmp_path:
     (tmp_path / "file").touch()
     done = program("demo", "--out", str(tmp_path / "file" / "out"))
     assert done.returncode == 2
-    assert b"is no folder to write to; give --out" in done.stderr
+    assert b"is not a writable directory; give --out" in done.stderr
     assert not done.stdout

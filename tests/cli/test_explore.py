@@ -25,11 +25,11 @@ def test_a_search_that_its_bound_ends_says_so() -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["--timeouts", "1"], "they need --mode raft"),
-        (["--begin", "cold"], "they need --mode raft"),
-        (["--mode", "raft", "--begin", "earlier-term", "--nodes", "5"], "a story of three nodes"),
+        (["--timeouts", "1"], "need --mode raft"),
+        (["--begin", "cold"], "need --mode raft"),
+        (["--mode", "raft", "--begin", "earlier-term", "--nodes", "5"], "needs three nodes"),
         (["--operations", "4: incr a"], "there is no node 4"),
-        (["--operations", "incr a"], "is no operation"),
+        (["--operations", "incr a"], "is not an operation"),
         (["--operations", "1: take a"], "kinds are get, put, delete, cas, incr, append, swap"),
     ],
 )

@@ -75,7 +75,7 @@ def test_a_simulated_trace_becomes_a_film(tmp_path: Path) -> None:
         (("--scenario", "duel", "--from", "1e9"), "nothing of duel is left to show: no event is within --from 1e+09"),
         (("--scenario", "duel", "--key", "nope"), "nothing happens there to 'nope'; check --key"),
         (("trace.jsonl", "trace.jsonl", "copy.jsonl"), "give fewer traces"),
-        (("trace.jsonl", "--html", "nowhere/film.html"), "there is no folder"),
+        (("trace.jsonl", "--html", "nowhere/film.html"), "there is no directory"),
         (("trace.jsonl", "--html", "-"), "not to standard output"),
         (("trace.jsonl", "--html", "."), "is a directory"),
     ],

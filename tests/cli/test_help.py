@@ -77,7 +77,7 @@ def test_the_first_help_lists_all_commands_in_whole_sentences_and_the_exit_codes
 
 def test_h_is_help_and_nothing_at_all_is_help_too() -> None:
     assert CliRunner().invoke(main, ["get", "-h"]).exit_code == 0
-    assert "Commands:" in CliRunner().invoke(main, []).output
+    assert "Read and write keys:" in CliRunner().invoke(main, []).output
 
 
 def test_a_command_on_keys_does_not_load_the_server_nor_the_tables() -> None:

@@ -56,7 +56,7 @@ def test_a_leader_that_is_none_of_the_endpoints_is_named_at_once(paxoskv: Call, 
     leads(paxoskv, 2)
     result = paxoskv("raft", "transfer", "--to", "3", "--timeout", "60", "--endpoints", cluster.endpoints[0])
     assert result.exit_code == 2
-    assert "node 2 leads, and is none of the endpoints; give its address, too" in result.stderr
+    assert "node 2 leads, and is not among the endpoints; give its address, too" in result.stderr
 
 
 def test_a_node_that_is_down_cannot_lead_and_the_leader_goes_on(paxoskv: Call, cluster: LocalCluster) -> None:
@@ -147,7 +147,7 @@ def test_in_paxos_mode_nobody_leads(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 1) as other:
         call = CliRunner().invoke(main, ["raft", "transfer", "--to", "1", "--endpoints", other.endpoints[0]])
     assert call.exit_code == 2
-    assert "runs in paxos mode, in which nobody leads" in call.stderr
+    assert "runs in paxos mode, which has no leader" in call.stderr
 
 
 def test_no_node_that_answers_is_a_definite_error() -> None:

@@ -104,7 +104,7 @@ def figures_are_told(process: "subprocess.Popen[str]", terminal: int) -> bytes:
             seen += more
     os.close(terminal)
     assert process.returncode == INTERRUPTED
-    assert "interrupted; the figures are of what was done\n" in output
+    assert "interrupted; the figures cover the completed runs\n" in output
     return seen
 
 

@@ -104,7 +104,7 @@ def test_the_time_to_live_of_a_version_can_be_changed_and_of_no_other(cluster: L
 def test_absurd_times_are_bad_usage(cluster: LocalCluster, time: str) -> None:
     refused = call(cluster, "put", "t", "v", "--ttl", time)
     assert refused.exit_code == 2
-    assert "no time such as 30s" in refused.stderr
+    assert "not a duration such as 30s" in refused.stderr
 
 
 async def test_absurd_times_are_refused_by_the_client(cluster: LocalCluster) -> None:

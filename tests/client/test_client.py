@@ -572,7 +572,7 @@ async def test_calls_go_to_another_node_while_one_is_down_and_come_back(pair: Pa
         assert (len(first.seen), len(second.seen)) == (2, 10)
 
 
-@pytest.mark.parametrize(("count", "rest"), [(1, "calls wait for it"), (2, "the other nodes are asked meanwhile")])
+@pytest.mark.parametrize(("count", "rest"), [(1, "calls wait for it"), (2, "using the other nodes meanwhile")])
 async def test_a_node_that_cannot_be_reached_is_logged_with_what_becomes_of_calls(
     pair: Pair, caplog: pytest.LogCaptureFixture, count: int, rest: str
 ) -> None:

@@ -25,8 +25,8 @@ class Clock:
         self.now = 0.0
         self.timers: list[Timer] = []
 
-    def after(self, seconds: float, judge: Callable[..., object], *arguments: object) -> Timer:
-        self.timers.append(Timer(self.now + seconds, partial(judge, *arguments)))
+    def after(self, seconds: float, callback: Callable[..., object], *arguments: object) -> Timer:
+        self.timers.append(Timer(self.now + seconds, partial(callback, *arguments)))
         return self.timers[-1]
 
     def advance(self, seconds: float) -> None:
@@ -50,10 +50,10 @@ def test_each_call_without_an_answer_is_given_up_in_its_time(calls: list[tuple[f
         patch.setattr(deadlines, "after", clock.after)
         for pause, seconds, is_answered in calls:
             clock.advance(pause)
-            judge = partial(lambda due: late.append(clock.now - due), clock.now + seconds)
-            deadline = shared.add(clock.now, seconds, judge)
+            callback = partial(lambda due: late.append(clock.now - due), clock.now + seconds)
+            deadline = shared.add(clock.now, seconds, callback)
             if is_answered:
-                deadline.cancel(judge)
+                deadline.cancel(callback)
     clock.advance(10)
     assert len(late) == sum(not is_answered for _, _, is_answered in calls)
     assert all(0 <= seconds <= 0.01 for seconds in late)
@@ -62,8 +62,8 @@ def test_each_call_without_an_answer_is_given_up_in_its_time(calls: list[tuple[f
 def test_calls_of_one_moment_have_one_timer_and_leave_none(monkeypatch: pytest.MonkeyPatch) -> None:
     clock, shared = Clock(), deadlines.Deadlines()
     monkeypatch.setattr(deadlines, "after", clock.after)
-    judges = [partial(pytest.fail, "it was answered") for _ in range(100)]
-    added = [shared.add(number * 1e-5, 5.0, judge) for number, judge in enumerate(judges)]
-    for deadline, judge in zip(added, judges, strict=True):
-        deadline.cancel(judge)
+    callbacks = [partial(pytest.fail, "it was answered") for _ in range(100)]
+    added = [shared.add(number * 1e-5, 5.0, callback) for number, callback in enumerate(callbacks)]
+    for deadline, callback in zip(added, callbacks, strict=True):
+        deadline.cancel(callback)
     assert [timer.is_set for timer in clock.timers] == [False]

@@ -141,7 +141,7 @@ class Group:
 
     def take(self, *seconds: float) -> None:
         for node, each in zip(self.nodes, seconds, strict=True):
-            node.took(False, each)
+            node.record_latency(False, each)
 
 
 def test_a_node_that_has_become_slow_is_tried_once_a_second_until_it_is_not(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -156,7 +156,7 @@ def test_a_node_that_has_become_slow_is_tried_once_a_second_until_it_is_not(monk
     assert not slow.should_avoid(True), "reads are another matter"
     group.now += 1.1
     assert [slow.should_avoid(False) for _ in range(2)] == [False, True]
-    slow.took(False, 0.001)
+    slow.record_latency(False, 0.001)
     assert not any(slow.should_avoid(False) for _ in range(4))
 
 
