@@ -1,9 +1,8 @@
-"""What a verdict costs: histories of many clients on one key, as bad as it gets for a checker.
+"""CPU time of the linearizability checker, not counting the time to build or read a history.
 
-Half of the operations are reads, a quarter writes, a quarter read-modify-writes; about half of the clients are busy at
-any time. With versions (every answer tells the key's version), with values alone, and with one answer in a hundred
-missing.
-Making the history is not measured, nor reading it from a file.
+The large histories have many clients on one key: half reads, a quarter writes and a quarter read-modify-writes, with
+about half of the clients busy at any time. A small one has 50 clients that append, with one hard key and plain
+violations on others.
 """
 
 import random
@@ -13,7 +12,7 @@ from typing import Final
 from bench import measuring
 from bench.measuring import Figures
 from paxoskv import check
-from paxoskv.check.history import GET, OK, PUT, SWAP, UNKNOWN, History, Row
+from paxoskv.check.history import GET, OK, PUT, SWAP, UNKNOWN, History, Operation, Row
 
 OPERATIONS: Final = (10_000, 100_000, 1_000_000)
 OPERATIONS_QUICK: Final = (1_000,)
@@ -54,7 +53,17 @@ def history(operations: int, versions: bool, unknown: float) -> History:
     return found
 
 
-def measure(made: History, rounds: int) -> float:
+def appends_with_a_hard_key() -> History:
+    """Ten keys with 50 concurrent appends and a wrong read each. On the first, an overwrite defeats prefix pruning."""
+    made = History([Operation(1, 0, "put", b"0", 2, 3, "ok", b"")])
+    for key in (b"%d" % number for number in range(10)):
+        for client in range(50):
+            made.add(Operation(len(made) + 1, client, "append", key, 0, 1, "ok", b"<%d>" % (client % 49)))
+        made.add(Operation(len(made) + 1, 0, "get", key, 4, 5, "ok", result=b"<1><2>"))
+    return made
+
+
+def measure(made: History, rounds: int, expected: check.Verdict = check.Verdict.OK) -> float:
     """Microseconds of CPU for each operation, the median."""
     verdicts = []
 
@@ -62,13 +71,13 @@ def measure(made: History, rounds: int) -> float:
         verdicts.append(check.check(made).verdict)
 
     times = [measuring.cpu_us(judge, 1) / len(made) for _ in range(rounds)]
-    if set(verdicts) != {check.Verdict.OK}:
-        raise RuntimeError(f"the checker says {verdicts} of a history that is linearizable")
+    if set(verdicts) != {expected}:
+        raise RuntimeError(f"the checker returned {verdicts}, not {expected}")
     return statistics.median(times)
 
 
 def run(quick: bool) -> Figures:
-    """By what answers tell, and the number of operations."""
+    """Figures by kind of history and number of operations."""
     figures: Figures = {}
     for operations in OPERATIONS_QUICK if quick else OPERATIONS:
         for name, (versions, unknown) in VARIANTS.items():
@@ -79,12 +88,18 @@ def run(quick: bool) -> Figures:
                 "check_us": cost,
                 "verdict_s": cost * operations / 1e6,
             }
+    if not quick:
+        made = appends_with_a_hard_key()
+        cost = measure(made, ROUNDS, check.Verdict.ILLEGAL)
+        figures["check, appends with a hard key"] = {
+            f"{len(made):,}": {"check_us": cost, "verdict_s": cost * len(made) / 1e6}
+        }
     return figures
 
 
 def show(figures: Figures) -> None:
     """Print the tables."""
-    measuring.show(figures, "Checker: us of CPU for an operation, by operations on one key", "check_us", 2)
+    measuring.show(figures, "Checker: us of CPU for an operation, by history size", "check_us", 2)
     measuring.show(figures, "Seconds to the verdict", "verdict_s", 2)
 
 

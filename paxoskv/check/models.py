@@ -10,7 +10,7 @@ from paxoskv.check.model import Model, ModelError, ModelOperation, abbreviate
 
 
 class Mutex(Model[bool]):
-    """A non-reentrant lock with `acquire` and `release`. Any client may release it. Results are ignored."""
+    """A non-reentrant lock with `acquire` and `release`. Any client may release it."""
 
     anonymous = True
 
@@ -19,6 +19,8 @@ class Mutex(Model[bool]):
 
     def validate(self, operation: ModelOperation) -> None:
         _require_kind(operation, "mutex", "acquire", "release")
+        if operation.answered and operation.result is False:
+            raise ValueError(f"{operation.kind} returned false; if it had no effect, record it as failed")
 
     def step(self, state: bool, operation: ModelOperation) -> Iterator[bool]:
         if state == (operation.kind == "release"):

@@ -13,7 +13,7 @@ from check import reading_reports
 from paxoskv.check import History, NotLinearizable, Operation, Recorder, assert_linearizable, check, read
 from paxoskv.check.verdict import Verdict
 
-DOCS = Path(__file__).parents[2] / "docs" / "checking.md"
+DOCS = Path(__file__).parents[2] / "docs" / "guides" / "check-a-history.md"
 
 STORE = """
 import threading

@@ -299,3 +299,11 @@ def test_any_time_can_be_looked_at(page: Page, show: Show, start: float) -> None
     page.run(FRAME)
     assert page.run("timeline.from < timeline.to && Number.isFinite(timeline.scale)")
     page.run("describeOperation(0, true); timeline.paint()")
+
+
+def test_epoch_nanoseconds_stay_distinct_on_the_timeline(page: Page, show: Show) -> None:
+    origin = 18 * 10**17
+    put = Operation(1, 1, "put", b"k", origin + 1, origin + 2, "ok", b"a")
+    show(History([put, Operation(2, 1, "get", b"k", origin + 3, origin + 4, "ok")]))
+    assert str(origin + 3) in page.run("byId('sentence').innerText")
+    assert f"timeline relative to {origin + 1}" in page.run("document.body.innerText")

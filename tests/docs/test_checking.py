@@ -1,4 +1,4 @@
-"""docs/checking.md: its examples do what it says of them."""
+"""The examples in the checker's guides behave as described."""
 
 import io
 import os
@@ -11,7 +11,8 @@ import pytest
 
 from paxoskv.check import Verdict, check, read
 
-TEXT = (Path(__file__).parents[2] / "docs" / "checking.md").read_text(encoding="utf-8")
+GUIDES = Path(__file__).parents[2] / "docs" / "guides"
+TEXT = "".join((GUIDES / name).read_text(encoding="utf-8") for name in ("check-a-history.md", "write-a-model.md"))
 RIGHT = """
 import threading
 
@@ -25,6 +26,17 @@ class Store:
 
     def get(self, key):
         return self.values.get(key)
+"""
+LOCKED = """
+import threading
+
+
+class Tickets(Tickets):
+    lock = threading.Lock()
+
+    def take(self):
+        with self.lock:
+            return super().take()
 """
 CACHED = """
 class Store:
@@ -52,7 +64,12 @@ def block(language: str, after: str) -> str:
 def run(folder: Path, store: str) -> "subprocess.CompletedProcess[str]":
     """The example in pytest, on a store."""
     (folder / "store.py").write_text(store)
-    (folder / "test_store.py").write_text(block("python", "<!-- test_store.py -->"))
+    return run_pytest(folder, block("python", "<!-- test_store.py -->"))
+
+
+def run_pytest(folder: Path, source: str) -> "subprocess.CompletedProcess[str]":
+    """Run `source` as a test file."""
+    (folder / "test_example.py").write_text(source)
     (folder / "pytest.ini").write_text("[pytest]\n")
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={folder / 'tmp'}"]
     # On CI pytest says everything once more in its summary.
@@ -77,6 +94,19 @@ def test_the_example_fails_for_a_store_that_caches_with_a_sentence_and_a_report(
         assert check(read(file)).verdict is Verdict.ILLEGAL
 
 
+def test_the_model_example_finds_the_race(tmp_path: Path) -> None:
+    done = run_pytest(tmp_path, block("python", "## Find a race"))
+    assert done.returncode == 1, done.stdout
+    assert re.search(r"cannot follow:\n +take\(\) -> \d+", done.stdout)
+    (report,) = re.findall(r"^report: (.*)$", done.stdout, re.MULTILINE)
+    assert "Longest valid order" in Path(report).read_text(encoding="utf-8")
+
+
+def test_the_model_example_passes_with_a_lock(tmp_path: Path) -> None:
+    done = run_pytest(tmp_path, block("python", "## Find a race") + LOCKED)
+    assert done.returncode == 0, done.stdout
+
+
 def test_the_lines_are_a_history() -> None:
     history = read(io.BytesIO(block("json", "From other languages").encode()))
     assert check(history).verdict is Verdict.OK
@@ -86,5 +116,5 @@ def test_the_lines_are_a_history() -> None:
 def test_the_library_example_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "history.jsonl").write_text(block("json", "From other languages"))
-    exec(compile(block("python", "## As a library"), "checking.md", "exec"), {})
+    exec(compile(block("python", "## Use the library"), "check-a-history.md", "exec"), {})
     assert (tmp_path / "report.html").exists()
