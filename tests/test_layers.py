@@ -42,6 +42,7 @@ HARMLESS = {
         "bisect",
         "collections",
         "dataclasses",
+        "enum",
         "functools",
         "heapq",
         "ipaddress",
