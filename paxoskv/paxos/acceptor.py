@@ -1,7 +1,6 @@
-"""The acceptor: votes, and the only leaderless state that must survive a crash.
+"""The acceptor's voting rules. Its records and floor are the only Paxos state that must survive a crash.
 
-Its rules are deterministic and idempotent: replaying the journal's messages over records that a checkpoint wrote
-later changes nothing, which is what recovery stands on.
+The rules are deterministic and idempotent, so recovery can replay the journal over records from a later checkpoint.
 """
 
 from collections import deque
@@ -16,13 +15,15 @@ from paxoskv.records.cache import DIRTY
 
 
 class Acceptor:
-    """One node's votes on all keys; protocol.md section 2.
+    """One node's votes on all keys (protocol.md section 2).
 
-    (A1) `promised` never decreases. (A2) ballot(accepted) <= promised. (A3) A version never carries two registers.
+        (A1) `promised` never decreases.
+        (A2) ballot(accepted) <= promised.
+        (A3) A version never carries two registers.
 
-    Every key that is passed in must be resident. `sequence` is the turn whose journal entry will hold the changes made
-    now, `durable` the last turn that is on disk. What a call answers may leave the node when the turn that it names as
-    `wait` is durable, no earlier (D1); its refusals at once.
+    All keys passed in must be resident. `sequence` numbers the journal row that receives current changes, and `durable`
+    the last committed row. A vote may be revealed only after the row it returns is committed (D1). Refusals may be sent
+    immediately.
     """
 
     def __init__(self, records: Records) -> None:
@@ -30,26 +31,26 @@ class Acceptor:
         self.sequence = 1
         self.durable = 0
         self.floor = 0
-        """The highest version of all tombstones that were dropped; see protocol.md section 6."""
+        """Garbage collection watermark: the highest version of any dropped tombstone."""
         self.expiry_seen = False
-        """Something that expires was accepted, since the start or in the journal."""
+        """A value with an expiry has been accepted or replayed since startup."""
         self.tombstones = 0
-        """How many were accepted since the last checkpoint began, or are in the journal."""
-        self.mortal: list[Record] = []
-        """What has become either in this turn."""
+        """Tombstones accepted or replayed since the last checkpoint began."""
+        self.deleted_or_expiring: list[Record] = []
+        """Records that were deleted or given an expiry in this iteration."""
         self.dropped = 0
         """Tombstones that the next checkpoint has to remove from storage."""
         self._changed: list[Record] = []
         self._changes: deque[tuple[int, list[Record]]] = deque()
         self._floors: deque[tuple[int, int]] = deque()
-        """(turn, floor since then), those that are not on disk yet and the last one that is."""
+        """(sequence number, floor) for the last durable floor and all later ones."""
         self._dropped: dict[bytes, tuple[int, bytes]] = {}
-        """Tombstones whose drop is not on disk yet: the turn of that, and the records as they were."""
+        """Uncommitted drops, by key: (sequence number, the encoded tombstone record)."""
 
     def prepare(
         self, keys: Sequence[bytes], prepared: Sequence[int], known: Sequence[int]
     ) -> tuple[list[int], list[bytes | None], list[Refusal], int]:
-        """Promise each key to its ballot. Answers accepted versions, registers, refusals and the turn to wait for."""
+        """Phase 1b. Returns accepted versions, registers, refusals and the journal row to wait for."""
         resident = self.records.resident
         accepted: list[int] = []
         registers: list[bytes | None] = []
@@ -58,14 +59,13 @@ class Acceptor:
         for index, key in enumerate(keys):
             record, ballot = resident[key], prepared[index]
             record.used = True
-            # An equal ballot is refused too (strictness). A proposer that forgot its rounds in a crash would use one
-            # again, and two chains under one ballot break (A3).
+            # An equal ballot is refused too: a restarted proposer could reuse it for other values, breaking (A3).
             if ballot <= record.promised:
                 accepted.append(0)
                 registers.append(None)
                 refusals.append(Refusal(key, record.promised, False))
                 if ballot == record.promised and record.sequence > wait:
-                    # Who asks twice takes this answer to mean that the promise has left, which waits for the disk.
+                    # The proposer takes this reply to mean that the original promise was already sent.
                     wait = record.sequence
                 continue
             if not record.promised and ballot <= ballots.ballot_of(self.floor):
@@ -77,7 +77,7 @@ class Acceptor:
             registers.append(record.register if record.accepted != known[index] else None)
             wait = self.sequence
             if record.shadow is None and record.state == DIRTY:
-                record.sequence = wait  # What reads see stays as it is.
+                record.sequence = wait  # A promise does not change what reads see.
             elif record.sequence != wait or record.state != DIRTY:
                 self._touch(record)
             record.promised = ballot
@@ -88,10 +88,10 @@ class Acceptor:
     def accept(
         self, keys: Sequence[bytes], versions: Sequence[int], registers: Sequence[bytes], begin: bool = False
     ) -> tuple[list[Refusal], int]:
-        """Accept each register at its version. Answers refusals and the turn to wait for.
+        """Phase 2b. Returns refusals and the journal row to wait for.
 
-        Where keys `begin`, their home knows of nothing that was ever accepted of them. If it is wrong, its disk has
-        lost what it had. Refused at its own ballot, it hears of that.
+        With `begin`, the proposer claims that the keys were never written. If that is false its disk has lost data,
+        which a refusal at its own ballot tells it.
         """
         records = self.records
         sequence = self.sequence
@@ -105,7 +105,7 @@ class Acceptor:
             ballot = version >> ballots.STEP_BITS
             if ballot < record.promised:
                 if version <= record.accepted and ballot == ballots.ballot_of(record.accepted) and not begin:
-                    # It was accepted before the promise, and stays so. Who sends it again is told.
+                    # A retransmission of a step accepted before the promise is still acknowledged.
                     wait = max(wait, record.sequence)
                 else:
                     refusals.append(Refusal(record.key, record.promised, False))
@@ -115,8 +115,7 @@ class Acceptor:
                 refusals.append(Refusal(record.key, ballot, False))
                 continue
             if version <= record.accepted:
-                # The same ballot, an earlier or equal step: what stands here descends from it. It may still be on
-                # its way to disk, so the answer waits for that all the same (B10).
+                # The record already includes this step of the same ballot, but may not be durable yet (B10).
                 assert version != record.accepted or register == record.register, "(A3)"
                 if record.sequence > wait:
                     wait = record.sequence
@@ -125,7 +124,7 @@ class Acceptor:
                 refusals.append(Refusal(record.key, ballots.ballot_of(self.floor), True))
                 continue
             if record.shadow is None and record.state == DIRTY:
-                # As `_touch` has it, without a call for nearly every write on every node.
+                # `_touch`, inlined because this runs for nearly every write.
                 record.shadow = (0, record.accepted, record.register, None)
                 record.sequence = sequence
                 changed.append(record)
@@ -140,7 +139,7 @@ class Acceptor:
             record.register = register
             kind = register[0]
             if kind != PRESENT:
-                self.mortal.append(record)
+                self.deleted_or_expiring.append(record)
                 if kind == EXPIRING:
                     self.expiry_seen = True
                 else:
@@ -170,23 +169,23 @@ class Acceptor:
                 self.tombstones += is_tombstone(register)
 
     def lacking(self, keys: Sequence[bytes], versions: Sequence[int]) -> list[int]:
-        """Of which of these tombstones, by index, the own disk holds something else, or has promised the key since.
+        """Return the indexes of the tombstones that this replica cannot confirm.
 
-        Nobody goes on from the others without asking: the key is not held any more.
+        It gives up ownership of the keys that it confirms.
         """
         resident = self.records.resident
         found: list[int] = []
         for index, (key, version) in enumerate(zip(keys, versions, strict=True)):
             record = resident[key]
-            if self._stands(record, version):
+            if self._is_collectable(record, version):
                 record.held = False
             elif record.promised or record.sequence > self.durable or self.floor_at(self.durable) < version:
-                # What has no record and a floor above the version is as good as dropped: nothing older comes back.
+                # No record and a floor at or above the version is equivalent to a dropped tombstone.
                 found.append(index)
         return found
 
-    def _stands(self, record: Record, version: int) -> bool:
-        """On the own disk the key is this tombstone, nothing was promised since, and no operation is under way."""
+    def _is_collectable(self, record: Record, version: int) -> bool:
+        """Whether the record is durably this tombstone, with no later promise and no operation in progress."""
         return (
             record.accepted == version
             and record.promised == version >> ballots.STEP_BITS
@@ -196,12 +195,12 @@ class Acceptor:
         )
 
     def forget(self, keys: Sequence[bytes], versions: Sequence[int]) -> list[int]:
-        """Drop these tombstones, which every replica has, if they still stand. Answers which were dropped, by index."""
+        """Drop tombstones that all replicas confirmed, if still collectable. Returns the dropped indexes."""
         resident = self.records.resident
         dropped = [
             index
             for index, (key, version) in enumerate(zip(keys, versions, strict=True))
-            if self._stands(resident[key], version)
+            if self._is_collectable(resident[key], version)
         ]
         for index in dropped:
             record = resident[keys[index]]
@@ -211,11 +210,11 @@ class Acceptor:
             self.raise_floor(max([versions[index] for index in dropped]))
         return dropped
 
-    def forget_again(self, keys: Sequence[bytes], versions: Sequence[int]) -> None:
-        """What the journal says was dropped.
+    def replay_forget(self, keys: Sequence[bytes], versions: Sequence[int]) -> None:
+        """Replay a journaled drop.
 
-        The record may be a later one, which a checkpoint wrote. Or it is an earlier one than was dropped: replay began
-        without the record, since a checkpoint had removed it, and took for new what once was overtaken.
+        A newer record, written by a checkpoint, is kept. An older one is dropped: replay can recreate it after a
+        checkpoint has removed the key.
         """
         for key, version in zip(keys, versions, strict=True):
             record = self.records.resident[key]
@@ -231,39 +230,41 @@ class Acceptor:
         record.held = False
 
     def raise_floor(self, version: int) -> None:
-        """Accept nothing up to that version any more of a key without a record."""
+        """Refuse versions up to this one for keys without a record."""
         if version > self.floor:
             self.floor = version
             self._floors.append((self.sequence, version))
 
     def restore_floor(self, floor: int) -> None:
-        """As a checkpoint has saved it."""
+        """Install the floor that a checkpoint saved."""
         self.floor = floor
         self._floors.append((0, floor))
 
     def floor_at(self, sequence: int) -> int:
-        """What the floor was after that turn, of which all is on disk."""
+        """Return the floor as of a committed journal row."""
         found = 0
-        for turn, floor in self._floors:
-            if turn > sequence:
+        for row, floor in self._floors:
+            if row > sequence:
                 break
             found = floor
         return found
 
     def saved(self, key: bytes, blob: bytes | None) -> bytes | None:
-        """What a checkpoint may write of a key. A tombstone whose drop is not on disk yet stays there, whatever has
-        come of its key since: drop and floor get there together, or a crash could leave neither tombstone nor floor."""
+        """Return what a checkpoint may write for the key.
+
+        A tombstone stays in storage until its drop is committed, or a crash could leave neither tombstone nor floor.
+        """
         dropped = self._dropped.get(key)
         return blob if dropped is None else dropped[1]
 
     def is_dropping(self) -> bool:
-        """The drop of some tombstone is not on disk yet."""
+        """Whether any drop is uncommitted."""
         return bool(self._dropped)
 
     def _touch(self, record: Record) -> None:
-        """Note that a record changes in this turn; keep what it was, for reads of the durable state.
+        """Mark a record dirty and keep its previous state for reads.
 
-        Once for each turn, and once more when a checkpoint's slice comes in between.
+        Called once per iteration, and again if a checkpoint slice intervenes.
         """
         older = record.shadow
         record.shadow = (0 if older is None else record.sequence, record.accepted, record.register, older)
@@ -273,9 +274,9 @@ class Acceptor:
             self.records.mark_dirty(record)
 
     def read(self, keys: Sequence[bytes], use: bool = True) -> tuple[list[int], list[bytes]]:
-        """Each key's accepted version and register as they are on disk, which may be answered at once (D1).
+        """Return the durable versions and registers, which may be revealed immediately (D1).
 
-        Without `use` they stay no longer in memory for it.
+        With `use` false, the read does not count as a cache hit.
         """
         resident = self.records.resident
         durable = self.durable
@@ -302,44 +303,44 @@ class Acceptor:
         return versions, registers
 
     def committed(self, sequence: int) -> None:
-        """Everything up to that turn is on disk; the shadows of older states are not needed any more."""
+        """Mark rows up to `sequence` as durable and discard the states that they replace."""
         self.durable = sequence
         while len(self._floors) > 1 and self._floors[1][0] <= sequence:
             self._floors.popleft()
         if self._dropped:
             self._end_drops()
-        turns = self._changes
+        rows = self._changes
         changed_since: dict[Record, None] = {}
-        while turns and turns[0][0] <= sequence:
-            for record in turns.popleft()[1]:
+        while rows and rows[0][0] <= sequence:
+            for record in rows.popleft()[1]:
                 if record.sequence <= sequence:
                     record.shadow = None
                 else:
                     changed_since[record] = None
         for record in changed_since:
-            # A key that changes during every commit is never durable as it stands, and would keep all that it ever was.
+            # Without trimming, a key that changes during every commit would keep its whole history.
             record.shadow = _cut(record.shadow, sequence)
 
     def _end_drops(self) -> None:
-        """Those that are on disk."""
+        """Discard the records whose drop is committed."""
         records = self.records
-        for key in [key for key, (turn, _) in self._dropped.items() if turn <= self.durable]:
+        for key in [key for key, (row, _) in self._dropped.items() if row <= self.durable]:
             del self._dropped[key]
             self.dropped += not records.discard(records.resident[key])
 
     def end_iteration(self) -> None:
-        """Begin the next turn; what was changed in this one is in the journal's next entry."""
+        """Close the current journal row and start the next."""
         self._changes.append((self.sequence, self._changed))
         self._changed = []
-        if self.mortal:
-            self.mortal = []
+        if self.deleted_or_expiring:
+            self.deleted_or_expiring = []
         self.sequence += 1
 
 
 def _cut(shadow: Any, durable: int) -> Any:
-    """A Shadow, or None, without what is older than the newest state that is on disk.
+    """Trim a Shadow after its newest durable state.
 
-    Any, since mypyc holds a tuple that grows in a loop to the depth that it had at first.
+    It is typed Any because mypyc fixes the nesting depth of a tuple that grows in a loop.
     """
     newer: list[Any] = []
     while shadow is not None and shadow[0] > durable:

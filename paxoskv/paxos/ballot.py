@@ -12,8 +12,7 @@ STEP_BITS: Final = 20
 NODE_MAX: Final = 2**NODE_BITS - 1
 STEP_MAX: Final = 2**STEP_BITS - 1
 ROUND_MAX: Final = 2**35 - 1
-"""No higher one is proposed, nor taken from a peer. A key that nodes take from each other a thousand times a second has
-rounds for a year; then it can be taken no more, and its writes fail."""
+"""The highest round. A key that changes owner 1,000 times per second reaches it in a year; then its writes fail."""
 BALLOT_MAX: Final = 2**43 - 1
 VERSION_MAX: Final = 2**63 - 1
 

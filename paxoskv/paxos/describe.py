@@ -1,4 +1,4 @@
-"""Messages and records in the words of the papers, for traces that people read. Nothing depends on it but those."""
+"""Human-readable descriptions of messages and records, used only for traces."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -15,7 +15,7 @@ Description = dict[str, Any]
 
 
 def message(said: Message) -> list[Description]:
-    """What a message says, an entry for each key where it says it by key. `batch` pairs answers with requests."""
+    """Describe a message, with one entry per key where possible. `batch` pairs replies with requests."""
     if isinstance(said, messages.Proposals):
         prepares = zip(said.prepare_keys, said.prepare_ballots, strict=True)
         accepts = zip(said.accept_keys, said.accept_versions, said.accept_registers, strict=True)
@@ -75,7 +75,7 @@ def message(said: Message) -> list[Description]:
                 "batch": item.number,
                 "key": text(item.key),
                 "ballot": show_ballot(item.ballot),
-                "operations": [words(KIND_NAMES[relayed.kind], relayed.argument) for relayed in item.operations],
+                "operations": [words(KIND_NAMES[forwarded.kind], forwarded.argument) for forwarded in item.operations],
             }
             for item in said.items
         ]
@@ -124,7 +124,7 @@ def message(said: Message) -> list[Description]:
 
 
 def record(of: Record) -> Description:
-    """What an acceptor has promised and accepted for a key."""
+    """Describe a record's promise and accepted value."""
     return {
         "promised": show_ballot(of.promised),
         "accepted": show_version(of.accepted),
@@ -133,7 +133,7 @@ def record(of: Record) -> Description:
 
 
 def held(engine: PaxosEngine, key: bytes) -> Description:
-    """What a node has promised and accepted for a key; nothing if that is not in memory."""
+    """Describe a node's record for a key, if it is in memory."""
     found = engine.records.resident.get(key)
     return {} if found is None else record(found)
 

@@ -1,9 +1,7 @@
-"""The leaderless engine: one node's acceptor, proposer, reader and repair behind the contract of `core.engine`."""
+"""Wires the Paxos components together behind the `core.engine.Engine` interface."""
 
 import random
-from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
-from itertools import pairwise
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from paxoskv.cluster.placement import Placement
@@ -15,9 +13,12 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, LocalPages, ScanOperation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.acceptor_service import AcceptorService
 from paxoskv.paxos.admission.intake import Intake
-from paxoskv.paxos.admission.pending_loads import PendingLoads, changes_bytes
+from paxoskv.paxos.admission.pending_loads import PendingLoads
 from paxoskv.paxos.context import Context, Timing
+from paxoskv.paxos.durability import Durability
+from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.maintain.anti_entropy import AntiEntropy
 from paxoskv.paxos.maintain.bootstrap import Bootstrap
 from paxoskv.paxos.maintain.gc_scheduler import GcScheduler
@@ -29,7 +30,6 @@ from paxoskv.paxos.messages import (
     Copied,
     Copies,
     Evaluations,
-    Fetched,
     Fetches,
     Forgets,
     Forgotten,
@@ -41,7 +41,6 @@ from paxoskv.paxos.messages import (
     Promised,
     Proposals,
     Reads,
-    Refusal,
     Refused,
     Registers,
     RelayAnswers,
@@ -49,24 +48,20 @@ from paxoskv.paxos.messages import (
     Versions,
 )
 from paxoskv.paxos.propose.proposer import Proposer
+from paxoskv.paxos.propose.votes import VoteCounter
 from paxoskv.paxos.read.reader import Reader
 from paxoskv.paxos.read.scanner import Scanner
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Records
+from paxoskv.paxos.recovery import FLOOR_KEY, Recovery
 from paxoskv.records.cache import BLANK_MAX
 
-_ANSWER_BYTES_MAX: Final = 512 * 1024
-# Of the records that a replay needs, so many or more are asked for at a time, however small the journal's entries are.
-_RECOVERED_AT_ONCE: Final = 512
 _NEVER: Final = float("inf")
-FLOOR_KEY: Final = b""
-"""Where storage keeps the acceptor's floor; no client's key is empty."""
-_FLOOR_BYTES: Final = 8
 _RENEWAL_S_MAX: Final = 10.0
 
 
 class PaxosEngine:
-    """One replica of a leaderless cluster. See `core.engine.Engine` for what each method owes and is owed."""
+    """One replica of a leaderless cluster. `core.engine.Engine` documents the public methods."""
 
     def __init__(
         self,
@@ -85,83 +80,94 @@ class PaxosEngine:
         founding: bool = True,
         joining: bool = False,
     ) -> None:
-        """`sweeps`: what has expired is made absent though nobody reads it, tombstones are forgotten, and what other
-        replicas lack is found; the smaller `sweep_pace`, the more often.
-        `stored`: how many records storage has; with 0, none need be asked for.
-        `founding`: the cluster has the nodes that it began with. `joining`: `joined` was not called yet in any
-        incarnation."""
+        """Build the components.
+
+        `stored` is the number of records in storage; 0 avoids all loads. `sweeps` enables background expiry, tombstone
+        collection and anti-entropy, and `sweep_pace` scales their intervals. `founding` means that the cluster has its
+        initial members, and `joining` that no incarnation has called `joined` yet.
+        """
         self.node = node
         capacity = capacity or Capacity()
         self.context = Context(node, incarnation, placement, rng, timing or Timing(), value_bytes_max, capacity)
         self.context.founding, self.context.joining = founding, joining
+        self.detector = FailureDetector(self.context)
         self.records = Records(cache_bytes, stored)
         self.acceptor = Acceptor(self.records)
-        self.parking = PendingLoads(self.acceptor, capacity, self._load)
-        self.directed = WriteBack(self.context, self._vote)
-        self.reader = Reader(self.context, self.acceptor, self.directed, self._settle, self._load)
-        self.repair = HintedHandoff(self.context, self.acceptor, self.directed, self._load, self._renew)
-        self.proposer = Proposer(self.context, self.records, self._vote, self._read, self.repair.add)
+        self.durability = Durability(self.context, self.acceptor, self._deliver_locally)
+        self.recovery = Recovery(self.context, self.acceptor, stored)
+        self.pending_loads = PendingLoads(self.acceptor, capacity, self._load)
+        self.write_back = WriteBack(self.context, self.detector, self._vote)
+        self.reader = Reader(
+            self.context, self.detector, self.acceptor, self.write_back, self._propose_read, self._load
+        )
+        self.handoff = HintedHandoff(self.context, self.acceptor, self.write_back, self._load, self._renew)
+        self.proposer = Proposer(self.context, self.detector, self.records, self._vote, self._read, self.handoff.add)
+        self.votes = VoteCounter(self.context, self.records, self.proposer)
         self.pages = LocalPages(self.records, self._ask)
         self.scanner = Scanner(self.context, self.acceptor, self.pages, self._get)
-        self.forgetting = TombstoneCollector(self.context, self.acceptor, self._forget, self._renew)
-        self.joining = Bootstrap(
-            self.context, self.acceptor, self.pages, self._load, self._journal, self._install_page, self._settle
+        self.tombstone_gc = TombstoneCollector(self.context, self.acceptor, self._forget, self._renew)
+        self.bootstrap = Bootstrap(
+            self.context,
+            self.acceptor,
+            self.pages,
+            self._load,
+            self.durability.journal,
+            self._install_page,
+            self._propose_read,
         )
-        self.unused_promises = OrphanPromises(self.context, self.records, self._load, self._take_promised, sweep_pace)
-        self.reclaiming = (
+        self.orphan_promises = OrphanPromises(self.context, self.records, self._load, self._take_promised, sweep_pace)
+        self.gc_scheduler = (
             GcScheduler(
-                self.context, self.acceptor, self.pages, self.forgetting, self.unused_promises, self._expire, sweep_pace
+                self.context,
+                self.acceptor,
+                self.pages,
+                self.tombstone_gc,
+                self.orphan_promises,
+                self._expire,
+                sweep_pace,
             )
             if sweeps
             else None
         )
         self.intake = Intake(self.context, self.records, self.reader, self.proposer, self._load)
-        self.audit = AntiEntropy(self.context, self.scanner.read, self.repair, sweep_pace) if sweeps else None
+        self.anti_entropy = AntiEntropy(self.context, self.scanner.read, self.handoff, sweep_pace) if sweeps else None
+        self.counters = {"operations": 0, "ignored_while_disk_hangs": 0, "forgotten_tombstones": 0}
+        self.service = AcceptorService(
+            self.context,
+            self.acceptor,
+            self.durability,
+            self.pending_loads,
+            self.bootstrap,
+            self.proposer.result_cache,
+            self.counters,
+        )
         self._effects: Effects[Message] = Effects()
-        self._held: deque[tuple[int, int, list[Message]]] = deque()
-        """What waits for the disk: (turn, peer, messages), in the order of the turns."""
-        self._backlog: deque[tuple[int, int, float]] = deque()
-        """(turn, bytes, since when) of what is journaled and not on disk."""
-        self._backlog_bytes = 0
-        self._is_full = False
-        """Memory, of what no checkpoint has written; as of the end of the last turn."""
-        self._turn_bytes = 0
-        """Of what this turn has journaled so far."""
         self._tick_at = _NEVER
-        """The last answer of `deadline`, until there was a tick."""
-        self._floor_wanted = stored != 0
-        """Storage has not said yet which floor it has,"""
-        self._floor_saved = 0
-        """which is this,"""
-        self._floor_due = 0
-        """and will be this at the end of the checkpoint that is under way."""
-        self._replayed = 0
-        """How many of the journal's entries at hand `recover` is done with."""
+        """Cached result of `_next_tick`."""
         self._incarnations: dict[int, int] = {}
-        self._handlers = {
-            Proposals: self._on_proposals,
+        self._handlers: dict[type, Callable[[int, Any], None]] = {
+            Proposals: self.service.on_proposals,
             Accepted: self._on_accepted,
-            Promised: self._on_promised,
-            Refused: self._on_refused,
-            Reads: self._on_reads,
+            Promised: self.votes.on_promised,
+            Refused: self.votes.on_refused,
+            Reads: self.service.on_reads,
             Versions: self._on_versions,
-            Fetches: self._on_fetches,
-            Registers: self._on_registers,
-            Relays: self._on_relays,
-            RelayAnswers: self._on_relay_answers,
-            Evaluations: self._on_evaluations,
+            Fetches: self.service.on_fetches,
+            Registers: self.reader.on_registers,
+            Relays: self.proposer.receiver.on_relays,
+            RelayAnswers: self.proposer.forwarder.on_answers,
+            Evaluations: self.proposer.result_cache.on_evaluations,
             Pages: self._on_pages,
             Page: self._on_page,
-            Forgets: self._on_forgets,
-            Forgotten: self._on_forgotten,
+            Forgets: self.service.on_forgets,
+            Forgotten: self.tombstone_gc.on_forgotten,
             Copies: self._on_copies,
             Copied: self._on_copied,
             Missed: self._on_missed,
             Listening: self._on_listening,
         }
-        self.counters = {"operations": 0, "ignored_while_disk_hangs": 0, "forgotten_tombstones": 0}
 
-    # What clients ask.
+    # Client and internal requests.
 
     def submit(self, operations_: Sequence[Operation], now: float) -> None:
         self.context.advance(now)
@@ -176,16 +182,15 @@ class PaxosEngine:
             self.scanner.submit(operation)
 
     def _get(self, operation: Operation) -> None:
-        """A get of this engine's own, whose answer stays here."""
+        """Start an internal get."""
         self.context.begin_internal_read()
         self.intake.read(operation)
 
     def _load(self, keys: Iterable[bytes]) -> None:
         loading = self.records.loading
         for key in keys:
-            # A resident record is newer than storage. Asked for all the same, it could change, be written and leave
-            # memory before the answer comes, and an older copy would take its place.
-            # While the disk hangs they pile up. What is asked for beyond that is not read from here (`Intake.tick`).
+            # Never load a resident record: it could change and be evicted before the stale copy arrives. Loads are
+            # bounded in case the disk hangs; `Intake.tick` lets operations proceed without them.
             if key not in loading and key not in self.records.resident and len(loading) < self.context.capacity.loads:
                 loading.add(key)
                 self._effects.loads.append(key)
@@ -194,17 +199,14 @@ class PaxosEngine:
         self.context.advance(now)
         for key, blob in records.items():
             if key == FLOOR_KEY:
-                self._floor_wanted = False
-                if blob is not None:
-                    self._floor_saved = int.from_bytes(blob, "big")
-                    self.acceptor.restore_floor(self._floor_saved)
+                self.recovery.restore_floor(blob)
                 continue
             self.records.loading.discard(key)
             self.intake.loaded(self.records.admit(key, blob))
         self.reader.loaded()
-        self.repair.loaded()
-        self.unused_promises.loaded(records)
-        for waited in self.parking.loaded(records):
+        self.handoff.loaded()
+        self.orphan_promises.loaded(records)
+        for waited in self.pending_loads.loaded(records):
             if isinstance(waited.message, Reads):
                 versions = tuple([waited.versions[key] for key in waited.message.keys])
                 self.context.send(waited.sender, Versions(waited.message.number, versions, self.acceptor.floor))
@@ -219,7 +221,7 @@ class PaxosEngine:
         self.records.stored.listed(keys, is_all)
 
     def _expire(self, operation: Operation) -> None:
-        """A get of this engine's own, of what has expired. Who holds the key need not ask what it is."""
+        """Start an internal get of an expired key. The key's owner skips the quorum read."""
         record = self.records.resident.get(operation.key)
         if record is not None and record.held:
             self.context.begin_internal_read()
@@ -228,13 +230,13 @@ class PaxosEngine:
             self._get(operation)
 
     def _renew(self, key: bytes, version: int, above: int = 0) -> None:
-        """Propose what a key is again, so that it reaches replicas that lack it, and can no longer take it as it is.
+        """Propose the key's value again at a new ballot, for replicas that refuse its current version.
 
-        `above` the ballot that one has named: the others may choose a lower one before it can refuse that, too.
+        The ballot exceeds `above`, or a quorum could choose it before the lagging replica refuses again.
         """
         record = self.records.resident.get(key)
-        # A chain that began before the record was read has not made it busy.
-        if record is None or record.accepted != version or record.busy or key in self.proposer.chains:
+        # A key state created before the record was loaded has not marked it busy.
+        if record is None or record.accepted != version or record.busy or key in self.proposer.states:
             return
         record.held = False  # Another step of this ballot would be refused as well.
         self.context.begin_internal_read()
@@ -246,8 +248,8 @@ class PaxosEngine:
         )
 
     def _take_promised(self, key: bytes) -> None:
-        # Without the own vote the promise would stay as it is, and be found again and again.
-        if not self.muted:
+        # Without the local vote the promise would remain, and every sweep would find it again.
+        if not self.durability.is_stalled:
             self._renew(key, 0)
 
     def _renewed(self, operation: Operation, result: Result) -> None:
@@ -260,197 +262,74 @@ class PaxosEngine:
         self.context.advance(now)
         self.pages.scanned(number, records, after)
 
-    def _settle(self, operation: Operation) -> None:
+    def _propose_read(self, operation: Operation) -> None:
         self.proposer.submit(operation, self.records.get(operation.key))
 
     def _read(self, operation: Operation) -> None:
         self.reader.submit(operation, self.records.has((operation.key,)))
 
-    # What peers say.
+    # Peer messages.
 
     def receive(self, sender: int, messages: Sequence[Message], now: float) -> None:
         self.context.advance(now)
-        # Listening is no answer to anything, and comes before whatever else a frame has.
+        # Listening is unsolicited and comes first in its frame. Alone, it does not show that the peer responds.
         if not messages or type(messages[-1]) is not Listening:
-            self.context.heard[sender] = now
+            self.detector.last_heard[sender] = now
         handlers = self._handlers
         for message in messages:
             handlers[type(message)](sender, message)
 
-    @property
-    def muted(self) -> bool:
-        """The disk is so far behind that this acceptor takes nothing more."""
-        return self._is_full or self._backlog_bytes > self.context.capacity.backlog_bytes
-
-    def _on_proposals(self, sender: int, message: Any) -> None:
-        if self.muted:
-            self.counters["ignored_while_disk_hangs"] += 1
-            return
-        if self.context.joining and not self.joining.has_promises_for(message.accept_keys):
-            return
-        # Nearly all messages have one kind of keys, and then nothing is copied.
-        if self.parking.has(sender, message, message.accept_keys + message.prepare_keys):
-            self._apply(sender, message)
-
     def _vote(self, message: Proposals) -> None:
-        """The own acceptor's turn. Its answer counts when its own commit is done, no earlier (B10)."""
-        self._on_proposals(self.node, message)
+        """Pass proposals to the local acceptor. Its vote counts only once it is durable (B10)."""
+        self.service.on_proposals(self.node, message)
 
-    def _apply(self, sender: int, message: Proposals) -> None:
-        acceptor = self.acceptor
-        answers: list[Message] = []
-        wait = 0
-        refusals: list[Refusal] = []
-        if message.prepare_keys:
-            self.proposer.witness.prepared(message.prepare_keys)
-            accepted, registers, refusals, wait = acceptor.prepare(
-                message.prepare_keys, message.prepare_ballots, message.prepare_known
-            )
-            if not self.context.joining:
-                answers = _promised(message, accepted, registers, refusals, acceptor.floor)
-        if message.accept_keys:
-            refused, accept_wait = acceptor.accept(
-                message.accept_keys, message.accept_versions, message.accept_registers, message.begins
-            )
-            # After the promises: an acknowledged batch that everybody has is forgotten.
-            answers.append(Accepted(message.number, tuple(refused)))
-            if accept_wait > wait:
-                wait = accept_wait
-            refusals += refused
-        if wait == acceptor.sequence:
-            self._journal(message)
-        if wait <= acceptor.durable:
-            self._deliver(sender, answers)
-            return
-        self._held.append((wait, sender, answers))
-        if refusals:
-            self._deliver(sender, [Refused(message.number, tuple(refusals))])
+    def _deliver_locally(self, message: Message) -> None:
+        self._handlers[type(message)](self.node, message)
 
-    def _journal(self, message: Proposals | Forgets | Copied) -> None:
-        """What the acceptor did is to be on disk."""
-        self._effects.journal.append(message)
-        self._turn_bytes += changes_bytes(message)
+    def _on_accepted(self, sender: int, message: Accepted) -> None:
+        if not self.votes.on_accepted(sender, message):
+            self.write_back.on_accepted(sender, message)
 
-    def _deliver(self, peer: int, messages: list[Message]) -> None:
-        for message in messages:
-            if peer == self.node:
-                self._handlers[type(message)](peer, message)
-            else:
-                self.context.send(peer, message)
-
-    def _on_accepted(self, sender: int, message: Any) -> None:
-        if not self.proposer.on_accepted(sender, message):
-            self.directed.on_accepted(sender, message)
-
-    def _on_promised(self, sender: int, message: Any) -> None:
-        self.proposer.on_promised(sender, message)
-
-    def _on_refused(self, sender: int, message: Any) -> None:
-        self.proposer.on_refused(message)
-
-    def _on_reads(self, sender: int, message: Any) -> None:
-        if not message.keys:
-            # It only wants to know whether anybody is here.
-            self.context.send(sender, Versions(message.number, (), 0))
-        elif not self.context.joining and (versions := self.parking.read(sender, message)):
-            self.context.send(sender, Versions(message.number, versions, self.acceptor.floor))
-
-    def _on_versions(self, sender: int, message: Any) -> None:
+    def _on_versions(self, sender: int, message: Versions) -> None:
         if not message.versions:
-            self.context.on_empty_read(sender, message.number)
+            self.detector.on_pong(sender, message.number)
         self.reader.on_versions(sender, message)
 
-    def _on_fetches(self, sender: int, message: Any) -> None:
-        here = message.items
-        if not self.records.complete:
-            # Each key for itself: all of them may be more than fits into memory.
-            here = [fetch for fetch in here if self.parking.has(sender, Fetches((fetch,)), (fetch.key,))]
-        versions, registers = self.acceptor.read([fetch.key for fetch in here])
-        items: list[Fetched] = []
-        size = 0
-        for fetch, version, register in zip(here, versions, registers, strict=True):
-            items.append(Fetched(fetch.number, version, register))
-            size += len(register)
-            if size > _ANSWER_BYTES_MAX:
-                self.context.send(sender, Registers(tuple(items)))
-                items, size = [], 0
-        if items:
-            self.context.send(sender, Registers(tuple(items)))
-
-    def _on_registers(self, sender: int, message: Any) -> None:
-        self.reader.on_registers(sender, message)
-
-    def _on_relays(self, sender: int, message: Any) -> None:
-        self.proposer.on_relays(sender, message)
-
-    def _on_relay_answers(self, sender: int, message: Any) -> None:
-        self.proposer.on_relay_answers(sender, message)
-
-    def _on_evaluations(self, sender: int, message: Any) -> None:
-        self.proposer.witness.on_evaluations(message)
-
-    def _on_missed(self, sender: int, message: Any) -> None:
-        self.repair.add(sender, message.keys)
+    def _on_missed(self, sender: int, message: Missed) -> None:
+        self.handoff.add(sender, message.keys)
 
     def _forget(self, message: Forgets) -> None:
-        self._on_forgets(self.node, message)
+        self.service.on_forgets(self.node, message)
 
-    def _on_forgets(self, sender: int, message: Any) -> None:
-        if (
-            self.muted
-            or self.context.joining
-            or not message.keys
-            or not self.parking.has(sender, message, message.keys)
-        ):
-            return
-        # Before anybody has such a floor: whoever begins a key from now on asks for it above that.
-        self.context.note_floor(ballots.ballot_of(max(message.versions)))
-        acceptor = self.acceptor
-        if not message.sure:
-            if self._backlog and self._backlog[0][2] + self.context.timing.patience_s_max < self.context.now:
-                return  # What a disk that hangs is said to lack would be proposed again and again.
-            self._deliver(sender, [Forgotten(message.number, tuple(acceptor.lacking(message.keys, message.versions)))])
-            return
-        dropped = acceptor.forget(message.keys, message.versions)
-        # Without those that were dropped before, in a round whose end their home did not live to see.
-        kept = set(acceptor.lacking(message.keys, message.versions)).difference(dropped)
-        answer = Forgotten(message.number, tuple(sorted(kept)))
-        if not dropped:
-            self._deliver(sender, [answer])
-            return
-        keys, versions = [message.keys[i] for i in dropped], [message.versions[i] for i in dropped]
-        self._journal(Forgets(message.number, True, tuple(keys), tuple(versions)))
-        self.counters["forgotten_tombstones"] += len(keys)
-        self._held.append((acceptor.sequence, sender, [answer]))
-
-    def _on_forgotten(self, sender: int, message: Any) -> None:
-        self.forgetting.on_forgotten(sender, message)
-
-    def _on_pages(self, sender: int, message: Any) -> None:
+    def _on_pages(self, sender: int, message: Pages) -> None:
         if not self.context.joining:
             self.scanner.on_pages(sender, message)
 
-    def _on_page(self, sender: int, message: Any) -> None:
-        if self.audit is None or not self.audit.on_page(sender, message):
+    def _on_page(self, sender: int, message: Page) -> None:
+        if self.anti_entropy is None or not self.anti_entropy.on_page(sender, message):
             self.scanner.on_page(sender, message)
 
-    def _on_copies(self, sender: int, message: Any) -> None:
+    def _on_copies(self, sender: int, message: Copies) -> None:
         if not self.context.joining:
-            self.joining.on_copies(sender, message)
+            self.bootstrap.on_copies(sender, message)
 
-    def _on_copied(self, sender: int, message: Any) -> None:
+    def _on_copied(self, sender: int, message: Copied) -> None:
         if sender == self.node:
             self._install_page(message)  # It has waited for its records.
         elif self.context.joining:
-            self.joining.on_copied(sender, message)
+            self.bootstrap.on_copied(sender, message)
 
     def _install_page(self, page: Copied) -> None:
-        if self.context.joining and not self.muted and self.parking.has(self.node, page, page.keys):
-            self.joining.install(page)
+        if (
+            self.context.joining
+            and not self.durability.is_stalled
+            and self.pending_loads.has(self.node, page, page.keys)
+        ):
+            self.bootstrap.install(page)
 
     @property
     def caught_up(self) -> bool:
-        return self.joining.caught_up
+        return self.bootstrap.caught_up
 
     def joined(self, founding: bool, now: float) -> None:
         self.context.advance(now)
@@ -458,43 +337,42 @@ class PaxosEngine:
 
     def record_peer_activity(self, peer: int, now: float) -> None:
         self.context.advance(now)
-        self.context.busy_at[peer] = now
+        self.detector.busy_at[peer] = now
         self.context.send(peer, Listening())
 
-    def _on_listening(self, sender: int, message: Any) -> None:
-        self.context.busy_at[sender] = self.context.now
+    def _on_listening(self, sender: int, message: Listening) -> None:
+        self.detector.busy_at[sender] = self.context.now
 
     def peer_up(self, peer: int, incarnation: int, now: float) -> None:
         self.context.advance(now)
         if self._incarnations.get(peer) != incarnation:
-            # What waits here for its former incarnation must not reach the new one: it would take answers to its
-            # predecessor's ballots and batches for answers to its own (B9).
+            # The new incarnation would mistake replies to its predecessor for replies to its own requests (B9).
             self._incarnations[peer] = incarnation
-            self._held = deque(held for held in self._held if held[1] != peer)
-            self.parking.peer_restarted(peer)
+            self.durability.peer_restarted(peer)
+            self.pending_loads.peer_restarted(peer)
             self.context.sends.pop(peer, None)
             self.proposer.peer_restarted(peer)
             self.scanner.peer_restarted(peer)
         self.context.peer_up(peer)
-        self.context.heard[peer] = now
-        if self.audit is not None:
-            self.audit.peer_up()
-        self.joining.tick()
+        self.detector.last_heard[peer] = now
+        if self.anti_entropy is not None:
+            self.anti_entropy.peer_up()
+        self.bootstrap.tick()
         self.proposer.peer_returned(peer)
         self.reader.peer_returned(peer)
 
     def peer_lost(self, peer: int, now: float) -> None:
         self.context.advance(now)
         self.context.peer_lost(peer)
-        self.forgetting.peer_lost()
+        self.tombstone_gc.peer_lost()
         self.proposer.peer_lost(peer)
-        self.directed.peer_lost(peer)
-        self.repair.peer_lost(peer)
+        self.write_back.peer_lost(peer)
+        self.handoff.peer_lost(peer)
 
-    # The disk.
+    # Storage.
 
     def wall(self, milliseconds: int) -> None:
-        # A clock before 1970 says nothing, and is no reason to write what no node would decode.
+        # A time before 1970 cannot be encoded.
         self.context.wall_ms = milliseconds if milliseconds > 0 else 0
 
     def set_output_backlog(self, value_bytes: int) -> None:
@@ -502,59 +380,14 @@ class PaxosEngine:
 
     def committed(self, sequence: int, now: float) -> None:
         self.context.advance(now)
-        self.acceptor.committed(sequence)
-        backlog = self._backlog
-        while backlog and backlog[0][0] <= sequence:
-            self._backlog_bytes -= backlog.popleft()[1]
-        held = self._held
-        while held and held[0][0] <= sequence:
-            _, peer, messages = held.popleft()
-            self._deliver(peer, messages)
+        self.durability.committed(sequence)
 
     def recover(self, journal: Sequence[Message]) -> list[bytes]:
-        if self._floor_wanted:
-            return [FLOOR_KEY]
-        while self._replayed < len(journal):
-            if missing := self._missing_of(journal):
-                return missing
-            self._replay_next(journal)
-            while self._replayed < len(journal) and not self.records.missing(_keys_of(journal[self._replayed])):
-                self._replay_next(journal)
-            # No sooner, or what was read ahead would leave before its turn.
-            self.records.evict()
-        self._replayed = 0
-        self.context.note_floor(ballots.ballot_of(self.acceptor.floor))
-        return []
-
-    def _missing_of(self, journal: Sequence[Message]) -> list[bytes]:
-        """Which records the next entry lacks; if it lacks any, also those of some that follow."""
-        missing: dict[bytes, None] = {}
-        for index in range(self._replayed, len(journal)):
-            missing.update(dict.fromkeys(self.records.missing(_keys_of(journal[index]))))
-            if not missing or len(missing) >= _RECOVERED_AT_ONCE:
-                break
-        return list(missing)
-
-    def _replay_next(self, journal: Sequence[Message]) -> None:
-        acceptor, message = self.acceptor, journal[self._replayed]
-        if isinstance(message, Forgets):
-            acceptor.forget_again(message.keys, message.versions)
-        elif isinstance(message, Copied):
-            acceptor.adopt(message.keys, message.promised, message.versions, message.registers)
-            acceptor.raise_floor(message.floor)
-        else:
-            assert isinstance(message, Proposals)
-            acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)
-            acceptor.accept(message.accept_keys, message.accept_versions, message.accept_registers, message.begins)
-        self._replayed += 1
-        # It is on disk: the past of the next turn.
-        acceptor.end_iteration()
-        acceptor.committed(acceptor.sequence - 1)
+        return self.recovery.replay(journal)
 
     def begin_checkpoint(self, sequence: int) -> int:
-        # As of the journal's oldest row that stays: with a later one, replay would refuse what was acknowledged (B12).
-        self._floor_due = self.acceptor.floor_at(max(sequence, self.acceptor.durable))
-        self.forgetting.checkpoint_begins()
+        self.recovery.begin_checkpoint(sequence)
+        self.tombstone_gc.checkpoint_begins()
         return self.records.begin_checkpoint()
 
     @property
@@ -565,54 +398,42 @@ class PaxosEngine:
         return self.records.order_checkpoint()
 
     def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
-        blobs = self.records.checkpoint_slice(limit, bytes_max)
-        if not blobs and self._floor_due > self._floor_saved:
-            # Last: what was refused below it, records have by now.
-            self._floor_saved = self._floor_due
-            return [(FLOOR_KEY, self._floor_due.to_bytes(_FLOOR_BYTES, "big"))]
-        if self.acceptor.is_dropping():
-            for index, (key, blob) in enumerate(blobs):
-                saved = self.acceptor.saved(key, blob)
-                if saved is not blob:
-                    blobs[index] = (key, saved)
-                    self.records.stored.saving((key,), 0)
-                    self.records.mark_dirty(self.records.resident[key])
-        return blobs
+        return self.recovery.checkpoint_slice(limit, bytes_max)
 
     def folded(self, keys: Sequence[bytes]) -> None:
         self.records.folded(keys)
-        self.pages.tick(self.context.now)  # A node that only votes has no other reason to.
+        self.pages.tick(self.context.now)  # A node that only votes gets no ticks.
 
     @property
     def wants_checkpoint(self) -> bool:
-        return self.records.wants_checkpoint or self.forgetting.wants_checkpoint
+        return self.records.wants_checkpoint or self.tombstone_gc.wants_checkpoint
 
     @property
     def is_under_memory_pressure(self) -> bool:
         return self.records.is_under_memory_pressure
 
-    # Time, and the end of a turn.
+    # Timers and the end of an iteration.
 
     def tick(self, now: float) -> None:
         self.context.advance(now)
         self._tick_at = self.context.wake_at = _NEVER
-        self._tell_proposer()
+        self._update_disk_state()
         self.intake.tick()
         self.proposer.tick()
         self.reader.tick()
-        self.repair.tick()
-        self.directed.tick()
-        self.forgetting.tick()
-        self.joining.tick()
+        self.handoff.tick()
+        self.write_back.tick()
+        self.tombstone_gc.tick()
+        self.bootstrap.tick()
         self.scanner.tick()
         self.pages.tick(now)
-        if self.reclaiming is not None:
-            self.reclaiming.tick()
-        if self.audit is not None:
-            self.audit.tick()
+        if self.gc_scheduler is not None:
+            self.gc_scheduler.tick()
+        if self.anti_entropy is not None:
+            self.anti_entropy.tick()
 
     def retire(self, now: float) -> None:
-        """Nobody depends on this node more than on any other."""
+        """Do nothing: there is no leadership to transfer."""
 
     @property
     def retired(self) -> bool:
@@ -630,7 +451,7 @@ class PaxosEngine:
         return f"unknown command {name!r}; the leaderless engine takes none"
 
     def deadline(self) -> float | None:
-        # Every turn asks. What comes to be on its way after an answer can wait as long as that, so it is given again.
+        # This runs in every iteration, so reuse a deadline that is at most one tick away.
         context = self.context
         if self._tick_at > context.now + context.timing.tick_s:
             self._tick_at = self._next_tick()
@@ -638,18 +459,18 @@ class PaxosEngine:
         return None if soonest == _NEVER else soonest
 
     def _next_tick(self) -> float:
-        """When time-outs are to be looked at: soon, while anything is on its way."""
-        soonest = max(self.reclaiming.deadline(), self.context.now) if self.reclaiming is not None else _NEVER
-        if self.audit is not None:
-            soonest = min(soonest, self.audit.deadline())
+        """Return when timeouts must next be checked."""
+        soonest = max(self.gc_scheduler.deadline(), self.context.now) if self.gc_scheduler is not None else _NEVER
+        if self.anti_entropy is not None:
+            soonest = min(soonest, self.anti_entropy.deadline())
         if (
             self.proposer.waiting
             or self.intake.waiting
             or self.reader.waiting
-            or self.repair.waiting
-            or self.directed.waiting
+            or self.handoff.waiting
+            or self.write_back.waiting
             or self.scanner.waiting
-            or self.forgetting.waiting
+            or self.tombstone_gc.waiting
         ):
             soonest = min(soonest, self.context.now + self.context.timing.tick_s)
         return soonest
@@ -660,62 +481,61 @@ class PaxosEngine:
         intake = self.intake
         if intake.write_window.waiting or intake.read_window.waiting:
             intake.advance()
-        # In most turns there is nothing of all this, and what each turn costs decides what few clients get.
+        # Most iterations have no deferred work, and their cost determines single-client latency.
         if (
-            proposer.touched
-            or proposer.solos.arrived
-            or proposer.solos.promised
-            or proposer.outboxes
-            or context.turn_bytes
+            proposer.scheduled
+            or proposer.fast_path.arrived
+            or proposer.fast_path.promised
+            or proposer.rounds.outboxes
+            or context.iteration_bytes
             or self.reader.pending
             or self.reader.fetch_items
-            or self.directed.queues
+            or self.write_back.queues
             or context.inner
             or self.pages.ready
         ):
-            self._settle_turn()
-        if proposer.mail.items or proposer.mail.answers:
-            proposer.mail.flush()
+            self._flush_components()
+        if proposer.forward_outbox.items or proposer.forward_outbox.answers:
+            proposer.forward_outbox.flush()
         effects = self._effects
         self._effects = Effects()
         context.end_iteration(effects)
-        if effects.journal:
-            acceptor = self.acceptor
-            effects.sequence = acceptor.sequence
-            self._backlog.append((acceptor.sequence, self._turn_bytes, context.now))
-            self._backlog_bytes += self._turn_bytes
-            self._turn_bytes = 0
-            if acceptor.mortal and self.reclaiming is not None:
-                self.reclaiming.accepted(acceptor.mortal)
-            acceptor.end_iteration()
-        if self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX or self._is_full:
+        if self.durability.entries:
+            if self.acceptor.deleted_or_expiring and self.gc_scheduler is not None:
+                self.gc_scheduler.accepted(self.acceptor.deleted_or_expiring)
+            self.durability.seal_row(effects)
+        if (
+            self.records.bytes > self.records.cache_bytes
+            or self.records.blank > BLANK_MAX
+            or self.durability.is_cache_full
+        ):
             self.records.evict()
-            self._is_full = self.records.exceeds(context.capacity.excess_bytes)
+            self.durability.is_cache_full = self.records.exceeds(context.capacity.excess_bytes)
         return effects
 
-    def _tell_proposer(self) -> None:
-        """How the own acceptor and its disk are."""
-        self.proposer.voting = not self.muted
+    def _update_disk_state(self) -> None:
+        """Tell the proposer how far behind the local disk is."""
+        self.proposer.rounds.voting = not self.durability.is_stalled
         initial = self.proposer.initial
-        initial.journaling_since = self._backlog[0][2] if self._backlog else _NEVER
+        initial.journaling_since = self.durability.uncommitted_since
         initial.floor = self.acceptor.floor or self.context.floor_ballot
 
-    def _settle_turn(self) -> None:
-        """Have every part do what it left for the end of the turn."""
+    def _flush_components(self) -> None:
+        """Run the work that components deferred to the end of the iteration."""
         context = self.context
-        self._tell_proposer()
+        self._update_disk_state()
         if self.pages.ready:
             self.pages.advance()
             if self.pages.ready:
                 context.wake_by(context.now)
-        # A vote of the own acceptor, or its own copy, can answer a get at once, so that there may be some again.
+        # The local acceptor can answer immediately, which may create more work.
         while True:
             if context.inner:
                 context.deliver_internal_results()
             self.proposer.advance()
-            if not (self.directed.queues or self.reader.busy or (context.inner and context.has_internal_results)):
+            if not (self.write_back.queues or self.reader.busy or (context.inner and context.has_internal_results)):
                 break
-            self.directed.flush()
+            self.write_back.flush()
             self.reader.flush()
         self.proposer.end_iteration()
 
@@ -724,8 +544,8 @@ class PaxosEngine:
             operations_in_flight=self.context.in_flight,
             cached_bytes=self.records.bytes,
             refused_values=self.context.refused_values,
-            disk_hangs=self.muted and not self._is_full,
-            disk_behind=self._is_full,
+            disk_hangs=self.durability.is_stalled and not self.durability.is_cache_full,
+            disk_behind=self.durability.is_cache_full,
         )
 
     def status(self) -> dict[str, Any]:
@@ -733,66 +553,24 @@ class PaxosEngine:
         return {
             "engine": {
                 **self.counters,
-                **self.parking.counters,
+                **self.pending_loads.counters,
                 "overloaded": self.context.overloaded,
                 "refused_values": self.context.refused_values,
                 **self.proposer.status(),
                 **self.reader.status(),
-                **self.repair.status(),
+                **self.handoff.status(),
                 **self.scanner.status(),
-                **self.joining.counters,
-                **(self.reclaiming.status() if self.reclaiming is not None else {}),
-                **(self.audit.counters if self.audit is not None else {}),
+                **self.bootstrap.counters,
+                **(self.gc_scheduler.status() if self.gc_scheduler is not None else {}),
+                **(self.anti_entropy.counters if self.anti_entropy is not None else {}),
                 "disk_hangs": health.disk_hangs,
                 "disk_behind": health.disk_behind,
             },
             "operations_in_flight": self.context.in_flight,
-            "own_records": int(self._floor_saved > 0),
+            "own_records": int(self.recovery.floor_saved > 0),
             "cached_keys": len(self.records.resident) - self.records.blank,
             "cached_bytes": self.records.bytes,
             "dirty_keys": len(self.records.dirty),
             "evictions": self.records.evictions,
             "loads": self.records.loads,
         }
-
-
-def _keys_of(entry: Message) -> Sequence[bytes]:
-    """Whose records it takes to replay an entry of the journal."""
-    if isinstance(entry, Proposals):
-        return entry.prepare_keys + entry.accept_keys
-    assert isinstance(entry, Forgets | Copied)
-    return entry.keys
-
-
-def _promised(
-    message: Proposals,
-    accepted: list[int],
-    registers: list[bytes | None],
-    refusals: list[Refusal],
-    floor: int,
-) -> list[Message]:
-    """The answer to a batch's Prepares, in parts that fit a frame each."""
-    if not any(registers):
-        return [Promised(message.number, 0, tuple(accepted), tuple(registers), tuple(refusals), floor)]
-    bounds = [0]
-    size = 0
-    for index, register in enumerate(registers):
-        if register is not None:
-            size += len(register)
-        if size > _ANSWER_BYTES_MAX and index > bounds[-1]:
-            bounds.append(index)
-            size = len(register or b"")
-    # Each part names its own refusals, since a part can be all that arrives, and without its refusal a refused key's
-    # entry looks like the promise of an acceptor that has nothing.
-    refused = {refusal.key: refusal for refusal in refusals}
-    return [
-        Promised(
-            message.number,
-            start,
-            tuple(accepted[start:end]),
-            tuple(registers[start:end]),
-            tuple([refused[key] for key in message.prepare_keys[start:end] if key in refused]) if refused else (),
-            floor,
-        )
-        for start, end in pairwise([*bounds, len(registers)])
-    ]

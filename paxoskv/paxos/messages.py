@@ -1,7 +1,16 @@
-"""What replicas say to each other. Columns for many keys: one message of a kind per peer and turn.
+"""Messages between replicas. Most carry many keys, as parallel columns.
 
-Requests carry a `number`, unique within their sender's incarnation, and their answers repeat it. Which incarnation
-that was stands in the header of the frame (wire), so an answer to a former one never reaches an engine (B9).
+    request    reply                        purpose
+    Proposals  Promised, Accepted, Refused  phases 1 and 2
+    Reads      Versions                     quorum read, or ping
+    Fetches    Registers                    fetch values for a read
+    Relays     RelayAnswers                 forward writes to a key's owner
+    Pages      Page                         scans and anti-entropy
+    Forgets    Forgotten                    tombstone collection
+    Copies     Copied                       bootstrap
+
+Evaluations, Missed and Listening have no reply. A reply repeats its request's `number`, which is unique within the
+requester's incarnation. Frame headers name the incarnation, so stale replies never reach an engine (B9).
 """
 
 from typing import Annotated
@@ -20,7 +29,7 @@ VersionOrZero = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
 
 
 class Refusal(Fields):
-    """Why one key of a batch was refused: the acceptor had promised `promised`, or its floor forbids it (6)."""
+    """One key of a batch was refused because of ballot `promised`, which is a promise or the floor."""
 
     key: Key
     promised: BallotOrZero
@@ -42,25 +51,24 @@ class Proposals(Fields, tag=0):
     accept_versions: tuple[Version, ...]
     accept_registers: tuple[bytes, ...]
     begins: bool = False
-    """These Accepts are the first of their keys (3)."""
+    """The Accepts are the first of their keys, at an initial ballot."""
     encoded: Annotated[bytes, Meta(max_length=0)] = b""
-    """The columns as bytes, filled in by the wire when it encodes or decodes them; empty within those bytes."""
+    """Cached encoding, set by the codec. Always empty on the wire."""
 
 
 class Accepted(Fields, tag=1):
-    """All Accepts of the batch are accepted and durable, but for the exceptions."""
+    """Phase 2b: all Accepts of the batch are durable, other than `exceptions`."""
 
     number: Number
     exceptions: tuple[Refusal, ...]
 
 
 class Promised(Fields, tag=2):
-    """The batch's Prepares are promised and durable, but for the exceptions.
+    """Phase 1b: all Prepares of the batch are durably promised, other than `exceptions`.
 
-    `accepted` and `registers` have one entry for each Prepare in its order, beginning with the one at `start` (an
-    answer that would exceed a frame comes in parts, each with its own exceptions; Accepted follows the last): the
-    highest accepted version (0: none) and its register, None where it is the one that the Prepare named as known. What
-    stands there for an exception means nothing. `floor` is the acceptor's (6).
+    `accepted` and `registers` have one entry per Prepare from index `start`: the highest accepted version (0 for none)
+    and its register (None if the Prepare named it as known). Entries of refused keys are meaningless. A large reply
+    comes in parts, each with its own exceptions, and Accepted follows the last.
     """
 
     number: Number
@@ -72,21 +80,21 @@ class Promised(Fields, tag=2):
 
 
 class Refused(Fields, tag=3):
-    """The exceptions of a batch ahead of its answer, which waits for the disk: refusals need not (D1)."""
+    """Refusals sent ahead of the full reply, since they need not wait for a commit (D1)."""
 
     number: Number
     exceptions: tuple[Refusal, ...]
 
 
 class Reads(Fields, tag=4):
-    """Which version of each key have you accepted?"""
+    """Requests the accepted version of each key."""
 
     number: Number
     keys: tuple[Key, ...]
 
 
 class Versions(Fields, tag=5):
-    """The durable accepted versions, in the order of the Reads' keys, and the floor beside them."""
+    """The durable accepted versions, in request order, and the acceptor's floor."""
 
     number: Number
     versions: tuple[VersionOrZero, ...]
@@ -94,14 +102,14 @@ class Versions(Fields, tag=5):
 
 
 class Fetch(Fields):
-    """Which version of the key have you accepted, and what is its register?"""
+    """Requests one key's accepted version and register."""
 
     number: Number
     key: Key
 
 
 class Fetches(Fields, tag=6):
-    """Fetches of one turn, each with a number of its own, since their answers can be large."""
+    """One iteration's fetches, numbered separately because replies can be large."""
 
     items: tuple[Fetch, ...]
 
@@ -121,7 +129,7 @@ class Registers(Fields, tag=7):
 
 
 class RelayedOperation(Fields):
-    """An operation in the hands of another node than its origin. `exposed`: the first ballot at which it was."""
+    """A forwarded operation. `exposed` is the ballot at which it was first sent."""
 
     number: Number
     exposed: Ballot
@@ -132,7 +140,7 @@ class RelayedOperation(Fields):
 
 
 class RelayItem(Fields):
-    """All unresolved operations of the sender on a key, ascending, for the node that holds the key at `ballot`."""
+    """All of the sender's in-doubt operations on a key, in order, for the owner of `ballot`."""
 
     number: Number
     key: Key
@@ -141,16 +149,16 @@ class RelayItem(Fields):
 
 
 class Relays(Fields, tag=8):
-    """Relays of one turn."""
+    """One iteration's forwarded requests."""
 
     items: tuple[RelayItem, ...]
 
 
 class RelayAnswer(Fields):
-    """The results of a relay, in the order of its operations from `start` on.
+    """The results of a forwarded request, from index `start`.
 
-    With `promised` not 0 the receiver does not hold the key at the ballot (NotHolder), or has lost it since: the
-    operations may have happened all the same, and the results, if any, are its evaluations at that ballot.
+    A nonzero `promised` means NotHolder: the node does not own the key at that ballot, or has lost it. The operations
+    may still take effect, and any results are tentative.
     """
 
     number: Number
@@ -160,13 +168,13 @@ class RelayAnswer(Fields):
 
 
 class RelayAnswers(Fields, tag=9):
-    """Answers to relays of one turn."""
+    """One iteration's replies to forwarded requests."""
 
     items: tuple[RelayAnswer, ...]
 
 
 class Evaluated(Fields):
-    """What became of relayed operations, by their numbers, in the chain of `ballot`. Nothing of it need be chosen."""
+    """Tentative results of forwarded operations at `ballot`, by operation number."""
 
     key: Key
     ballot: Ballot
@@ -176,14 +184,13 @@ class Evaluated(Fields):
 
 
 class Evaluations(Fields, tag=16):
-    """From a holder to all replicas, ahead of its Accepts; or passed on by one of them to the origin (5). No answer."""
+    """Sent by an owner to all replicas ahead of its Accepts, or passed on to the coordinator."""
 
     items: tuple[Evaluated, ...]
 
 
 class Pages(Fields, tag=10):
-    """Which keys from `start` on, and before `end` (None: all), do you have, as far as a page goes, and no more than
-    `limit`? A page goes further if it is `keys_only`: no values are read for it."""
+    """Requests a page of at most `limit` keys in [start, end). With `keys_only`, no values are read."""
 
     number: Number
     start: bytes
@@ -193,8 +200,10 @@ class Pages(Fields, tag=10):
 
 
 class Page(Fields, tag=11):
-    """All keys from `start` on and before `following` (None: the end of what was asked for), ascending, and the durable
-    accepted versions. 0 says that the key has to be asked for."""
+    """The keys in [start, following), ascending, with their durable accepted versions.
+
+    `following` is None at the end of the range. Version 0 means that the key must be read separately.
+    """
 
     number: Number
     start: bytes
@@ -204,10 +213,9 @@ class Page(Fields, tag=11):
 
 
 class Forgets(Fields, tag=12):
-    """Tombstones, with the versions at which their keys stand (6).
+    """Asks whether these tombstones are durable or, with `sure`, to drop them.
 
-    First the question whether they do so on this replica's disk, too. Then, once all replicas have said yes, `sure`:
-    drop them. In a journal: those that were dropped.
+    In the journal, it lists the tombstones that were dropped.
     """
 
     number: Number
@@ -217,22 +225,25 @@ class Forgets(Fields, tag=12):
 
 
 class Forgotten(Fields, tag=13):
-    """Yes; or they are gone, on the disk, too. But for the exceptions, by their index."""
+    """Confirms `Forgets` durably, except for the keys at these indexes."""
 
     number: Number
     exceptions: tuple[Number, ...]
 
 
 class Copies(Fields, tag=14):
-    """A joining node asks for the records of all keys from `start` on, as far as a page goes (7)."""
+    """A joining node requests a page of records from `start`."""
 
     number: Number
     start: bytes
 
 
 class Copied(Fields, tag=15):
-    """All records from `start` on and before `following` (None: the end): what is promised, the durable accepted
-    version, 0 for none, and its register; and the floor. In the journal of who joins: what it took over."""
+    """The records in [start, following), and the floor.
+
+    `following` is None on the last page, and version 0 means that nothing is durably accepted. In the journal, it is a
+    page that a joining node installed.
+    """
 
     number: Number
     start: bytes
@@ -245,13 +256,13 @@ class Copied(Fields, tag=15):
 
 
 class Missed(Fields, tag=19):
-    """The recipient has accepted steps of these keys from the sender, whose own acceptor has not (9)."""
+    """The sender's acceptor missed the sender's own Accepts for these keys, and needs repair."""
 
     keys: Annotated[tuple[Key, ...], Meta(min_length=1)]
 
 
 class Listening(Fields, tag=20):
-    """A long frame of the recipient's is arriving. Its questions stand behind that, so it is told unasked."""
+    """Unsolicited heartbeat, sent while a large frame from the recipient delays its pings."""
 
 
 # Tags 17 and 18 belonged to removed messages and must not be reused.

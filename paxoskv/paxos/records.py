@@ -1,48 +1,42 @@
-"""The acceptor's records, in memory and as storage keeps them."""
+"""The acceptor's per-key records, in memory and in storage."""
 
 from collections.abc import Sequence
 from struct import Struct
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import register
 from paxoskv.records.cache import BLANK, CLEAN, RecordCache
 
-if TYPE_CHECKING:
-    from paxoskv.paxos.propose.batch import SoloPrepares, SoloSteps
-
 _BLOB_HEAD: Final = Struct(">QQ")
 
-# What a cached key costs beyond its key and its register: the Record with its integers, the two bytes objects'
-# headers, its slots in the dictionary and on the clock. Measured with tracemalloc over 100,000 keys.
+# Memory overhead per cached key, measured with tracemalloc over 100,000 keys.
 RECORD_BYTES: Final = 360
 
-# What a record was before a change that is not on disk yet, and before that, as far as it matters: (sequence, accepted,
-# register, what it was before: a Shadow, or None). A plain tuple, since one is made for every change; Any, since mypyc
-# 2.4 does not survive an alias that names itself.
+# A linked list of a record's earlier states, back to the durable one: (sequence, accepted, register, older state or
+# None). It is a tuple because every change allocates one. mypyc does not support recursive aliases, hence Any.
 Shadow = tuple[int, int, bytes, Any]
 
 
 class Record:
-    """One key's vote, as protocol.md section 1 has it, and its state of durability.
+    """The acceptor's state for one key (protocol.md section 1).
 
-    `sequence` is the turn whose journal entry holds the last change. `held`: this very incarnation proposed
-    `accepted`, it was chosen, and no other node has been promised anything since, so that its proposer may go on from
-    `register` without asking (see `proposer`).
+    `sequence` identifies the journal row of the last change. `held` means that this node still owns the key: this
+    incarnation proposed `accepted`, it was chosen, and no later promise was made.
     """
 
     __slots__ = (
         "accepted",
         "busy",
+        "fast_batch",
+        "fast_write",
         "held",
         "key",
         "promised",
         "register",
         "sequence",
         "shadow",
-        "solo",
-        "solos",
         "state",
         "used",
     )
@@ -54,34 +48,34 @@ class Record:
         self.register = register.EMPTY
         self.sequence = 0
         self.shadow: Shadow | None = None
-        """None where `accepted` and `register` are on disk."""
+        """None if `accepted` and `register` are durable."""
         self.held = False
         self.state = BLANK
         self.used = True
         self.busy = False
-        """A chain stands on it, or a solo operation; it must not be evicted."""
-        self.solo: Operation | None = None
-        """An operation on its way without a chain (see `solo`),"""
-        self.solos: SoloPrepares | SoloSteps | None = None
-        """with which others it is prepared or proposed, once it is."""
+        """The proposer is using the record, so it must not be evicted."""
+        self.fast_write: Operation | None = None
+        """The fast-path write in progress on this key."""
+        self.fast_batch: object = None
+        """The batch that carries `fast_write`. Opaque outside the proposer."""
 
     @property
     def is_void(self) -> bool:
-        """Nothing was promised, nor accepted."""
+        """Whether nothing has been promised or accepted."""
         return not self.promised
 
     @property
     def cached_bytes(self) -> int:
-        """What it costs in memory."""
+        """Approximate memory use."""
         return RECORD_BYTES + len(self.key) + len(self.register)
 
     def to_blob(self) -> bytes:
-        """The record as storage keeps it."""
+        """Encode the record for storage."""
         return _BLOB_HEAD.pack(self.promised, self.accepted) + self.register
 
     @classmethod
     def from_blob(cls, key: bytes, blob: bytes) -> "Record":
-        """The inverse. Raises ValueError when the bytes are no record."""
+        """Decode a stored record. Raises ValueError if it is malformed."""
         record = cls(key)
         record.promised, record.accepted, record.register = parse(key, blob)
         record.state = CLEAN
@@ -89,19 +83,17 @@ class Record:
 
 
 def head(blob: bytes) -> tuple[int, bytes]:
-    """What is accepted, and the beginning of the register, of the first HEAD_BYTES of a record: version, existence and
-    expiry can be read in it, no value."""
+    """Return the accepted version and the register's header from the first HEAD_BYTES of a stored record."""
     return int.from_bytes(blob[8:16], "big"), blob[_BLOB_HEAD.size : HEAD_BYTES]
 
 
 def promise(blob: bytes) -> int:
-    """What is promised, of the same."""
+    """Return the promised ballot of a stored record."""
     return int.from_bytes(blob[:8], "big")
 
 
 def parse(key: bytes, blob: bytes) -> tuple[int, int, bytes]:
-    """What is promised and accepted, and the register, of a record as storage keeps it. Raises ValueError when the
-    bytes are none."""
+    """Return a stored record's promise, accepted version and register. Raises ValueError if it is malformed."""
     if len(blob) < _BLOB_HEAD.size:
         raise ValueError(f"the record of key {key!r} is damaged")
     promised, accepted = _BLOB_HEAD.unpack_from(blob)
@@ -112,31 +104,32 @@ def parse(key: bytes, blob: bytes) -> tuple[int, int, bytes]:
 
 
 class Records(RecordCache[Record]):
-    """All records of one acceptor, as far as they are in memory."""
+    """The acceptor's record cache."""
 
     def __init__(self, cache_bytes: int, stored: int | None = None) -> None:
         super().__init__(cache_bytes, stored)
         self.loading: set[bytes] = set()
-        """What storage was asked for and has not brought. Until it has, nobody makes a record of such a key: that could
-        change, be written and leave memory, and the older answer would take its place."""
+        """Keys with a load in progress.
+
+        No record may be created for one: it could change and be evicted before the stale result arrives.
+        """
 
     def _has_none(self, key: bytes) -> bool:
-        """A key that is not resident certainly has no record."""
+        """Whether a non-resident key is known to have no stored record."""
         return key not in self.loading and (self.complete or self.stored.lacks(key))
 
     def decode(self, key: bytes, blob: bytes | None) -> Record:
         return Record(key) if blob is None else Record.from_blob(key, blob)
 
     def get(self, key: bytes) -> Record | None:
-        """The resident record; created when it is known not to exist; None when it must be loaded first."""
+        """Return the record, creating it if the key is known to be new, or None if it must be loaded."""
         record = self.resident.get(key)
         if record is None and self._has_none(key):
             record = self.add(Record(key))
         return record
 
     def missing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Which of the keys must be loaded before their records can be used. Records that are known not to exist are
-        created."""
+        """Return the keys that must be loaded, and create records for keys known to be new."""
         resident = self.resident
         if all(map(resident.__contains__, keys)):
             return []

@@ -1,12 +1,17 @@
-"""A key's register: what Paxos decides on.
+"""A key's register: the value that Paxos decides.
 
-Acceptors never look inside one: they store and ship it as the bytes that its proposer made. That keeps the hot
-path of two nodes out of three free of decoding, makes (A3) a comparison of bytes, and costs less memory.
+Acceptors store and send the bytes that the proposer encoded, and normally read only the flags. This saves decoding and
+memory, and makes (A3) a byte comparison. Empty bytes represent a key that was never written.
 
-Layout, big-endian: flags u8 (0: absent, 1: a value is present, 3: one that expires), number of lineage entries u8,
-modified u64, expires_at u64 (ms since the epoch, 0: never), horizon u64, then per lineage entry origin u8, number u64,
-version u64, then the value.
-Empty bytes stand for the register of a key that was never written.
+Layout, big-endian:
+
+    flags       u8   0: absent, 1: present, 3: present with an expiry
+    entries     u8   size of the deduplication table
+    modified    u64
+    expires_at  u64  milliseconds since the epoch; 0: never
+    horizon     u64
+    lineage          per entry: origin u8, number u64, version u64
+    value
 """
 
 from collections.abc import Iterable
@@ -18,9 +23,9 @@ _HEAD: Final = Struct(">BBQQQ")
 _ENTRY: Final = Struct(">BQQ")
 # Most registers have been written through one node.
 _HEAD_AND_ENTRY: Final = Struct(">BBQQQBQQ")
-# Of these, what a put looks at.
+# The fields of such a register that a put reads.
 _HORIZON_AND_NUMBER: Final = Struct(">18xQxQ")
-# The head without the horizon: what a put writes anew, and a read looks at.
+# The header without the horizon: the fields that a put rewrites and a read needs.
 _START: Final = Struct(">BBQQ")
 HEAD_BYTES: Final = _HEAD.size
 ENTRY_BYTES: Final = _ENTRY.size
@@ -36,10 +41,11 @@ _TOMBSTONE: Final = bytes((_ABSENT,))
 
 
 class Register:
-    """One register, decoded; the tail of a chain is one that changes with every step.
+    """A decoded register.
 
-    `lineage` maps an origin to (number, version): the last of its operations that this history has evaluated, and
-    the version at which it did. `modified` is the version at which the value was proposed.
+    `modified` is the version that wrote the value. `lineage` is the deduplication table: for each coordinator, the
+    number of its last evaluated operation and the version of that evaluation. Entries up to version `horizon` may have
+    been lost to tombstone collection.
     """
 
     __slots__ = ("expires_at", "horizon", "lineage", "modified", "value")
@@ -58,7 +64,7 @@ class Register:
 
 
 def descends(later: bytes, earlier: bytes) -> bool:
-    """Whether `later` can have come from `earlier`: its history has evaluated all that the other's has."""
+    """Whether the history of `later` includes every operation in the history of `earlier`."""
     known = decode(later).lineage
     return all([known.get(origin, (0, 0))[0] >= number for origin, (number, _) in decode(earlier).lineage.items()])
 
@@ -80,17 +86,17 @@ def encode(register: Register) -> bytes:
 
 
 def beginning(horizon: int) -> bytes:
-    """What a key begins from of which no acceptor of a quorum has anything."""
+    """Return the base register for a key that has no accepted value in a quorum."""
     return _HEAD.pack(_ABSENT, 0, 0, 0, horizon)
 
 
 def successor(
     encoded: bytes, origin: int, number: int, version: int, value: bytes, expires_at: int, wall_ms: int
 ) -> bytes | None:
-    """What `encode` makes of the register in the bytes after an unconditional put, without a Register in between.
+    """Apply an unconditional put directly to an encoded register.
 
-    It was first exposed above the horizon's ballot. None where the lineage has passed it, and where the old value has
-    expired by `wall_ms`, which takes a step. The new one has not.
+    The put must have been first sent above the horizon, and its value must not be expired. Returns None if it is a
+    duplicate or the old value has expired.
     """
     if encoded[0] == EXPIRING and expiry(encoded) <= wall_ms:
         return None
@@ -114,14 +120,14 @@ def successor(
 
 @lru_cache(maxsize=256)
 def _around(entries: int, index: int) -> tuple[Struct, Struct]:
-    """How to read the number of one entry of a lineage, with what a put keeps before and after it; and to write all."""
+    """Return the formats that split a register around one deduplication entry, and reassemble it."""
     before = HEAD_BYTES - _START.size + index * ENTRY_BYTES + 1
     after = (entries - index - 1) * ENTRY_BYTES
     return Struct(f">{_START.size}x{before}sQ8x{after}s"), Struct(f"{_START.format}{before}sQQ{after}s")
 
 
 def decode(encoded: bytes) -> Register:
-    """The inverse, for bytes that `check` has passed, as it has all that came from a peer or a disk."""
+    """Decode a register. Bytes from peers and storage must have passed `check`."""
     register = Register()
     if not encoded:
         return register
@@ -137,7 +143,7 @@ def decode(encoded: bytes) -> Register:
         for origin, number, version in _ENTRY.iter_unpack(encoded[HEAD_BYTES:start]):
             register.lineage[origin] = (number, version)
     if flags == EXPIRING:
-        # Without the flag the field means nothing, as reads take it (`user_view`).
+        # As in `user_view`, the field is ignored without its flag.
         register.expires_at = expires_at
     if flags:
         register.value = encoded[start:]
@@ -153,17 +159,17 @@ def user_view(encoded: bytes) -> tuple[bytes | None, int, int]:
 
 
 def expiry(encoded: bytes) -> int:
-    """When the value ceases to exist; 0 for never, and where there is none."""
+    """Return the value's expiry time, or 0 if it has none."""
     return _START.unpack_from(encoded)[3] if encoded else 0
 
 
 def is_tombstone(encoded: bytes) -> bool:
-    """Whether it says that the key is absent, and was not always so."""
+    """Whether the register records the key as absent, as opposed to never written."""
     return encoded[:1] == _TOMBSTONE
 
 
 def check(column: Iterable[bytes]) -> None:
-    """Raise ValueError unless each has the shape of a register that was written."""
+    """Raise ValueError unless every register is well formed and non-empty."""
     for encoded in column:
         size = len(encoded)
         if size >= HEAD_BYTES:

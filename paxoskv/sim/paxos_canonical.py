@@ -18,9 +18,12 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.quorum import Tally
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.engine import PaxosEngine
+from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.result_cache import ResultCache
 from paxoskv.paxos.forward.sender import ForwardSender
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
@@ -42,9 +45,9 @@ from paxoskv.paxos.messages import (
     Relays,
     Versions,
 )
-from paxoskv.paxos.propose.batch import Batch, SoloPrepares
-from paxoskv.paxos.propose.key_state import KeyState, RelayJob
-from paxoskv.paxos.propose.proposer import Proposer
+from paxoskv.paxos.propose.batch import Batch
+from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
+from paxoskv.paxos.propose.rounds import Rounds
 from paxoskv.paxos.read.reader import KeyRead, ReadBatch, Reader
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Record
@@ -68,7 +71,7 @@ _IGNORED: Final = frozenset(
         "_backlog_bytes",
         "_batch_number",
         "_changed",
-        "_chains",
+        "_host",
         "_changes",
         "_checkpoint_at",
         "_checkpoint_due",
@@ -76,16 +79,15 @@ _IGNORED: Final = frozenset(
         "_clock",
         "_context",
         "_counters",
-        "_directed",
+        "_detector",
+        "_write_back",
         "_dropped",
         "_effects",
-        "_flights_by_key",
+        "_accepts_by_key",
         "_folding",
         "_handlers",
-        "_holder",
         "_last_sent",
         "_load",
-        "_on_their_way",
         "_open",
         "_own",
         "_parked_bytes",
@@ -95,11 +97,12 @@ _IGNORED: Final = frozenset(
         "_records",
         "_relayed",
         "_renew",
+        "_rounds",
         "_runs",
-        "_settle",
+        "_propose_read",
+        "_states",
         "_tick_at",
-        "_turn",
-        "_turn_bytes",
+        "_iteration_bytes",
         "_unordered",
         "_vote",
         "busy_at",
@@ -116,17 +119,19 @@ _IGNORED: Final = frozenset(
         "order",
         "pages",
         "placement",
-        "reclaiming",
-        "relay_sent_at",
+        "gc_scheduler",
+        "forward_sent_at",
         "resent_at",
         "rng",
         "scanner",
+        "service",
         "sizes",
         "stored",
         "timing",
         "tombstones",
-        "unused_promises",
+        "orphan_promises",
         "used",
+        "votes",
         "writing",
     )
 )
@@ -289,13 +294,13 @@ def _plain(value: Any) -> Any:
 
 def _own_numbers(engine: PaxosEngine) -> Iterable[int]:
     proposer, reader = engine.proposer, engine.reader
-    yield from proposer._batches
-    yield from proposer.relaying.numbers
+    yield from proposer.rounds.batches
+    yield from proposer.forwarder.numbers
     yield from reader._batches
     yield from reader._fetches
-    yield from engine.directed._sent
-    if engine.forgetting._round is not None:
-        yield engine.forgetting._round.message.number
+    yield from engine.write_back._sent
+    if engine.tombstone_gc._round is not None:
+        yield engine.tombstone_gc._round.message.number
 
 
 class _Walk(Walk):
@@ -402,8 +407,8 @@ def _round(walk: _Walk, owner: Any, value: Any) -> Any:
 
 
 _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
-    (Proposer, "_batches"): _batches,
-    (ForwardSender, "_relays"): _batches,
+    (Rounds, "batches"): _batches,
+    (ForwardSender, "_pending"): _batches,
     (ForwardSender, "_given_up"): _batches,
     (ResultCache, "kept"): _kept,
     (Reader, "_batches"): _batches,
@@ -413,27 +418,25 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (Batch, "number"): _batch,
     (ReadBatch, "number"): _batch,
     (KeyRead, "fetch"): _batch,
-    (KeyState, "relay_number"): _batch,
-    (RelayJob, "number"): lambda walk, owner, value: walk.relay(owner.origin, value),
+    (KeyState, "forward_number"): _batch,
+    (ForwardedRequest, "number"): lambda walk, owner, value: walk.relay(owner.origin, value),
     (TombstoneCollector, "_round"): _round,
     (Acceptor, "_floors"): lambda walk, owner, value: tuple([(walk.late(turn), floor) for turn, floor in value]),
     (Acceptor, "sequence"): _late,
     (Acceptor, "durable"): lambda walk, owner, value: 0,
     (Record, "sequence"): _late,
     (Record, "shadow"): lambda walk, owner, value: walk.shadow(value),
-    (PaxosEngine, "_held"): lambda walk, owner, value: walk.held(value),
+    (Durability, "_held"): lambda walk, owner, value: walk.held(value),
     (PaxosEngine, "node"): _node,
     (PaxosEngine, "_incarnations"): _by_node,
     (Context, "node"): _node,
-    (Context, "heard"): _by_node,
-    (Context, "_asked"): _by_node,
+    (FailureDetector, "last_heard"): _by_node,
+    (FailureDetector, "_pinged_at"): _by_node,
     (Context, "up"): _nodes,
-    (Batch, "acks"): _bits,
-    (KeyState, "promises"): _bits,
-    (SoloPrepares, "promises"): _bits,
+    (Tally, "voters"): _bits,
+    (KeyState, "phase"): lambda walk, owner, value: value.name,
     (ReadBatch, "answers"): _by_node,
     (KeyRead, "sources"): _bits,
-    (KeyRead, "holders"): _bits,
     (KeyRead, "asked"): _bits,
     (HintedHandoff, "_behind"): _by_node,
     (HintedHandoff, "_sent"): _by_node,

@@ -41,10 +41,10 @@ class PaxosWorld(World):
             capacity=Capacity(tombstones=1),
             stored=0,
         )
-        engine.counters = Ignored()
-        engine.proposer.counters = Ignored()
+        engine.counters = engine.service.counters = Ignored()
+        engine.proposer.counters = engine.proposer.rounds.counters = Ignored()
         engine.reader.counters = Ignored()
-        engine.repair.counters = Ignored()
+        engine.handoff.counters = Ignored()
         return engine
 
     @staticmethod
@@ -77,7 +77,7 @@ class PaxosWorld(World):
 
                 def forget(after: World, key: bytes = key, version: int = record.accepted) -> None:
                     after.forgets -= 1
-                    forgetting = after.nodes[number].engine.forgetting
+                    forgetting = after.nodes[number].engine.tombstone_gc
                     forgetting.offer(key, version)
                     forgetting.tick()
                     after.turn(number)

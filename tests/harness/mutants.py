@@ -57,13 +57,16 @@ def planted(mutant: Mutant) -> Iterator[None]:
 
 
 _ACCEPTOR = "paxoskv.paxos.acceptor:Acceptor."
-_ENGINE = "paxoskv.paxos.engine:PaxosEngine."
+_SERVICE = "paxoskv.paxos.acceptor_service:AcceptorService."
+_DURABILITY = "paxoskv.paxos.durability:Durability."
+_RECOVERY = "paxoskv.paxos.recovery:Recovery."
 _PROPOSER = "paxoskv.paxos.propose.proposer:Proposer."
-_RELAYING = "paxoskv.paxos.forward.sender:ForwardSender."
+_SENDER = "paxoskv.paxos.forward.sender:ForwardSender."
 _INITIAL = "paxoskv.paxos.propose.initial_ballots:InitialBallots."
 _READER = "paxoskv.paxos.read.reader:Reader."
-_CHAIN = "paxoskv.paxos.propose.key_state:"
-_SOLOS = "paxoskv.paxos.propose.fast_path:SoloOperations."
+_EVALUATE = "paxoskv.paxos.propose.evaluate:"
+_VOTES = "paxoskv.paxos.propose.votes:VoteCounter."
+_FAST_PATH = "paxoskv.paxos.propose.fast_path:FastPath."
 _FORGETTING = "paxoskv.paxos.maintain.tombstone_gc:TombstoneCollector."
 _SCANNER = "paxoskv.paxos.read.scanner:Scanner."
 _PAGES = "paxoskv.core.scan:LocalPages."
@@ -111,26 +114,30 @@ PAXOS = (
     Mutant(
         "promise not persisted",
         "A1",
-        _ENGINE + "_replay_next",
+        _RECOVERY + "_replay_next",
         "acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)",
         "pass",
     ),
     Mutant(
         "acceptance acknowledged before its commit",
         "D1",
-        _ENGINE + "_apply",
-        "if wait <= acceptor.durable:",
-        "if wait <= acceptor.durable or not message.prepare_keys:",
+        _DURABILITY + "reply_when_durable",
+        "if sequence <= self._acceptor.durable:",
+        "if sequence <= self._acceptor.durable or [type(each).__name__ for each in messages] == ['Accepted']:",
     ),
     Mutant(
-        "everything revealed before its commit", "D1", _ENGINE + "_apply", "if wait <= acceptor.durable:", "if True:"
+        "everything revealed before its commit",
+        "D1",
+        _DURABILITY + "reply_when_durable",
+        "if sequence <= self._acceptor.durable:",
+        "if True:",
     ),
     Mutant(
         "own vote counted before its commit",
         "B10",
-        _ENGINE + "_apply",
-        "if wait <= acceptor.durable:",
-        "if wait <= acceptor.durable or sender == self.node:",
+        _DURABILITY + "reply_when_durable",
+        "if sequence <= self._acceptor.durable:",
+        "if sequence <= self._acceptor.durable or peer == self._context.node:",
     ),
     Mutant(
         "duplicate acknowledged before the commit of the first",
@@ -151,22 +158,22 @@ PAXOS = (
     Mutant(
         "accepted value ignored",
         "section 3",
-        _PROPOSER + "on_promised",
-        "if accepted > chain.base_version:",
+        "paxoskv.paxos.propose.key_state:KeyState.add_promise",
+        "if accepted > self.base_version:",
         "if False:",
     ),
     Mutant(
         "first accepted value instead of the highest",
         "section 3",
-        _PROPOSER + "on_promised",
-        "if accepted > chain.base_version:",
-        "if accepted and not chain.base_version:",
+        "paxoskv.paxos.propose.key_state:KeyState.add_promise",
+        "if accepted > self.base_version:",
+        "if accepted and not self.base_version:",
     ),
     Mutant(
         "read without finishing the write it saw",
         "section 4",
         _READER + "proceed",
-        "if key_read.holders.bit_count() >= group.quorum:",
+        "if key_read.holders.has_quorum():",
         "if True:",
     ),
     Mutant(
@@ -183,91 +190,87 @@ PAXOS = (
     Mutant(
         "a solo operation keeps a key that is another's by now",
         "section 3",
-        _SOLOS + "chosen",
+        _FAST_PATH + "chosen",
         "record.held = record.accepted == version and record.promised == version >> ballots.STEP_BITS",
         "record.held = True",
     ),
     Mutant(
         "journal replay that skips the last frame",
         "A1",
-        _ENGINE + "recover",
+        _RECOVERY + "replay",
         "while self._replayed < len(journal):",
         "while self._replayed < len(journal) - 1:",
     ),
     Mutant(
         "failed condition answered without a quorum",
         "B2",
-        _SOLOS + "_step",
-        "record.solos = solos",
-        "record.solos = solos\n        if result.status:\n            context.answer(operation, result)",
+        _FAST_PATH + "_propose_writes",
+        "record.fast_batch = fast",
+        "record.fast_batch = fast\n        if result.status:\n            context.answer(operation, result)",
     ),
     Mutant(
         "failed condition leaves no trace",
         "B2",
-        _CHAIN + "enter",
+        _EVALUATE + "apply_operation",
         "if evaluation.effect:",
         "if not evaluation.effect:\n"
         "        del tail.lineage[origin]\n"
         "        tail.lineage.update({origin: last} if last else {})\n"
         "    if evaluation.effect:",
-        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
+        also=("paxoskv.paxos.propose.fast_path",),
     ),
     Mutant(
         "no lineage",
         "section 5",
-        _CHAIN + "enter",
+        _EVALUATE + "apply_operation",
         "if last is not None and number <= last[0]:",
         "if False:",
-        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
+        also=("paxoskv.paxos.propose.fast_path",),
     ),
     Mutant(
         "no lineage for relayed operations",
         "section 5",
-        _CHAIN + "enter",
+        _EVALUATE + "apply_operation",
         "if last is not None and number <= last[0]:",
-        "if last is not None and number <= last[0] and origin == ballots.node_of(chain.ballot):",
-        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
+        "if last is not None and number <= last[0] and origin == ballots.node_of(state.ballot):",
+        also=("paxoskv.paxos.propose.fast_path",),
     ),
     Mutant(
         "no lineage in a takeover",
         "section 5",
-        _CHAIN + "enter",
+        _EVALUATE + "apply_operation",
         "if last is not None and number <= last[0]:",
-        "if last is not None and number <= last[0] and origin != ballots.node_of(chain.ballot):",
-        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.propose.fast_path"),
+        "if last is not None and number <= last[0] and origin != ballots.node_of(state.ballot):",
+        also=("paxoskv.paxos.propose.fast_path",),
     ),
     Mutant(
         "relays carry the last operation alone",
         "B1",
-        _RELAYING + "relay",
-        "self._mail.relay(peer, number, chain.key, ballot, chain.unresolved)",
-        "self._mail.relay(peer, number, chain.key, ballot, chain.unresolved[-1:])",
+        _SENDER + "forward",
+        "self._outbox.forward(peer, number, state.key, ballot, state.in_doubt)",
+        "self._outbox.forward(peer, number, state.key, ballot, state.in_doubt[-1:])",
     ),
     Mutant(
         "settled by promises",
         "B3",
-        _PROPOSER + "_evaluate",
-        "result = enter(chain, node, operation, limit, wall_ms)\n            answers.append((operation, result))",
-        "step = chain.step\n"
-        "            result = enter(chain, node, operation, limit, wall_ms)\n"
-        "            answers.append((operation, result))\n"
-        "            if chain.step == step:\n"
-        "                self.finish(answers[-1:], [])",
+        _PROPOSER + "_propose_queued",
+        "answers, gets = apply_queued(self._context, state, tail, jobs)",
+        "last = tail.lineage.get(self._context.node, (0, 0))[0]\n"
+        "    answers, gets = apply_queued(self._context, state, tail, jobs)\n"
+        "    self.finish([answer for answer in answers if 0 < answer[0].number <= last], [])",
     ),
     Mutant(
         "relay answered from an unchosen tail",
         "B4",
-        _PROPOSER + "_evaluate",
-        "job.results = [enter(chain, job.origin, operation, limit, wall_ms) for operation in job.operations]",
-        "job.results = [enter(chain, job.origin, operation, limit, wall_ms) for operation in job.operations]\n"
-        "        for job in jobs:\n"
-        "            self.mail.answer(job.origin, job.number, 0, job.results)",
+        _PROPOSER + "_propose_queued",
+        "if not answers and not jobs:",
+        "self.finish([], jobs)\n    if not answers and not jobs:",
     ),
     Mutant(
         "a relay's late answer counts after a takeover",
         "B15",
-        _RELAYING + "_refused",
-        "self._relays.pop(chain.relay_number, None)",
+        _SENDER + "_refused",
+        "self._pending.pop(state.forward_number, None)",
         "pass",
     ),
     Mutant(
@@ -291,11 +294,11 @@ PAXOS = (
     Mutant(
         "a relay's late results are taken for those of any later ballot",
         "B5",
-        _RELAYING + "_remember_late",
+        _SENDER + "_remember_late",
         "remember(operation, ballot, result)",
         "remember(operation, ballot, result)\n"
-        "        for chain in [self._chains.chains.get(operation.key)]:\n"
-        "            remember(operation, chain.ballot if chain else 1, result)",
+        "        for state in [self._host.states.get(operation.key)]:\n"
+        "            remember(operation, state.ballot if state else 1, result)",
     ),
     Mutant(
         "results are answered as soon as a holder tells them",
@@ -307,23 +310,24 @@ PAXOS = (
     Mutant(
         "folds share a version",
         "B7",
-        _PROPOSER + "_evaluate",
+        _EVALUATE + "apply_queued",
         "operation.exposed = ballot",
         "operation.exposed = ballot\n"
-        "        if answers and answers[-1][1].version == chain.ballot << ballots.STEP_BITS | chain.step:\n"
-        "            chain.step -= 1",
+        "        if answers and answers[-1][1].version == state.ballot << ballots.STEP_BITS | state.step:\n"
+        "            state.step -= 1",
+        also=("paxoskv.paxos.propose.proposer",),
     ),
     Mutant(
         "acknowledgement counted twice from one node",
         "section 3",
-        _PROPOSER + "on_accepted",
-        "if batch.acks & bit:",
-        "if False:",
+        _VOTES + "on_accepted",
+        "if batch.acks.has_vote(sender):",
+        "batch.acks.voters &= ~(1 << sender)\n    if False:",
     ),
     Mutant(
         "exceptions of a batch ignored",
         "section 3",
-        _PROPOSER + "on_accepted",
+        _VOTES + "on_accepted",
         "self._refused(batch, refusal)",
         "pass",
     ),
@@ -337,37 +341,37 @@ PAXOS = (
     Mutant(
         "nobody wakes the chain that a promise completed",
         "liveness",
-        _PROPOSER + "hold",
-        "if not chain.touched:",
+        _PROPOSER + "on_prepared",
+        "if not state.scheduled:",
         "if False:",
     ),
     Mutant(
         "a first Accept leaves before the own commit",
         "B16",
-        _PROPOSER + "_flush",
-        "own_first = outbox.kind == OWN_FIRST",
-        "own_first = False",
+        "paxoskv.paxos.propose.rounds:Rounds.flush",
+        "local_first = outbox.kind == LOCAL_FIRST",
+        "local_first = False",
     ),
     Mutant(
         "initial ballots are anybody's",
         "section 3",
-        _INITIAL + "is_own",
+        _INITIAL + "is_eligible",
         " and context.placement.home(record.key) == context.node",
         "",
     ),
     Mutant(
         "an initial ballot begins twice",
         "section 3",
-        _INITIAL + "is_own",
+        _INITIAL + "is_eligible",
         "not record.promised and ",
         "",
     ),
     Mutant(
         "what was read as expired is deleted whatever stands",
         "B8",
-        _READER + "_settle_expired",
-        "self._settle(operation)",
-        "operation.kind = operations.DELETE\n            self._settle(operation)",
+        _READER + "_propose_expiry",
+        "self._propose_read(operation)",
+        "operation.kind = operations.DELETE\n            self._propose_read(operation)",
     ),
     Mutant(
         "expired by the reader's clock alone",
@@ -381,7 +385,7 @@ PAXOS = (
     Mutant(
         "answers for a former incarnation reach the new one",
         "B9",
-        _ENGINE + "peer_up",
+        _DURABILITY + "peer_restarted",
         "self._held = deque(held for held in self._held if held[1] != peer)",
         "pass",
     ),
@@ -393,7 +397,7 @@ PAXOS_SCANS = (
         "a scan asks nobody",
         "section 4",
         _SCANNER + "_proceed",
-        "len(scan.answers) < group.quorum",
+        "not is_quorum(group, scan.answers)",
         "len(scan.answers) < 1",
     ),
     Mutant(
@@ -464,15 +468,15 @@ PAXOS_JOINING = (
     Mutant(
         "a joining node promises",
         "section 7",
-        _ENGINE + "_apply",
-        "if not self.context.joining:",
+        _SERVICE + "_apply",
+        "if not self._context.joining:",
         "if True:",
     ),
     Mutant(
         "a joining node answers reads",
         "section 7",
-        _ENGINE + "_on_reads",
-        "not self.context.joining and ",
+        _SERVICE + "on_reads",
+        "not self._context.joining and ",
         "",
     ),
     Mutant(
@@ -492,7 +496,7 @@ PAXOS_JOINING = (
     Mutant(
         "new homes begin keys without asking",
         "section 7",
-        "paxoskv.paxos.propose.initial_ballots:InitialBallots.may_begin",
+        "paxoskv.paxos.propose.initial_ballots:InitialBallots.can_skip_prepare",
         "not context.founding",
         "False",
     ),
@@ -500,17 +504,17 @@ PAXOS_JOINING = (
 
 # A ballot has a million steps, which no universe takes. It may leave some out: here it leaps to its last ones after its
 # first fold, which breaks nothing,
-_HAS_STEPS = "if chain.step + wanted > ballots.STEP_MAX:"
-_LEAP = "if 0 < chain.step < 1000:\n        chain.step = ballots.STEP_MAX - 63\n    "
-LEAP = Mutant("steps are left out", "none", _PROPOSER + "_takes_a_fold", _HAS_STEPS, _LEAP + _HAS_STEPS)
+_HAS_STEPS = "if state.step + wanted > ballots.STEP_MAX:"
+_LEAP = "if 0 < state.step < 1000:\n        state.step = ballots.STEP_MAX - 63\n    "
+LEAP = Mutant("steps are left out", "none", _PROPOSER + "_ensure_capacity", _HAS_STEPS, _LEAP + _HAS_STEPS)
 # as long as it is given up in time. No transcript does so, since each would cause something else.
 PAXOS_STEPS = (
     Mutant(
         "a fold takes more steps than its ballot has left",
         "A3",
-        _PROPOSER + "_takes_a_fold",
+        _PROPOSER + "_ensure_capacity",
         _HAS_STEPS,
-        _LEAP + "if chain.step + 1 > ballots.STEP_MAX:",
+        _LEAP + "if state.step + 1 > ballots.STEP_MAX:",
     ),
 )
 

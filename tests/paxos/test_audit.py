@@ -7,9 +7,9 @@ from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.engine import FLOOR_KEY
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record
+from paxoskv.paxos.recovery import FLOOR_KEY
 
 
 def put(cluster: Cluster, node: int, *keys: bytes) -> None:
@@ -88,7 +88,7 @@ def test_a_promise_to_who_is_gone_keeps_no_replica_from_getting_the_key() -> Non
         cluster.restart(number)
     cluster.settle(120)
     assert held(cluster, 3)[b"k"] == held(cluster, 1)[b"k"] > promise.prepare_ballots[0]
-    assert not any(cluster.engine(number).repair._refused for number in (1, 2, 3))
+    assert not any(cluster.engine(number).handoff._refused for number in (1, 2, 3))
 
 
 def restart(cluster: Cluster, *numbers: int) -> None:

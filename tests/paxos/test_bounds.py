@@ -13,12 +13,11 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.forward.outbox import cut, fitting, is_too_much
+from paxoskv.paxos.forward.outbox import count_fitting, exceeds_frame, split_by_size
 from paxoskv.paxos.messages import Fetch, Fetches, Message, Proposals, Refusal, Refused, RelayAnswers, Relays
-from paxoskv.paxos.propose import fast_path as solo
-from paxoskv.paxos.propose import proposer
+from paxoskv.paxos.propose import fast_path, proposer, rounds
 from paxoskv.paxos.propose.batch import Batch
-from paxoskv.paxos.propose.key_state import PREPARING
+from paxoskv.paxos.propose.key_state import Phase
 from paxoskv.paxos.register import Register, encode
 from paxoskv.wire import paxos
 
@@ -39,12 +38,12 @@ def test_a_chain_has_few_steps_under_way_and_what_waits_goes_with_the_next() -> 
     appends = [Operation(operations.APPEND, KEY, b"x") for _ in range(60)]
     for append in appends:
         cluster.submit(1, append)
-    chain = cluster.engine(1).proposer.chains[KEY]
-    assert len(chain.flights) == 8
-    assert len(chain.waiting) == 52
+    state = cluster.engine(1).proposer.states[KEY]
+    assert len(state.accepts) == 8
+    assert len(state.waiting) == 52
     cluster.settle()
     assert [cluster.result(append).value for append in appends] == list(range(1001, 1061))  # type: ignore[union-attr]
-    assert KEY not in cluster.engine(1).proposer.chains
+    assert KEY not in cluster.engine(1).proposer.states
 
 
 def test_what_waits_behind_a_full_chain_goes_on_when_one_of_its_steps_is_chosen() -> None:
@@ -60,7 +59,7 @@ def test_what_waits_behind_a_full_chain_goes_on_when_one_of_its_steps_is_chosen(
     cluster.commit(2)
     cluster.deliver(cluster.of(2, 1)[0])
     assert cluster.result(appends[0]) is not None
-    assert not cluster.engine(1).proposer.chains[KEY].waiting
+    assert not cluster.engine(1).proposer.states[KEY].waiting
     cluster.settle()
     assert all(cluster.result(append) is not None for append in appends)
 
@@ -84,11 +83,11 @@ def test_a_turn_proposes_only_so_much_and_the_next_goes_on_at_once() -> None:
 def test_a_turns_relays_and_answers_to_them_are_cut_so_that_each_fits_a_frame() -> None:
     cluster = Cluster()
     engine = cluster.engine(1)
-    mail = engine.proposer.mail
+    mail = engine.proposer.forward_outbox
     value = b"v" * MEGABYTE
     for number in range(1, 5):
         put = Operation(operations.PUT, b"%d" % number, value)
-        mail.relay(2, number, put.key, ballots.make_ballot(1, 2), [put])
+        mail.forward(2, number, put.key, ballots.make_ballot(1, 2), [put])
         mail.answer(3, number, 0, [Result(operations.OK, value, 1, 0)] * 2)
     sends = engine.take_effects().sends
     relays, answers = sizes(sends[2], Relays), sizes(sends[3], RelayAnswers)
@@ -102,11 +101,11 @@ def test_a_relay_takes_nothing_new_along_where_what_is_in_doubt_fills_it() -> No
     cas = Operation(operations.CAS, KEY, value, value)
     put = Operation(operations.PUT, KEY, value)
     small = Operation(operations.PUT, KEY, b"v")
-    assert fitting([cas], [put]) == 0
-    assert fitting([], [cas, put]) == 1
-    assert fitting([small], [small, small, put]) == 2
-    assert not is_too_much([cas], MEGABYTE)
-    assert is_too_much([cas, put], MEGABYTE)
+    assert count_fitting([cas], [put]) == 0
+    assert count_fitting([], [cas, put]) == 1
+    assert count_fitting([small], [small, small, put]) == 2
+    assert not exceeds_frame([cas], MEGABYTE)
+    assert exceeds_frame([cas, put], MEGABYTE)
 
 
 def test_two_nodes_whose_clients_put_large_values_on_one_key_both_get_through() -> None:
@@ -149,7 +148,7 @@ def test_votes_that_are_made_again_are_bounded_too() -> None:
     for key in keys:
         cluster.run(1, Operation(operations.PUT, key, b"v" * (MEGABYTE - 10)))
     engine = cluster.engine(1)
-    engine.proposer.voting = False
+    engine.proposer.rounds.voting = False
     puts = [Operation(operations.PUT, key, b"w" * (MEGABYTE - 10)) for key in keys]
     for put in puts:
         engine.submit([put], cluster.now)
@@ -187,7 +186,7 @@ def test_more_in_doubt_than_a_relay_carries_is_not_relayed_but_the_key_taken() -
     [([], [[]]), ([9], [[9]]), ([9 << 20, 1], [[9 << 20], [1]]), ([100_000] * 3, [[100_000] * 2, [100_000]])],
 )
 def test_messages_carry_as_much_as_fits_and_one_at_least(sizes: list[int], parts: list[list[int]]) -> None:
-    assert [list(part) for part in cut(sizes, lambda size: size)] == parts
+    assert [list(part) for part in split_by_size(sizes, lambda size: size)] == parts
 
 
 def test_fetches_of_many_long_keys_are_cut() -> None:
@@ -221,7 +220,7 @@ def test_what_waits_for_one_record_fits_a_row_of_the_journal() -> None:
     for number in range(1, 101):
         engine.receive(2, [accept(number, b"cold", b"v" * MEGABYTE)], 1.0)
         engine.take_effects()
-    assert engine.parking.counters["parked_dropped"] > 60
+    assert engine.pending_loads.counters["parked_dropped"] > 60
     engine.loaded({b"cold": None}, 2.0)
     journal = engine.take_effects().journal
     assert 20 < len(journal) < 34
@@ -236,7 +235,7 @@ def test_what_is_on_its_way_to_a_disk_that_hangs_counts_with_all_that_it_costs(k
     """Small values of new keys, or promises: their records cost many times what their registers do."""
     engine = alone(stored=0)
     count = 0
-    while not engine.muted:
+    while not engine.durability.is_stalled:
         keys = tuple([b"%08d" % (count + number) for number in range(100)])
         if kind == "accept":
             versions = (ballots.make_ballot(1, 2) << ballots.STEP_BITS | 1,) * 100
@@ -327,7 +326,7 @@ def test_few_large_records_are_prepared_at_a_time(monkeypatch: pytest.MonkeyPatc
     preparing: list[int] = []
 
     def counted() -> Any:
-        preparing.append(sum([chain.phase == PREPARING for chain in engine.proposer.chains.values()]))
+        preparing.append(sum([state.phase is Phase.PREPARING for state in engine.proposer.states.values()]))
         return end_turn()
 
     monkeypatch.setattr(engine, "take_effects", counted)
@@ -362,9 +361,11 @@ def test_what_waits_for_large_records_is_not_counted_for_each_of_them(monkeypatc
     cluster.settle(5.0)
     # As if each had 64 KB, and 512 of them fitted.
     monkeypatch.setattr(proposer, "LARGE_BYTES", 100)
-    monkeypatch.setattr(solo, "LARGE_BYTES", 100)
-    monkeypatch.setattr(proposer, "TURN_BYTES_MAX", 512 * 250)
-    monkeypatch.setattr(proposer, "BATCH_BYTES_MAX", 8 * 250)
+    monkeypatch.setattr(rounds, "LARGE_BYTES", 100)
+    monkeypatch.setattr(fast_path, "LARGE_BYTES", 100)
+    monkeypatch.setattr(proposer, "ITERATION_BYTES_MAX", 512 * 250)
+    monkeypatch.setattr(rounds, "ITERATION_BYTES_MAX", 512 * 250)
+    monkeypatch.setattr(rounds, "BATCH_BYTES_MAX", 8 * 250)
     cluster.submit(2, *[Operation(operations.DELETE, key, deadline=1e9) for key in keys])
     looks = 0
     is_preparing = vars(Batch)["is_preparing"].fget
@@ -383,7 +384,7 @@ def test_what_one_turn_has_sent_again_does_not_count_against_the_next(monkeypatc
     """A node whose disk hung, and that had nothing else to do, stopped sending again after 32 MB."""
     cluster = Cluster()
     cluster.run(1, Operation(operations.PUT, KEY, b"v", deadline=1e9))
-    monkeypatch.setattr(proposer, "TURN_BYTES_MAX", 1000)
+    monkeypatch.setattr(rounds, "ITERATION_BYTES_MAX", 1000)
     put = Operation(operations.PUT, KEY, bytes(600), deadline=1e9)
     cluster.submit(1, put)
     for _ in range(5):
@@ -394,7 +395,7 @@ def test_what_one_turn_has_sent_again_does_not_count_against_the_next(monkeypatc
 
 def test_what_comes_of_the_own_vote_on_a_full_batch_goes_with_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
     """Here the own floor refuses the first Prepare. The second one was put where nobody looked."""
-    for module in (proposer, solo):
+    for module in (rounds, fast_path):
         monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1)
     cluster = Cluster()
     engine = cluster.engine(1)

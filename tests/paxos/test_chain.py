@@ -5,7 +5,8 @@ from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.propose.key_state import KeyState, enter
+from paxoskv.paxos.propose.evaluate import apply_operation
+from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.register import Register
 
 
@@ -13,13 +14,13 @@ def test_what_was_too_large_is_not_taken_for_done_by_a_node_with_another_limit()
     """There it would have taken effect, so what it would have been answered is not what happened."""
     tail = Register()
     tail.value = b"1234"
-    chain = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
-    chain.ballot, chain.tail = ballots.make_ballot(1, 1), tail
+    state = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
+    state.ballot, state.tail = ballots.make_ballot(1, 1), tail
     append = Operation(operations.APPEND, b"k", b"5")
-    append.number, append.exposed = 1, chain.ballot
-    too_large = enter(chain, 1, append, 4, wall_ms=0)
+    append.number, append.exposed = 1, state.ballot
+    too_large = apply_operation(state, 1, append, 4, wall_ms=0)
     assert too_large.status == operations.VALUE_TOO_LARGE
-    assert enter(chain, 1, append, 4, wall_ms=0) == too_large
-    version = chain.ballot << ballots.STEP_BITS | 1
-    assert enter(chain, 1, append, 1000, wall_ms=0) == Result(errors.OutcomeUnknown.status, None, version)
+    assert apply_operation(state, 1, append, 4, wall_ms=0) == too_large
+    version = state.ballot << ballots.STEP_BITS | 1
+    assert apply_operation(state, 1, append, 1000, wall_ms=0) == Result(errors.OutcomeUnknown.status, None, version)
     assert tail.value == b"1234"

@@ -75,7 +75,7 @@ def test_a_vote_that_the_own_hung_disk_took_no_notice_of_is_cast_when_it_works_a
     cluster.commit(2)
     for packet in cluster.of(2, 1):
         cluster.deliver(packet)
-    assert cluster.engine(1).muted
+    assert cluster.engine(1).durability.is_stalled
     operation = put(b"k", b"2")
     cluster.submit(1, operation)
     cluster.settle(5)

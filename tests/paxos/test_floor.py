@@ -31,7 +31,8 @@ from paxoskv.paxos.messages import (
     Relays,
     Versions,
 )
-from paxoskv.paxos.propose.key_state import KeyState, enter, lapse
+from paxoskv.paxos.propose.evaluate import apply_expiry, apply_operation
+from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import Register
 
@@ -298,9 +299,9 @@ def test_promises_of_another_ballot_say_nothing_of_the_horizon(engine: PaxosEngi
 
 
 def chain_at(ballot: int, tail: Register) -> KeyState:
-    chain = KeyState(KEY, ReplicaSet((1, 2, 3), 2), None)
-    chain.ballot, chain.tail = ballot, tail
-    return chain
+    state = KeyState(KEY, ReplicaSet((1, 2, 3), 2), None)
+    state.ballot, state.tail = ballot, tail
+    return state
 
 
 def exposed(ballot: int, number: int = 5, kind: int = operations.PUT) -> Operation:
@@ -332,34 +333,34 @@ def test_what_was_exposed_before_the_horizon_and_is_not_in_the_lineage_is_unknow
 ) -> None:
     """It may have happened, and been forgotten with the tombstone that came next: it happened twice (B6)."""
     tail = below()
-    chain = chain_at(ballots.make_ballot(7, 1), tail)
+    state = chain_at(ballots.make_ballot(7, 1), tail)
     before = registers.encode(tail)
-    result = enter(chain, origin, exposed(ballot, number=10), 1000, wall_ms=0)
+    result = apply_operation(state, origin, exposed(ballot, number=10), 1000, wall_ms=0)
     if is_known:
         assert result == Result(operations.OK, None, version(7, 1, 1))
         assert (tail.value, tail.lineage[origin]) == (b"new", (10, version(7, 1, 1)))
     else:
         assert result == Result(UNKNOWN, None, 0)
-        assert (chain.step, registers.encode(tail)) == (0, before), "nothing is recorded"
+        assert (state.step, registers.encode(tail)) == (0, before), "nothing is recorded"
 
 
 def test_what_the_lineage_knows_was_not_lost_behind_the_horizon() -> None:
     tail = below()
-    chain = chain_at(ballots.make_ballot(7, 1), tail)
-    result = enter(chain, 3, exposed(FLOOR_BALLOT, number=9), 1000, wall_ms=0)
+    state = chain_at(ballots.make_ballot(7, 1), tail)
+    result = apply_operation(state, 3, exposed(FLOOR_BALLOT, number=9), 1000, wall_ms=0)
     assert result == Result(operations.OK, None, version(6, 3, 1))
 
 
 def test_every_step_inherits_the_horizon() -> None:
-    chain = chain_at(ballots.make_ballot(7, 1), below())
-    tail = chain.tail
+    state = chain_at(ballots.make_ballot(7, 1), below())
+    tail = state.tail
     assert tail is not None
-    put, delete = exposed(chain.ballot, 1), exposed(chain.ballot, 2, operations.DELETE)
+    put, delete = exposed(state.ballot, 1), exposed(state.ballot, 2, operations.DELETE)
     for operation in (put, delete):
-        enter(chain, 1, operation, 1000, wall_ms=0)
+        apply_operation(state, 1, operation, 1000, wall_ms=0)
         assert registers.decode(registers.encode(tail)).horizon == FLOOR
     tail.value, tail.expires_at = b"v", 1
-    lapse(chain, wall_ms=1)
+    apply_expiry(state, wall_ms=1)
     assert registers.decode(registers.encode(tail)).horizon == FLOOR
 
 

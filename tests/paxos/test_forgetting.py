@@ -14,9 +14,9 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Timing
-from paxoskv.paxos.engine import FLOOR_KEY
 from paxoskv.paxos.messages import Forgets
 from paxoskv.paxos.records import Record, Records
+from paxoskv.paxos.recovery import FLOOR_KEY
 from paxoskv.paxos.register import Register
 
 PLACEMENT = FullReplication((1, 2, 3))
@@ -181,14 +181,14 @@ def test_replay_drops_what_it_took_for_new() -> None:
     records.get(KEY)
     acceptor = Acceptor(records)
     acceptor.accept([KEY], [version(3, 1, 1)], [made(b"old")])
-    acceptor.forget_again([KEY], [GONE])
+    acceptor.replay_forget([KEY], [GONE])
     assert (record_of(acceptor).is_void, acceptor.floor) == (True, GONE)
     # What a checkpoint has written of the key's next life stays, be it a promise alone.
     acceptor.prepare([KEY], [ballots.make_ballot(4, 2)], [0])
-    acceptor.forget_again([KEY], [GONE])
+    acceptor.replay_forget([KEY], [GONE])
     assert record_of(acceptor).promised == ballots.make_ballot(4, 2)
     acceptor.accept([KEY], [version(4, 2, 1)], [made(b"new")])
-    acceptor.forget_again([KEY], [GONE])
+    acceptor.replay_forget([KEY], [GONE])
     assert record_of(acceptor).accepted == version(4, 2, 1)
 
 
@@ -215,8 +215,8 @@ def forget(cluster: Cluster, key: bytes = KEY, node: int = 1) -> None:
     engine = cluster.engine(node)
     record = engine.records.resident[key]
     if not record.is_void:
-        engine.forgetting.offer(key, record.accepted)
-    engine.forgetting.tick()
+        engine.tombstone_gc.offer(key, record.accepted)
+    engine.tombstone_gc.tick()
     cluster.turn(node)
 
 
@@ -352,7 +352,7 @@ def test_a_round_of_which_nothing_is_left_ends_at_once(cluster: Cluster) -> None
     arrive(cluster)
     cluster.packets += to_drop
     arrive(cluster)
-    assert not cluster.engine(1).forgetting.is_busy
+    assert not cluster.engine(1).tombstone_gc.is_busy
 
 
 def test_a_read_does_not_take_what_is_forgotten_for_what_never_was(cluster: Cluster) -> None:
@@ -425,11 +425,11 @@ def test_tombstones_that_are_proposed_again_take_no_room_from_clients() -> None:
     for key in keys:
         cluster.submit(1, Operation(operations.DELETE, key))
         cluster.exchange(1, 2)
-        engine.forgetting.offer(key, engine.records.resident[key].accepted)
+        engine.tombstone_gc.offer(key, engine.records.resident[key].accepted)
     forget(cluster, keys[0])
-    while engine.forgetting.waiting:
+    while engine.tombstone_gc.waiting:
         cluster.deliver(cluster.packets[0])
-    assert len(engine.proposer.chains) == len(keys) > 4
+    assert len(engine.proposer.states) == len(keys) > 4
     assert ask(cluster, 1, operations.PUT, b"new", b"other").status == operations.OK
 
 
@@ -442,16 +442,16 @@ def test_a_tombstone_is_not_proposed_again_while_a_chain_without_its_record_is_u
     cluster.packets.clear()
     cluster.restart(2)
     # As after a load that took too long.
-    chain = engine.proposer.open(KEY, None)
+    state = engine.proposer.open(KEY, None)
     forget(cluster)
-    while engine.forgetting.waiting:
+    while engine.tombstone_gc.waiting:
         cluster.deliver(cluster.packets[0]) if cluster.packets else cluster.load(2)
-    assert not chain.waiting
+    assert not state.waiting
 
 
 def test_a_key_whose_rounds_are_used_up_is_not_forgotten(cluster: Cluster) -> None:
     """The floor, and with it every new key of the cluster, began where it had ended, and could not be written."""
-    cluster.engine(2).proposer._round_min = ballots.ROUND_MAX - 1
+    cluster.engine(2).proposer.history._round_min = ballots.ROUND_MAX - 1
     ask(cluster, 2, operations.INCR, 1)
     ask(cluster, 2, operations.DELETE)
     forget(cluster)

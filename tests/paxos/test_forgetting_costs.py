@@ -34,8 +34,8 @@ def forget(cluster: Cluster, key: bytes = KEY, home: int = 1) -> None:
     engine = cluster.engine(home)
     record = engine.records.resident[key]
     if not record.is_void:
-        engine.forgetting.offer(key, record.accepted)
-    engine.forgetting.tick()
+        engine.tombstone_gc.offer(key, record.accepted)
+    engine.tombstone_gc.tick()
     cluster.turn(home)
 
 
@@ -86,7 +86,7 @@ def test_repair_reaches_a_replica_whose_floor_has_risen(cluster: Cluster) -> Non
     for _ in range(10):
         cluster.settle()
         cluster.tick(10)
-    assert cluster.engine(1).repair.status()["behind"] == {"3": 0}
+    assert cluster.engine(1).handoff.status()["behind"] == {"3": 0}
     record = cluster.engine(3).records.resident.get(NEW)
     assert record is not None
     assert record.register.endswith(b"precious")

@@ -52,7 +52,7 @@ def test_every_node_is_home_to_some_keys_and_says_the_same() -> None:
 
 
 def test_only_what_was_never_used_is_begun() -> None:
-    may_begin = Cluster().engine(1).proposer._may_begin
+    may_begin = Cluster().engine(1).proposer._can_skip_prepare
     key = names(1)[0]
     assert may_begin(fresh(key))
     assert not may_begin(fresh(names(2)[0]))
@@ -66,47 +66,47 @@ def test_only_what_was_never_used_is_begun() -> None:
 
 
 def test_a_disk_that_has_not_answered_for_a_while_is_not_waited_for(initial: InitialBallots) -> None:
-    initial.journaling_since = 10.0 - TIMING.own_first_lag_s / 2
-    assert initial.may_begin(GROUP)
-    initial.journaling_since = 10.0 - 2 * TIMING.own_first_lag_s
-    assert not initial.may_begin(GROUP)
+    initial.journaling_since = 10.0 - TIMING.local_first_lag_s / 2
+    assert initial.can_skip_prepare(GROUP)
+    initial.journaling_since = 10.0 - 2 * TIMING.local_first_lag_s
+    assert not initial.can_skip_prepare(GROUP)
 
 
 def test_a_disk_that_is_slow_in_the_mean_is_not_waited_for(initial: InitialBallots) -> None:
     """Alone, each Accept would find a disk that owes nothing, and wait for it."""
-    initial.disk_took(initial._context.now - 0.05)
-    assert initial.may_begin(GROUP)  # Once is no mean.
-    initial.disk_took(initial._context.now - 0.05)
-    assert not initial.may_begin(GROUP)
+    initial.record_commit_latency(initial._context.now - 0.05)
+    assert initial.can_skip_prepare(GROUP)  # Once is no mean.
+    initial.record_commit_latency(initial._context.now - 0.05)
+    assert not initial.can_skip_prepare(GROUP)
     context = initial._context
-    context.now += TIMING.own_first_pause_s
-    assert initial.may_begin(GROUP)
+    context.now += TIMING.local_first_pause_s
+    assert initial.can_skip_prepare(GROUP)
     for _ in range(100):
-        initial.disk_took(context.now - 0.001)
-    assert initial.may_begin(GROUP)
+        initial.record_commit_latency(context.now - 0.001)
+    assert initial.can_skip_prepare(GROUP)
 
 
 def test_where_every_majority_needs_the_own_disk_its_speed_does_not_matter(initial: InitialBallots) -> None:
     """Asking the others first would need it twice."""
     initial._context.up.discard(3)
     for _ in range(10):
-        initial.disk_took(initial._context.now - 0.05)
-    initial.journaling_since = 10.0 - 2 * TIMING.own_first_lag_s
-    assert initial.may_begin(GROUP)
+        initial.record_commit_latency(initial._context.now - 0.05)
+    initial.journaling_since = 10.0 - 2 * TIMING.local_first_lag_s
+    assert initial.can_skip_prepare(GROUP)
     initial.journaling_since = 10.0 - 2 * TIMING.resend_s
-    assert not initial.may_begin(GROUP)  # It hangs.
+    assert not initial.can_skip_prepare(GROUP)  # It hangs.
 
 
 def test_below_a_floor_nothing_is_begun(initial: InitialBallots) -> None:
     initial.floor = 5 << 28
-    assert not initial.may_begin(GROUP)
+    assert not initial.can_skip_prepare(GROUP)
 
 
 def test_where_nodes_were_replaced_nothing_is_begun(initial: InitialBallots) -> None:
     """Keys had other homes, who may have begun them; and who has just joined does not have all that others know."""
     context = initial._context
     for context.founding, context.joining in ((False, False), (True, True), (False, True)):
-        assert not initial.may_begin(GROUP)
+        assert not initial.can_skip_prepare(GROUP)
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 5])
@@ -162,7 +162,7 @@ def test_what_comes_while_the_own_disk_has_not_answered_waits_for_the_first_step
     assert not cluster.packets
     cluster.commit(1)
     assert len(cluster.of(1, 2)) == 2
-    cluster.tick(2 * TIMING.own_first_s)
+    cluster.tick(2 * TIMING.local_first_s)
     assert cluster.engine(1).proposer.counters["initial_ballots_given_up"] == 0
     cluster.settle()
     one, other = cluster.result(first), cluster.result(second)
@@ -187,7 +187,7 @@ def test_a_key_that_was_lost_before_the_own_disk_answered_is_not_sent() -> None:
     cluster.settle()
     assert cluster.result(lost) is not None
     assert cluster.engine(1).proposer.counters["initial_ballots"] == 1
-    assert not cluster.engine(1).proposer._batches
+    assert not cluster.engine(1).proposer.rounds.batches
 
 
 @pytest.mark.parametrize("before", [1, 3])
@@ -206,6 +206,6 @@ def test_a_home_whose_disk_has_lost_a_key_finds_out(before: int, after: int) -> 
     cluster.settle(1)
     cluster.answers.clear()
     cluster.submit(1, *[Operation(operations.PUT, key, b"new %d" % number, deadline=1e6) for number in range(after)])
-    with pytest.raises(StorageError, match=f"lost what it had of key {key!r}"):
+    with pytest.raises(StorageError, match=f"lost writes to key {key!r}"):
         cluster.settle(1)
     assert cluster.answers == []

@@ -53,8 +53,8 @@ def test_a_page_for_a_node_that_joins_takes_no_vote_back() -> None:
     cluster = Cluster(3, capacity=Capacity(tombstones=1), timing=Timing(forget_s=0.0))
     cluster.run(1, Operation(operations.PUT, KEY, b"old", deadline=1e9))
     cluster.run(1, Operation(operations.DELETE, KEY, deadline=1e9))
-    cluster.engine(1).forgetting.offer(KEY, cluster.engine(1).records.resident[KEY].accepted)
-    cluster.engine(1).forgetting.tick()
+    cluster.engine(1).tombstone_gc.offer(KEY, cluster.engine(1).records.resident[KEY].accepted)
+    cluster.engine(1).tombstone_gc.tick()
     cluster.turn(1)
     cluster.settle(5.0)
     # All nodes start again, since one is to be replaced. Nothing was ever saved: all is in the journal.

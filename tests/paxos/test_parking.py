@@ -9,9 +9,10 @@ from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.engine import FLOOR_KEY, PaxosEngine
+from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Accepted, Fetch, Fetches, Message, Proposals, Reads, Registers, Versions
 from paxoskv.paxos.records import RECORD_BYTES, Record
+from paxoskv.paxos.recovery import FLOOR_KEY
 from paxoskv.paxos.register import Register, encode
 
 VALUE_BYTES = 1000

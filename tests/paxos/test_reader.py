@@ -43,7 +43,7 @@ def test_a_read_that_takes_a_key_which_is_held_waits_for_a_step_of_its_own(is_un
     get = Operation(operations.GET, b"k")
     engine = cluster.engine(1)
     engine.context.in_flight += 1
-    engine._settle(get)
+    engine._propose_read(get)
     cluster.turn(1)
     assert cluster.result(get) is None
     assert len(cluster.of(1, 2)) == sent + 1

@@ -9,8 +9,8 @@ from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.engine import FLOOR_KEY
 from paxoskv.paxos.records import Record
+from paxoskv.paxos.recovery import FLOOR_KEY
 from paxoskv.paxos.register import beginning
 
 STEP_S = 0.02
@@ -182,7 +182,7 @@ def test_a_key_that_was_written_since_its_promise_was_found_is_left_alone_though
     engine = cluster.engine(1)
     cluster.turn(1)
     key = next(key for key in cluster.nodes[1].disk.records if key and key not in engine.records.resident)
-    assert engine.unused_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+    assert engine.orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
     before = counted(cluster, "proposed_steps")
     cluster.settle(30)
     assert counted(cluster, "proposed_steps") == before
@@ -202,7 +202,7 @@ def test_a_few_promises_more_than_that_takes_all_go() -> None:
 def test_no_wave_waits_for_records_that_storage_was_too_busy_to_be_asked_for() -> None:
     cluster = started_with_promises(30, (1,), tombstones=0, loads=4)
     for key in cluster.nodes[1].disk.records:
-        cluster.engine(1).unused_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+        cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
     assert set(minutes_later(cluster).nodes[1].disk.records) == {FLOOR_KEY}
 
 
@@ -225,7 +225,7 @@ def test_promises_go_though_their_records_take_long_to_read() -> None:
     """Each wave forgot what the one before had asked for."""
     cluster = started_with_promises(400, (1,), cache_bytes=2000, tombstones=0)
     for key in cluster.nodes[1].disk.records:
-        cluster.engine(1).unused_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+        cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
     wait(cluster, 4)
     for _ in range(20):
         for _ in range(3):
@@ -237,7 +237,7 @@ def test_promises_go_though_their_records_take_long_to_read() -> None:
 def test_no_more_promises_are_taken_while_those_before_them_are_not_through() -> None:
     cluster = started_with_promises(1000, (1,), tombstones=0)
     for key in cluster.nodes[1].disk.records:
-        cluster.engine(1).unused_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
+        cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
     wait(cluster, 4)
     for _ in range(100):
         cluster.tick(STEP_S)
@@ -253,7 +253,7 @@ def test_a_node_whose_disk_hangs_takes_no_promise(monkeypatch: pytest.MonkeyPatc
     commit = cluster.commit
     monkeypatch.setattr(cluster, "commit", lambda number: number != 1 and commit(number))
     write(cluster, range(100, 200), node=2)
-    assert cluster.engine(1).muted
+    assert cluster.engine(1).durability.is_stalled
     wait(cluster, 20)
     assert counted(cluster, "proposed_steps")[0] == 0
     monkeypatch.undo()
@@ -261,7 +261,7 @@ def test_a_node_whose_disk_hangs_takes_no_promise(monkeypatch: pytest.MonkeyPatc
 
 
 def test_forgotten_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("core.cache", "paxos.engine"):
+    for module in ("records.cache", "paxos.engine"):
         monkeypatch.setattr(f"paxoskv.{module}.BLANK_MAX", 10)
     cluster = begun()
     write(cluster, range(5))

@@ -8,7 +8,8 @@ from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register
-from paxoskv.paxos.propose.key_state import KeyState, enter
+from paxoskv.paxos.propose.evaluate import apply_operation
+from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.register import Register
 
 ORIGIN = 2
@@ -64,8 +65,8 @@ def plain(draw: st.DrawFn) -> Register:
 def test_a_plain_put_on_the_bytes_is_the_one_on_the_register(
     before: Register, number: int, ballot: int, step: int, value: bytes, late_ms: int, expires: bool
 ) -> None:
-    chain = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
-    chain.ballot, chain.step, chain.tail = ballot, step, before
+    state = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
+    state.ballot, state.step, state.tail = ballot, step, before
     wall_ms = min(max(before.expires_at + late_ms, 0), 2**62)
     operation = Operation(operations.PUT, b"k", value, expiry=wall_ms + 1 if expires else None)
     operation.number, operation.exposed = number, ballot
@@ -73,7 +74,7 @@ def test_a_plain_put_on_the_bytes_is_the_one_on_the_register(
         before.horizon = 0  # Nobody holds a key at a ballot that is not above its horizon's.
     encoded = register.encode(before)
     is_plain = not 0 < before.expires_at <= wall_ms
-    enter(chain, ORIGIN, operation, 1000, wall_ms)
+    apply_operation(state, ORIGIN, operation, 1000, wall_ms)
     version = ballot << ballots.STEP_BITS | step + 1
     found = register.successor(encoded, ORIGIN, number, version, value, operation.expiry or 0, wall_ms)
     assert found == (register.encode(before) if is_plain else None)

@@ -97,21 +97,21 @@ def test_a_hint_is_good_for_a_while(engine: PaxosEngine, after_s: float, kind: t
 def test_a_hint_that_has_run_out_costs_no_chain(engine: PaxosEngine) -> None:
     answered_relay(engine, KEY)
     assert type(asked(engine, KEY, 1.5 * Timing().hint_s)) is Proposals
-    assert not engine.proposer.chains
-    assert not engine.proposer.relaying.hints
+    assert not engine.proposer.states
+    assert not engine.proposer.forwarder.hints
 
 
 @pytest.mark.parametrize("kind", [operations.INCR, operations.GET])
 def test_a_holder_that_is_silent_is_not_followed(engine: PaxosEngine, kind: int) -> None:
     """Nor is a read begun once more that was to be settled."""
     answered_relay(engine, KEY)
-    now = 2 * Timing().silence_s
+    now = 2 * Timing().ping_timeout_s
     engine.context.advance(now)
-    assert not engine.context.is_silent(2, False), "it was asked for nothing"
+    assert not engine.detector.is_unresponsive(2, False), "it was asked for nothing"
     assert [type(message) for message in engine.take_effects().sends[2]] == [Reads]
     now *= 2
     engine.submit([], now)
-    engine._settle(Operation(kind, KEY, 1 if kind == operations.INCR else None))
+    engine._propose_read(Operation(kind, KEY, 1 if kind == operations.INCR else None))
     [message] = engine.take_effects().sends[2]
     assert type(message) is Proposals
 
@@ -121,13 +121,13 @@ def test_who_has_said_nothing_for_long_is_asked_before_it_is_taken_for_dead(engi
     answered_relay(engine, KEY)
     for now in (0.05, 0.1):
         engine.context.advance(now)
-        assert not engine.context.is_silent(2, False)
+        assert not engine.detector.is_unresponsive(2, False)
         [question] = engine.take_effects().sends[2]
         other = PaxosEngine(2, 1, PLACEMENT, random.Random(0), stored=0, joining=True)
         other.peer_up(1, 1, now)
         other.receive(1, [question], now)
         engine.receive(2, other.take_effects().sends[1], now)
-    assert not engine.context.is_silent(2, False)
+    assert not engine.detector.is_unresponsive(2, False)
     assert not engine.take_effects().sends
 
 
@@ -143,7 +143,7 @@ def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engin
     assert not engine.records.resident
     engine.submit([Operation(operations.INCR, KEY, 1)], 0.001)
     assert engine.take_effects().loads == [KEY]
-    now = 0.01 + Timing().load_patience_s
+    now = 0.01 + Timing().load_timeout_s
     engine.receive(2, [], now)  # It is there.
     engine.tick(now)
     [message] = engine.take_effects().sends[2]
@@ -178,7 +178,7 @@ def test_a_key_is_taken_from_a_slow_holder_unless_more_waits_than_could_be_relay
     engine: PaxosEngine, size: int, kind: type
 ) -> None:
     """Large values make a relay slow by themselves. Preempted with them all in doubt, their origin starved."""
-    engine.context.round_s = 0.001
+    engine.context.round_trip_s = 0.001
     answered_relay(engine, KEY)
     relays = asked(engine, KEY, 0.001)
     assert isinstance(relays, Relays)

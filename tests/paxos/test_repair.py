@@ -11,6 +11,7 @@ from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.context import Context, Timing
+from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.messages import Accepted, Proposals, Refusal
 from paxoskv.paxos.read.write_back import WriteBack
 
@@ -39,11 +40,11 @@ def repairs(cluster: Cluster) -> list[int]:
 
 def test_so_many_keys_are_remembered_of_a_replica_and_reads_find_the_others() -> None:
     cluster = missed(10, capacity=Capacity(repairs=4))
-    status = cluster.engine(1).repair.status()
+    status = cluster.engine(1).handoff.status()
     assert (status["behind"], status["repairs_dropped"]) == ({"3": 4}, 6)
     cluster.restart(3)
     cluster.settle()
-    assert cluster.engine(1).repair.status()["repaired"] == 4
+    assert cluster.engine(1).handoff.status()["repaired"] == 4
     assert len(cluster.engine(3).records.resident) == 4
     for number in range(10):
         assert cluster.run(3, Operation(operations.GET, b"%03d" % number)).value == b"v"
@@ -61,7 +62,7 @@ def test_a_coordinator_gets_what_its_own_acceptor_has_missed() -> None:
             for number in (2, 3):
                 cluster.commit(number)
             cluster.tick(0.01)
-    assert cluster.engine(1).muted
+    assert cluster.engine(1).durability.is_stalled
     cluster.settle()
     assert cluster.engine(1).acceptor.read(keys) == cluster.engine(2).acceptor.read(keys)
 
@@ -70,7 +71,7 @@ def test_a_key_that_a_replica_missed_again_is_not_forgotten() -> None:
     """Nor counted as if it were, once there is room for no other."""
     cluster = missed(4, capacity=Capacity(repairs=4))
     cluster.run(1, put(b"003", b"again"))
-    status = cluster.engine(1).repair.status()
+    status = cluster.engine(1).handoff.status()
     assert (status["behind"], status["repairs_dropped"]) == ({"3": 4}, 0)
 
 
@@ -127,58 +128,58 @@ class Waiter:
 
 
 @pytest.fixture
-def directed() -> WriteBack:
+def write_back() -> WriteBack:
     context = Context(1, 1, FullReplication((1, 2, 3)), random.Random(0), TIMING, 1000, Capacity())
-    return WriteBack(context, lambda message: None)
+    return WriteBack(context, FailureDetector(context), lambda message: None)
 
 
-def sent(directed: WriteBack, node: int, *keys: bytes, waiter: Waiter, register: bytes = b"") -> list[Proposals]:
+def sent(write_back: WriteBack, node: int, *keys: bytes, waiter: Waiter, register: bytes = b"") -> list[Proposals]:
     for key in keys:
-        directed.accept(node, key, 1, register, waiter)
-    directed.flush()
-    return directed._context.sends.pop(node)  # type: ignore[return-value]
+        write_back.accept(node, key, 1, register, waiter)
+    write_back.flush()
+    return write_back._context.sends.pop(node)  # type: ignore[return-value]
 
 
-def test_who_waits_hears_of_each_key_once_and_from_the_replica_that_was_asked(directed: WriteBack) -> None:
+def test_who_waits_hears_of_each_key_once_and_from_the_replica_that_was_asked(write_back: WriteBack) -> None:
     waiter = Waiter()
-    [message] = sent(directed, 2, b"a", b"b", waiter=waiter)
+    [message] = sent(write_back, 2, b"a", b"b", waiter=waiter)
     answer = Accepted(message.number, (Refusal(b"b", 9, False),))
-    directed.on_accepted(3, answer)
+    write_back.on_accepted(3, answer)
     assert waiter.heard == []
-    directed.on_accepted(2, answer)
-    directed.on_accepted(2, answer)
+    write_back.on_accepted(2, answer)
+    write_back.on_accepted(2, answer)
     assert waiter.heard == [("accepted", 2, b"a"), ("refused", 2, b"b")]
-    assert not directed.waiting
+    assert not write_back.waiting
 
 
-def test_what_is_never_answered_is_forgotten_and_nothing_sooner(directed: WriteBack) -> None:
+def test_what_is_never_answered_is_forgotten_and_nothing_sooner(write_back: WriteBack) -> None:
     """A peer may be up and answer nothing, for as long as it likes."""
     waiter = Waiter()
-    [first] = sent(directed, 2, b"first", waiter=waiter)
-    directed._context.advance(1.5)
-    directed.tick()
-    [second] = sent(directed, 2, b"second", waiter=waiter)
-    directed._context.advance(2.5)
-    directed.tick()
+    [first] = sent(write_back, 2, b"first", waiter=waiter)
+    write_back._context.advance(1.5)
+    write_back.tick()
+    [second] = sent(write_back, 2, b"second", waiter=waiter)
+    write_back._context.advance(2.5)
+    write_back.tick()
     for message in (first, second):
-        directed.on_accepted(2, Accepted(message.number, ()))
+        write_back.on_accepted(2, Accepted(message.number, ()))
     assert waiter.heard == [("accepted", 2, b"second")]
-    sent(directed, 2, b"third", waiter=waiter)
-    directed._context.advance(5.0)
-    directed.tick()
-    assert not directed.waiting
+    sent(write_back, 2, b"third", waiter=waiter)
+    write_back._context.advance(5.0)
+    write_back.tick()
+    assert not write_back.waiting
 
 
-def test_of_a_peer_that_was_lost_nothing_is_waited_for(directed: WriteBack) -> None:
+def test_of_a_peer_that_was_lost_nothing_is_waited_for(write_back: WriteBack) -> None:
     waiter = Waiter()
-    [lost], [other] = sent(directed, 2, b"a", waiter=waiter), sent(directed, 3, b"a", waiter=waiter)
-    directed.peer_lost(2)
-    directed.on_accepted(2, Accepted(lost.number, ()))
-    directed.on_accepted(3, Accepted(other.number, ()))
+    [lost], [other] = sent(write_back, 2, b"a", waiter=waiter), sent(write_back, 3, b"a", waiter=waiter)
+    write_back.peer_lost(2)
+    write_back.on_accepted(2, Accepted(lost.number, ()))
+    write_back.on_accepted(3, Accepted(other.number, ()))
     assert waiter.heard == [("accepted", 3, b"a")]
 
 
-def test_accepts_for_one_replica_are_cut_so_that_each_batch_fits_a_frame(directed: WriteBack) -> None:
+def test_accepts_for_one_replica_are_cut_so_that_each_batch_fits_a_frame(write_back: WriteBack) -> None:
     keys = [b"%d" % number for number in range(5)]
-    messages = sent(directed, 2, *keys, waiter=Waiter(), register=bytes(300_000))
+    messages = sent(write_back, 2, *keys, waiter=Waiter(), register=bytes(300_000))
     assert [list(message.accept_keys) for message in messages] == [keys[:2], keys[2:4], keys[4:]]

@@ -176,7 +176,7 @@ def test_a_replica_that_has_missed_large_values_gets_each_once(commit_s: float) 
     links.megabyte_s, links.sent_bytes = 3.0, 0
     cluster.restart(3)
     links.work({}, 15.0)
-    assert not cluster.engine(1).repair.waiting
+    assert not cluster.engine(1).handoff.waiting
     assert links.sent_bytes < 4.1 * MEGABYTE
 
 
@@ -258,7 +258,7 @@ def test_a_small_write_does_not_wait_for_a_holder_behind_a_long_frame(link: tupl
     links.work({put(b"k", 1): 1})
     links.work({put(b"large", 1): link[0]})
     links.work({put(b"k", 1): node for node in (1, 2)})
-    assert links.cluster.engine(1).proposer.relaying.hints
+    assert links.cluster.engine(1).proposer.forwarder.hints
     links.slow[link] = 30.0
     links.cluster.submit(link[0], put(b"large"))
     small, began = put(b"k", 1), links.cluster.now
@@ -282,7 +282,7 @@ def test_a_small_write_does_not_wait_for_a_holder_behind_many_small_frames(link:
     links.work({put(key, 1): link[0] for key in others})
     links.work({put(b"k", 1): 1})
     links.work({put(b"k", 1): node for node in (1, 2)})
-    assert cluster.engine(1).proposer.relaying.hints
+    assert cluster.engine(1).proposer.forwarder.hints
     links.slow[link] = 30.0
     for key in others:
         cluster.submit(link[0], put(key, 200))
@@ -320,7 +320,7 @@ def test_who_did_not_run_does_not_take_its_holder_for_backlogged() -> None:
         for step_s in (*steps_s, 0.0):
             cluster.tick(step_s, 1)
             context.advance(cluster.now)
-            found = context.is_backlogged(2, group)
+            found = cluster.engine(1).detector.is_backlogged(2, group)
             cluster.turn(1)
             cluster.exchange(1, 3)
         return found
@@ -432,7 +432,7 @@ def test_an_outage_is_not_taken_for_a_round() -> None:
     cluster = Cluster()
     cluster.run(1, put(b"k", 1))
     after_an_outage(cluster, 4.0, put(b"k", 1))
-    assert cluster.engine(1).context.round_s < 0.1
+    assert cluster.engine(1).context.round_trip_s < 0.1
 
 
 @pytest.mark.parametrize("seconds", [0.02, 0.9], ids=["it has no chain yet", "it has been asked again"])

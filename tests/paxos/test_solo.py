@@ -31,9 +31,9 @@ def held() -> Cluster:
     return cluster
 
 
-def solos(cluster: Cluster) -> int:
+def fast_writes(cluster: Cluster) -> int:
     """How many operations node 1 has under way without a chain."""
-    return sum(record.solo is not None for record in cluster.engine(1).records.resident.values())
+    return sum(record.fast_write is not None for record in cluster.engine(1).records.resident.values())
 
 
 REQUESTS = st.tuples(
@@ -66,12 +66,12 @@ def test_what_is_proposed_and_answered_is_what_a_chain_would_have(
         for cluster in (without, chained):
             cluster.engine(1).wall(1000 + 100 * number)
         without.submit(1, alone)
-        assert solos(without) == 1
+        assert fast_writes(without) == 1
         engine = chained.engine(1)
         engine.context.in_flight += 1
         engine.proposer.submit(other, engine.records.resident[KEY])
         chained.turn(1)
-        assert solos(chained) == 0
+        assert fast_writes(chained) == 0
         proposed = [[packet.frame for packet in cluster.packets] for cluster in (without, chained)]
         assert proposed[0] == proposed[1]
         assert proposed[0]
@@ -101,7 +101,7 @@ def course(seed: int, chained: bool) -> Iterator[object]:
             operation.deadline = cluster.now + rng.choice((0.03, LATER))
             engine.submit([operation], cluster.now)
             if chained:
-                engine.proposer.solos.give_chains(engine.proposer.solos.arrived)
+                engine.proposer.fast_path.demote(engine.proposer.fast_path.arrived)
             cluster.turn(number)
         elif draw < 0.12:
             cluster.tick(rng.choice((0.02, 0.04, 0.2)))
@@ -177,7 +177,7 @@ def test_an_operation_that_comes_while_one_is_on_its_way_follows_it() -> None:
     first, second = put(b"a"), Operation(operations.APPEND, KEY, b"b", deadline=LATER)
     cluster.submit(1, first)
     cluster.submit(1, second)
-    assert solos(cluster) == 0
+    assert fast_writes(cluster) == 0
     versions = [
         packet.message.accept_versions[0]
         for packet in cluster.packets
@@ -253,7 +253,7 @@ def hanging() -> Cluster:
     cluster.run(1, put(b""))
     cluster.submit(1, Operation(operations.PUT, b"other", bytes(2000), deadline=LATER))
     go_on_without_it(cluster)
-    assert cluster.engine(1).muted
+    assert cluster.engine(1).durability.is_stalled
     return cluster
 
 
@@ -297,7 +297,7 @@ def test_what_was_lost_on_its_way_is_sent_again() -> None:
     cluster.packets.clear()
     while not cluster.packets:
         cluster.tick(0.01)
-    assert solos(cluster) == 1
+    assert fast_writes(cluster) == 1
     cluster.settle(1.0)
     result = cluster.result(operation)
     assert result is not None
@@ -337,9 +337,9 @@ def test_only_what_is_overdue_is_given_a_chain() -> None:
     for peer in (2, 3):
         cluster.cut(1, peer)
     cluster.tick(0.4)
-    assert solos(cluster) == 2
+    assert fast_writes(cluster) == 2
     cluster.tick(0.2)
-    assert solos(cluster) == 1
+    assert fast_writes(cluster) == 1
     cluster.tick(0.3)
     assert later.done, "its time is over as well"
 

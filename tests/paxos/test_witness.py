@@ -6,23 +6,23 @@ from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.paxos.forward import result_cache as witness
+from paxoskv.paxos.forward import result_cache
 from paxoskv.paxos.messages import Evaluated, Evaluations
-from paxoskv.paxos.propose.key_state import KeyState, RelayJob
+from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
 
 
 def told(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:
     """Which operations of a relay, whose results have these values."""
-    job = RelayJob(2, 1, [Operation(kind, b"k", b"v") for _ in values])
+    job = ForwardedRequest(2, 1, [Operation(kind, b"k", b"v") for _ in values])
     for number, operation in enumerate(job.operations):
         operation.number = number
     job.results = [Result(operations.OK, value, 1) for value in values]
-    chain = KeyState(b"k", FullReplication((1, 2, 3)).replicas(b"k"), None)
-    return [item.numbers for item in witness.evaluated(chain, [job])]
+    state = KeyState(b"k", FullReplication((1, 2, 3)).replicas(b"k"), None)
+    return [item.numbers for item in result_cache.evaluated(state, [job])]
 
 
 def test_large_results_are_left_out_and_keep_no_others_back() -> None:
-    large = bytes(witness.VALUE_BYTES_MAX * 2 // 3)
+    large = bytes(result_cache.VALUE_BYTES_MAX * 2 // 3)
     assert told(operations.SWAP, large, large, b"small") == [(0, 2)]
 
 
@@ -37,8 +37,8 @@ def test_the_latest_keys_are_kept_and_passed_on_once() -> None:
     results = (Result(operations.OK, bytes(10_000), 1),)
     for key in keys:
         engine.receive(2, [Evaluations(tuple(Evaluated(each, 258, 1, (1,), results) for each in (b"hot", key)))], 0.0)
-    engine.proposer.witness.prepared([b"hot", *keys, *keys])
+    engine.proposer.result_cache.prepared([b"hot", *keys, *keys])
     passed = [message.items[0].key for message in engine.take_effects().sends[1] if type(message) is Evaluations]
-    assert 100 < len(passed) <= witness.KEPT_BYTES_MAX // 10_000
+    assert 100 < len(passed) <= result_cache.KEPT_BYTES_MAX // 10_000
     assert passed == [b"hot", *keys[1 - len(passed) :]]
-    assert engine.proposer.witness.bytes == 0
+    assert engine.proposer.result_cache.bytes == 0

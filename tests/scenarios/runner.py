@@ -148,8 +148,8 @@ class Transcript(Player):
 
     def _forget(self, node: str, key: str) -> None:
         engine = self.cluster.engine(int(node))
-        engine.forgetting.offer(key.encode(), engine.records.resident[key.encode()].accepted)
-        engine.forgetting.tick()
+        engine.tombstone_gc.offer(key.encode(), engine.records.resident[key.encode()].accepted)
+        engine.tombstone_gc.tick()
         self.cluster.turn(int(node))
 
     def _clock(self, node: str, milliseconds: str) -> None:

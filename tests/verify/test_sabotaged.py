@@ -10,7 +10,7 @@ from verify.sabotage import MUTANTS
 
 SABOTAGED = Path(__file__).parent / "sabotaged"
 PLACES = (
-    "paxoskv.paxos.engine:PaxosEngine._apply",
+    "paxoskv.paxos.durability:Durability.reply_when_durable",
     "paxoskv.paxos.acceptor:Acceptor.accept",
     "paxoskv.paxos.read.reader:Reader._answered",
 )

@@ -1,7 +1,7 @@
-"""The way of an operation from this node's client to the reader or the proposer.
+"""Routes client operations to the reader or the proposer.
 
-Nearly all go straight there. The others wait in a window, since their register is large, or for their key's record from
-storage, or for one after the other. Writes of one key keep their order.
+Most pass straight through. The rest wait for room in a large-value window, for their record to load, or both. Writes to
+one key stay in order.
 """
 
 from collections.abc import Callable, Iterable
@@ -28,7 +28,7 @@ class _Parked:
 
 
 class Intake:
-    """Of one engine. `load` asks storage for records."""
+    """Starts each operation once its resources are available. `load` requests records from storage."""
 
     def __init__(
         self,
@@ -47,12 +47,12 @@ class Intake:
         self._proposer = proposer
         self._load = load
         self._loaded_at = 0.0
-        """When storage brought something last."""
+        """When storage last returned a record."""
         self._unread_since = _NEVER
-        """When an operation first went on without its record, if storage has brought none since."""
+        """When an operation first skipped its load, if no load has finished since."""
 
     def submit(self, operations: Iterable[Operation]) -> None:
-        """Take clients' operations that were admitted."""
+        """Route admitted client operations."""
         records, proposer = self._records, self._proposer
         resident = records.resident
         gets: list[Operation] = []
@@ -63,20 +63,20 @@ class Intake:
                 if record is not None and not record.busy:
                     gets.append(operation)
                 elif record is not None or records.complete or records.get(key) is not None:
-                    if not proposer.joins(operation, record):
+                    if not proposer.piggyback_read(operation, record):
                         gets.append(operation)
-                elif not self.read_window.takes(operation, records.stored_bytes_of(key)):
+                elif not self.read_window.defer_if_large(operation, records.stored_bytes_of(key)):
                     self._park(operation)
             elif record is not None or (record := records.get(key)) is not None:
-                if not self.write_window.takes(operation, len(record.register)):
+                if not self.write_window.defer_if_large(operation, len(record.register)):
                     proposer.write(operation, record)
-            elif not self.write_window.takes(operation, records.stored_bytes_of(key)):
+            elif not self.write_window.defer_if_large(operation, records.stored_bytes_of(key)):
                 self._park(operation)
         if gets:
             self._reader.submit_all(gets, True)
 
     def read(self, operation: Operation) -> None:
-        """Begin a get, as soon as its record is here."""
+        """Start a get once its record is in memory."""
         if self._records.has((operation.key,)):
             self._reader.submit(operation, True)
         else:
@@ -97,7 +97,7 @@ class Intake:
         parked.operations.append(operation)
 
     def loaded(self, record: Record) -> None:
-        """Storage has brought it."""
+        """Start the operations that waited for this record."""
         self._loaded_at, self._unread_since = self._context.now, _NEVER
         parked = self.parked.pop(record.key, None)
         if parked is None:
@@ -110,29 +110,29 @@ class Intake:
 
     @property
     def waiting(self) -> bool:
-        """Whether `tick` has anything to look at."""
+        """Whether any operation is waiting."""
         return bool(self.parked or self.write_window.waiting or self.read_window.waiting)
 
     def advance(self) -> None:
-        """Begin what the windows have room for."""
-        # Where loads hang they would go by a guess that nothing corrects, and hold up small keys.
+        """Start the operations that the windows have room for."""
+        # While loads hang, size estimates are never corrected and would hold up small keys.
         reads_nothing = self._unread_since + self._context.timing.load_s_max < self._context.now
         self.write_window.advance(reads_nothing)
         self.read_window.advance(reads_nothing)
 
     def tick(self) -> None:
-        """See to what has waited too long."""
+        """Handle operations that have waited too long."""
         timing = self._context.timing
         for key, parked in list(self.parked.items()):
-            # The own disk does not read, or has very much to read: go on without it, by the others' quorum. As long as
-            # it reads, that would only have them read, and send, the same.
+            # If storage hangs or is far behind, rely on a quorum of peers. While it makes progress, that would only
+            # make the peers load and send the same records.
             waited_since = max(parked.since, min(self._loaded_at, parked.since + timing.load_s_max))
-            if waited_since + timing.load_patience_s <= self._context.now:
-                self._do_without(key)
+            if waited_since + timing.load_timeout_s <= self._context.now:
+                self._skip_load(key)
         self.write_window.tick()
         self.read_window.tick()
 
-    def _do_without(self, key: bytes) -> None:
+    def _skip_load(self, key: bytes) -> None:
         records = self._records
         parked = self.parked.pop(key)
         if key in records.loading:
@@ -141,5 +141,5 @@ class Intake:
             if operation.kind == GET:
                 self._reader.submit(operation, False)
             else:
-                # Nobody may have asked storage for it, and it may be known by now that there is none.
+                # The key may be known to be new by now.
                 self._proposer.submit(operation, records.get(key))

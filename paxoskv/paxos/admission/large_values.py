@@ -1,8 +1,7 @@
-"""Operations that move large registers are begun a few megabytes at a time, and all others overtake them.
+"""Flow control for operations on large values. Other operations bypass it.
 
-Each step carries the whole value, be it for an append of one byte; and a get of what is not in memory has every replica
-read it. More of that than links and disks take would be dropped there, sent again, and end in doubt. Here it costs
-nothing, and can be refused with a definite error.
+Every Accept carries the whole value, even for a one-byte append, and an uncached get makes every replica load it.
+Overloaded links and disks drop such work and leave it in doubt. Waiting here is cheap, and ends in a definite error.
 """
 
 from collections import OrderedDict
@@ -15,12 +14,12 @@ from paxoskv.core.operations import OFFSET_BYTES, SETRANGE, Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
 
-# What is so small that the window would hold more of it does not go through the window.
+# A value bypasses the window if this many of its size would fit.
 _KEYS_MAX: Final = 512
-# Of its time: with less than the rest, a write that is begun would end in doubt.
+# Fraction of its timeout that an operation may wait. A write started later would probably end in doubt.
 _WAIT_SHARE: Final = 0.75
 _NEVER: Final = float("inf")
-_CROWDED_OUT: Final = Result(
+_OVERLOADED: Final = Result(
     errors.Overloaded.status,
     b"operations on large values wait for disks and links; nothing was changed, try again with fewer at once",
     0,
@@ -28,19 +27,19 @@ _CROWDED_OUT: Final = Result(
 
 
 class Window:
-    """Of one node's own clients. Operations on one key keep their order, and are begun together: they cost as one."""
+    """Bounds the bytes in flight. Operations on one key start together, in order, and count once."""
 
     def __init__(self, context: Context, begin: Callable[[Operation], None]) -> None:
         self.waiting: OrderedDict[bytes, list[tuple[Operation, int, float]]] = OrderedDict()
-        """By key: operations, each with the bytes of its register, about, and how long it may wait."""
+        """By key: (operation, estimated register size, latest start time)."""
         self._context = context
         self._begin = begin
         self._small_bytes = context.capacity.window_bytes // _KEYS_MAX
         self._begun: list[tuple[Operation, int]] = []
         self._earliest = _NEVER
 
-    def takes(self, operation: Operation, size: int) -> bool:
-        """Keep an operation on a key whose register has about `size` bytes, unless it can be begun without ado."""
+    def defer_if_large(self, operation: Operation, size: int) -> bool:
+        """Queue the operation if it is large or its key has a queue. Returns whether it was queued."""
         argument = operation.argument
         if type(argument) is bytes:
             size += len(argument)
@@ -55,7 +54,7 @@ class Window:
         return True
 
     def advance(self, everything: bool) -> None:
-        """Begin what there is room for, or `everything`."""
+        """Start as many operations as fit, or all of them with `everything`."""
         self._forget_answered()
         room = self._context.capacity.window_bytes - sum([size for _, size in self._begun])
         while (room > 0 or everything) and self.waiting:
@@ -70,7 +69,7 @@ class Window:
         self._begun = [begun for begun in self._begun if not begun[0].done]
 
     def tick(self) -> None:
-        """Refuse what has waited too long, or would in vain."""
+        """Reject operations that have waited too long, or all of them if no quorum is reachable."""
         context = self._context
         self._forget_answered()
         has_lost_quorum = context.has_lost_quorum
@@ -83,7 +82,7 @@ class Window:
                     context.answer(operation, NO_QUORUM)
                 elif until <= context.now:
                     context.overloaded += 1
-                    context.answer(operation, _CROWDED_OUT)
+                    context.answer(operation, _OVERLOADED)
                 else:
                     self._earliest = min(self._earliest, until)
             queue[:] = [each for each in queue if not each[0].done]

@@ -1,8 +1,7 @@
-"""Peers' messages, and own votes, that wait for records from storage.
+"""Acceptor requests that wait for records from storage.
 
-A message changes all of its keys at once, so the records that have come for it stay in memory until the last one has.
-If they could be evicted meanwhile, messages with many keys would take each other's records away for ever. What is only
-read need not stay: its version is noted when it comes.
+A message changes all its keys at once, so its records are pinned until the last one arrives. Otherwise large messages
+could evict each other's records forever. Reads pin nothing: each version is copied as it arrives.
 """
 
 from collections import Counter
@@ -13,12 +12,12 @@ from paxoskv.core.limits import Capacity
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.messages import Copied, Forgets, Message, Proposals, Reads
 
-# What a change of one key keeps in memory besides key and register: its record, for one that is new, and what it was.
+# Memory overhead of one uncommitted change: the record and its previous state.
 _CHANGE_BYTES: Final = 512
 
 
 class Parked:
-    """A message that waits."""
+    """A message that waits for records."""
 
     __slots__ = ("bytes", "keys", "message", "missing", "sender", "versions")
 
@@ -26,16 +25,16 @@ class Parked:
         self.sender = sender
         self.message = message
         self.keys = keys
-        """Whose records have to stay until it goes on."""
+        """The pinned keys."""
         self.missing = missing
-        """How many of its keys have not come."""
+        """Number of records still loading."""
         self.bytes = bytes_
         self.versions: dict[bytes, int] = {}
-        """Of `Reads`: what was found so far."""
+        """For `Reads`: the versions collected so far."""
 
 
 class PendingLoads:
-    """All of them, on one node."""
+    """A bounded queue of messages whose records are loading."""
 
     def __init__(self, acceptor: Acceptor, capacity: Capacity, load: Callable[[Iterable[bytes]], None]) -> None:
         self._acceptor = acceptor
@@ -43,14 +42,14 @@ class PendingLoads:
         self._capacity = capacity
         self._load = load
         self._parked: dict[Parked, None] = {}
-        """In the order of their arrival,"""
+        """Waiting messages in arrival order."""
         self._bytes = 0
         self._awaited: dict[bytes, list[Parked]] = {}
-        """and by the keys that they wait for."""
+        """Waiting messages by missing key."""
         self.counters = {"parked_dropped": 0}
 
     def has(self, sender: int, message: Message, keys: Sequence[bytes]) -> bool:
-        """Whether all keys are in memory; else the message waits for them, or is dropped if too many do."""
+        """Return whether all keys are in memory. If not, queue the message, or drop it if the queue is full."""
         missing = self._records.missing(keys)
         if not missing:
             return True
@@ -58,7 +57,7 @@ class PendingLoads:
         return False
 
     def read(self, sender: int, message: Reads) -> tuple[int, ...]:
-        """The version of each key as it is on disk; none of any if the message has to wait."""
+        """Return the durable version of each key, or an empty tuple if records must be loaded first."""
         keys = message.keys
         if not self._records.complete and (missing := self._records.missing(keys)):
             if parked := self._park(sender, message, (), missing):
@@ -77,12 +76,12 @@ class PendingLoads:
         if (
             len(self._parked) >= capacity.parked_messages
             or len(self._records.loading) + len(missing) > capacity.loads
-            # All that wait for one record go into one row of the journal.
+            # Messages released by one load share a journal row.
             or (self._parked and self._bytes + size > capacity.backlog_bytes)
         ):
             self.counters["parked_dropped"] += 1
             return None
-        # Looked at again when all of its keys have come, not at each: there may be many messages of many keys.
+        # Count down the missing keys, to avoid rescanning every message after each load.
         wanted = dict.fromkeys(missing)
         parked = Parked(sender, message, keys, len(wanted), size)
         self._parked[parked] = None
@@ -94,14 +93,14 @@ class PendingLoads:
         return parked
 
     def loaded(self, keys: Iterable[bytes]) -> list[Parked]:
-        """These records have come: the messages that wait for nothing more, which wait no longer."""
+        """Remove and return the messages that these records complete."""
         ready: list[Parked] = []
         for key in keys:
             for parked in self._awaited.pop(key, ()):
                 parked.missing -= 1
                 if isinstance(parked.message, Reads):
                     parked.versions[key] = self._acceptor.read((key,))[0][0]
-                # Unless its sender has been restarted meanwhile.
+                # The message is gone if its sender has restarted.
                 if not parked.missing and parked in self._parked:
                     ready.append(parked)
         for parked in ready:
@@ -109,7 +108,7 @@ class PendingLoads:
         return ready
 
     def peer_restarted(self, peer: int) -> None:
-        """Answers to its former incarnation must not reach the new one (B9)."""
+        """Drop the requests of the peer's previous incarnation (B9)."""
         for parked in [parked for parked in self._parked if parked.sender == peer]:
             self._leave(parked)
 
@@ -124,10 +123,10 @@ class PendingLoads:
 
 
 def changes_bytes(message: Proposals | Forgets | Copied) -> int:
-    """About what the changes keep in memory until they are on disk: the row, the records, and what those were."""
+    """Estimate the memory that the message's changes use until they are committed."""
     if isinstance(message, Proposals):
         size = len(message.encoded)
-        if not size:  # This node's own.
+        if not size:  # A local message is not encoded yet.
             size = sum(map(len, message.accept_registers + message.accept_keys + message.prepare_keys))
         return size + _CHANGE_BYTES * (len(message.accept_keys) + len(message.prepare_keys))
     if isinstance(message, Copied):

@@ -1,91 +1,94 @@
-"""Operations that other nodes relay here, where their key is held; protocol.md section 3, "Relays, instead of duels".
+"""The owner's side of forwarding (protocol.md section 3).
 
-`sender` is the other end. What is taken goes with the next step of its key; of all else its origin
-hears at once, so that it need not wait for a time-out.
+A request for the current ballot joins the key's next Accept. Any other is rejected immediately, so that its sender need
+not wait for a timeout.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Protocol
 
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.forward.outbox import ForwardOutbox
-from paxoskv.paxos.messages import RelayItem
-from paxoskv.paxos.propose.key_state import HOLDING, PREPARING, KeyState, RelayJob
+from paxoskv.paxos.messages import RelayItem, Relays
+from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState, Phase
 from paxoskv.paxos.records import Record, Records
 
 
-class Chains(Protocol):
-    """The keys that are coordinated here; the proposer."""
+class ReceiverHost(Protocol):
+    """The part of the proposer that the receiver uses."""
 
     counters: dict[str, int]
 
     @property
-    def chains(self) -> Mapping[bytes, KeyState]:
-        """By key."""
+    def states(self) -> Mapping[bytes, KeyState]:
+        """The state of each active key."""
 
     def open(self, key: bytes, record: Record | None) -> KeyState:
-        """Begin a chain, which goes on from the record if that is held."""
+        """Create the key's state."""
 
-    def touch(self, chain: KeyState) -> None:
-        """Look at it at the end of the turn."""
+    def schedule(self, state: KeyState) -> None:
+        """Process the key at the end of the iteration."""
 
 
 class ForwardReceiver:
-    """Of one node."""
+    """Queues or rejects operations that other nodes forward."""
 
-    def __init__(self, records: Records, mail: ForwardOutbox, chains: Chains) -> None:
+    def __init__(self, records: Records, outbox: ForwardOutbox, host: ReceiverHost) -> None:
         self._records = records
-        self._mail = mail
-        self._chains = chains
+        self._outbox = outbox
+        self._host = host
 
-    def on_relays(self, sender: int, items: Iterable[RelayItem]) -> None:
-        """Take those for keys that are held, or being prepared, at exactly their ballot."""
-        chains, resident = self._chains.chains, self._records.resident
-        for item in items:
-            chain = chains.get(item.key)
-            if chain is None and (record := resident.get(item.key)) is not None:
+    def on_relays(self, sender: int, message: Relays) -> None:
+        """Queue the requests whose key is owned, or being prepared, at exactly their ballot."""
+        states, resident = self._host.states, self._records.resident
+        for item in message.items:
+            state = states.get(item.key)
+            if state is None and (record := resident.get(item.key)) is not None:
                 is_held = record.held and ballots.ballot_of(record.accepted) == record.promised == item.ballot
-                if is_held or record.solo is not None:
-                    chain = self._chains.open(item.key, record)
-            if chain is None:
+                if is_held or record.fast_write is not None:
+                    state = self._host.open(item.key, record)
+            if state is None:
                 self._refuse(sender, item.number, item.key, item.ballot)
             else:
-                self.take(chain, item.ballot, RelayJob(sender, item.number, _operations_of(item)))
+                self._take(state, item.ballot, ForwardedRequest(sender, item.number, _operations_of(item)))
 
-    def take(self, chain: KeyState, ballot: int, job: RelayJob) -> None:
-        """Have the chain see to what was relayed to that ballot, if it is the chain's."""
-        if chain.ballot != ballot or chain.phase not in (PREPARING, HOLDING):
-            self._refuse(job.origin, job.number, chain.key, max(ballot, chain.ballot))
-        elif not chain.has_relay(job.origin, job.number):
-            self._chains.counters["relays_taken"] += 1
-            chain.relayed.append(job)
-            if not chain.touched:
-                self._chains.touch(chain)
+    def _take(self, state: KeyState, ballot: int, job: ForwardedRequest) -> None:
+        """Queue one request, unless it is a duplicate or for another ballot."""
+        if state.ballot != ballot or state.phase not in (Phase.PREPARING, Phase.OWNING):
+            self._refuse(job.origin, job.number, state.key, max(ballot, state.ballot))
+        elif not state.has_request(job.origin, job.number):
+            self._host.counters["relays_taken"] += 1
+            state.forwarded.append(job)
+            if not state.scheduled:
+                self._host.schedule(state)
 
     def _refuse(self, origin: int, number: int, key: bytes, ballot: int) -> None:
-        """NotHolder; with at least the relay's own ballot, so never 0, which would say that the list was taken. The own
-        record can be that empty, when the promise of that ballot was lost in a crash."""
-        self._chains.counters["relays_refused"] += 1
-        record = self._records.resident.get(key)
-        self._mail.answer(origin, number, max(ballot, record.promised if record else 0), ())
+        """Reply NotHolder.
 
-    def give_back(self, chain: KeyState, promised: int) -> None:
-        """The chain's ballot is held no more: drop what was relayed to it, and tell its origins what came of it."""
-        jobs = chain.relayed
-        chain.relayed = []
-        for flight in chain.flights:
-            jobs = jobs + flight.jobs
-            flight.jobs = []
+        The reply carries at least the request's ballot, because 0 means success and the local promise may have been
+        lost in a crash.
+        """
+        self._host.counters["relays_refused"] += 1
+        record = self._records.resident.get(key)
+        self._outbox.answer(origin, number, max(ballot, record.promised if record else 0), ())
+
+    def reject_pending(self, state: KeyState, promised: int) -> None:
+        """Reject all requests of a lost ballot, passing on any tentative results."""
+        jobs = state.forwarded
+        state.forwarded = []
+        for accept in state.accepts:
+            jobs = jobs + accept.jobs
+            accept.jobs = []
         for job in jobs:
-            self._mail.answer(job.origin, job.number, promised, job.results)
+            self._outbox.answer(job.origin, job.number, promised, job.results)
 
     def peer_restarted(self, peer: int) -> None:
-        """Its former incarnation's relays are nobody's any more."""
-        for chain in self._chains.chains.values():
-            chain.relayed = [job for job in chain.relayed if job.origin != peer]
-            for flight in chain.flights:
-                flight.jobs = [job for job in flight.jobs if job.origin != peer]
+        """Drop the requests of the peer's previous incarnation."""
+        for state in self._host.states.values():
+            state.forwarded = [job for job in state.forwarded if job.origin != peer]
+            for accept in state.accepts:
+                accept.jobs = [job for job in accept.jobs if job.origin != peer]
 
 
 def _operations_of(item: RelayItem) -> list[Operation]:

@@ -1,9 +1,8 @@
-"""Results of relayed operations outlive the holder that computed them; protocol.md section 5, "Witnesses".
+"""Keeps the results of forwarded operations available if their owner fails (protocol.md section 5).
 
-A holder that dies between its Accept and its answer leaves a lineage which says that an operation was evaluated, and
-not what came of it. So it tells that to all who get the Accept. The origin remembers it; the others pass it on when the
-key is prepared, since the holder's last words may have reached them alone. What is lost of this costs an
-OutcomeUnknown, no more.
+The deduplication table shows that an operation was evaluated, but not its result. So the owner sends tentative results
+to all replicas ahead of its Accept. The coordinator remembers its own. The others cache theirs and pass them on when
+the key is next prepared, in case the coordinator missed them. A lost entry costs only an OutcomeUnknown.
 """
 
 from collections import OrderedDict
@@ -14,21 +13,22 @@ from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import operations
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.forward.outbox import cut
+from paxoskv.paxos.forward.outbox import split_by_size
 from paxoskv.paxos.messages import Evaluated, Evaluations
+from paxoskv.paxos.propose.evaluate import is_plain_put
 from paxoskv.paxos.propose.evaluations import remember
-from paxoskv.paxos.propose.key_state import KeyState, RelayJob, is_plain_put
+from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
 
 VALUE_BYTES_MAX: Final = 64 * 1024
-"""Of the values in the results of one relay, so much is told."""
+"""Limit on the result values that are broadcast for one request."""
 KEPT_BYTES_MAX: Final = 2 * 1024 * 1024
-# What an item, and each of its results, takes of memory beside key and values.
+# Memory overhead per item and per result.
 _ITEM_BYTES: Final = 512
 _RESULT_BYTES: Final = 160
 
 
-def evaluated(chain: KeyState, jobs: Iterable[RelayJob]) -> list[Evaluated]:
-    """What is to be told of relays that have just gone through the chain's tail."""
+def evaluated(state: KeyState, jobs: Iterable[ForwardedRequest]) -> list[Evaluated]:
+    """Return the results to broadcast for requests that were just applied."""
     items = []
     for job in jobs:
         if len(job.operations) == 1 and is_plain_put(job.operations[0]):
@@ -43,36 +43,36 @@ def evaluated(chain: KeyState, jobs: Iterable[RelayJob]) -> list[Evaluated]:
                 room -= len(result.value)
             numbers.append(operation.number)
             results.append(result)
-        items.append(Evaluated(chain.key, chain.ballot, job.origin, tuple(numbers), tuple(results)))
+        items.append(Evaluated(state.key, state.ballot, job.origin, tuple(numbers), tuple(results)))
     return items
 
 
 class ResultCache:
-    """One node's share, as a holder, as an origin of operations in `chains`, and as neither."""
+    """Broadcasts, caches and delivers tentative results."""
 
-    def __init__(self, context: Context, chains: Mapping[bytes, KeyState]) -> None:
+    def __init__(self, context: Context, states: Mapping[bytes, KeyState]) -> None:
         self._context = context
-        self._chains = chains
+        self._states = states
         self.kept: OrderedDict[bytes, dict[int, Evaluated]] = OrderedDict()
-        """The latest by key and origin, which has one relay of a key on its way at a time. Oldest keys first."""
+        """The latest results by key and coordinator, oldest key first."""
         self.bytes = 0
 
-    def tell(self, group: ReplicaSet, items: Sequence[Evaluated]) -> None:
-        """To the other replicas, before they are sent the Accepts."""
-        for part in cut(items, _size):
+    def broadcast(self, group: ReplicaSet, items: Sequence[Evaluated]) -> None:
+        """Send results to the other replicas. Call this before sending the Accepts."""
+        for part in split_by_size(items, _size):
             message = Evaluations(part)
             for node in group.nodes:
                 if node != self._context.node:
                     self._context.send(node, message)
 
-    def on_evaluations(self, message: Evaluations) -> None:
-        """Remember what is about own operations, and keep the rest."""
+    def on_evaluations(self, sender: int, message: Evaluations) -> None:
+        """Attach results to local operations, and cache those of other coordinators."""
         for item in message.items:
             if item.origin != self._context.node:
                 self._keep(item)
-            elif (chain := self._chains.get(item.key)) is not None:
+            elif (state := self._states.get(item.key)) is not None:
                 results = dict(zip(item.numbers, item.results, strict=True))
-                for operation in chain.own_operations():
+                for operation in state.own_operations():
                     result = results.get(operation.number)
                     if result is not None and operations.is_answer(operation.kind, result):
                         remember(operation, item.ballot, result)
@@ -95,7 +95,7 @@ class ResultCache:
         return items
 
     def prepared(self, keys: Iterable[bytes]) -> None:
-        """Somebody takes these keys. What is kept of them goes to the origins, ahead of the promises."""
+        """Send cached results for keys being prepared to their coordinators, ahead of the promises."""
         for key in filter(self.kept.__contains__, keys):
             for item in self._take(key):
                 if item.origin in self._context.up:

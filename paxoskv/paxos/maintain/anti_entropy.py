@@ -1,9 +1,8 @@
-"""Finding what other replicas lack, in the background; protocol.md section 9.
+"""Anti-entropy: compares versions with the other replicas in the background (protocol.md section 9).
 
-Who coordinated a step remembers which replicas missed it (`repair`), as long as it runs and there is room. What that
-misses would stay on a bare majority of disks until somebody reads the key. So after links were down, or hints were
-dropped, each node goes through its keys, a page at a time, and asks the others which versions they have. And now and
-then without a reason, since a replica can miss a step and nobody notice.
+Hints are bounded and lost on restart, so a write can stay on a bare majority until it is read. Each node therefore
+pages through its keys after a reconnect, after dropping hints, and periodically. Hinted handoff repairs the
+differences.
 """
 
 from collections.abc import Callable
@@ -14,87 +13,87 @@ from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.messages import Page, Pages
 from paxoskv.paxos.register import is_tombstone
 
-# After a link has come up, which seldom is the only one.
+# Delay after a reconnect, since links often return together.
 _CALM_S: Final = 5.0
-# Between two passes without a reason: at least so long, and so many times as long as the last one took.
+# Minimum interval between periodic passes, in seconds and as a multiple of the last pass's duration.
 _REST_S: Final = 600.0
 _REST_TIMES: Final = 20
-# Between two pages; hardly any after one of which somebody lacked so many.
+# Delay between pages. The shorter one applies after a page with at least _BUSY_KEYS differences.
 _PAGE_S: Final = 0.05
 _BUSY_S: Final = 0.005
 _BUSY_KEYS: Final = 32
-_PATIENCE_S: Final = 10.0
+_TIMEOUT_S: Final = 10.0
 _KEYS_MAX: Final = 256
-# With so much to repair the next page can wait.
+# Repair backlog above which the pass pauses.
 _BEHIND_MAX: Final = 4096
 _NEVER: Final = float("inf")
 
 Found = Callable[[dict[bytes, int], dict[bytes, bytes], bytes | None], None]
-"""Takes versions and registers of a page, and the key to go on from."""
+"""Callback for a page: (versions, registers, next key)."""
 
 
 class AntiEntropy:
-    """One node's. Bounded: a page at a time."""
+    """Runs comparison passes, one page at a time."""
 
     def __init__(
         self,
         context: Context,
         read: Callable[[bytes, bytes | None, int | None, bool, Found], None],
-        repair: HintedHandoff,
+        handoff: HintedHandoff,
         pace: float,
     ) -> None:
-        """`read` brings a page of the own acceptor, as `Scanner.read` does. All pauses are `pace` times as long."""
+        """`read` is `Scanner.read`. `pace` scales all intervals."""
         self.counters = {"audited_keys": 0, "audits": 0}
         self._context = context
         self._read = read
-        self._repair = repair
+        self._handoff = handoff
         self._pace = pace
         self._start: bytes | None = None
         """Where the next page begins, None between two passes."""
         self._began = 0.0
         self._due_at = _NEVER
-        """When the next pass is, 0.0 if there is reason for it."""
+        """When the next pass starts; 0.0 if one has been triggered."""
         self._number = 0
-        """Of the page that is under way."""
+        """Request number of the current page."""
         self._own: dict[bytes, int] = {}
-        """Its keys with their versions,"""
+        """Local versions in the current page."""
         self._deleted: set[bytes] = set()
-        """and those of them that are tombstones."""
+        """Local tombstones in the current page."""
         self._ends: list[bytes] = []
-        """Where the pages end that go no further."""
+        """End keys of the pages that stop before the end of the key space."""
         self._theirs: dict[int, dict[bytes, int] | None] = {}
-        """What each of the others has, None until it has answered."""
+        """Each peer's versions; None until it replies."""
         self._lost_hints = 0
         self._wake = 0.0
 
     def peer_up(self) -> None:
-        """Somebody may have missed something, and nobody may know."""
+        """Trigger a pass, since the peer may have missed writes."""
         if self._start is None and self._due_at:
             self._wake = self._context.now + _CALM_S * self._pace
         self._due_at = 0.0
 
     def tick(self) -> None:
-        """Take the next page, if it is time."""
+        """Request the next page when it is due."""
         context = self._context
         if self._wake > context.now:
             return
-        if self._repair.lost_hints != self._lost_hints:
-            self._lost_hints = self._repair.lost_hints
+        if self._handoff.lost_hints != self._lost_hints:
+            self._lost_hints = self._handoff.lost_hints
             self._due_at = 0.0
         if not context.up or (self._start is None and self._due_at > context.now):
             return
         if self._start is None:
             self._start, self._began, self._due_at = b"", context.now, _NEVER
         peers = [node for node in context.placement.replicas(b"").nodes if node in context.up]
-        if max(map(self._repair.behind, peers)) > _BEHIND_MAX:
+        if max(map(self._handoff.behind, peers)) > _BEHIND_MAX:
             self._wake = context.now + _PAGE_S * self._pace
             return
-        self._wake = context.now + context.patience(_PATIENCE_S)
+        self._wake = context.now + context.timeout(_TIMEOUT_S)
         number = self._number = context.next_batch()
         start = self._start
 
         def found(versions: dict[bytes, int], registers: dict[bytes, bytes], following: bytes | None) -> None:
-            # Only now: what all were sent at the same time, the others have by then, too.
+            # Ask peers after the local read, so that Accepts in flight have reached them too.
             if self._number == number:
                 self._own = versions
                 self._deleted = {key for key, register in registers.items() if is_tombstone(register)}
@@ -106,7 +105,7 @@ class AntiEntropy:
         self._read(start, None, _KEYS_MAX, True, found)
 
     def on_page(self, sender: int, message: Page) -> bool:
-        """What another one has. False if the page is not for the audit."""
+        """Handle a peer's page. Returns False if it answers another request."""
         if message.number != self._number:
             return False
         if sender in self._theirs:
@@ -124,7 +123,7 @@ class AntiEntropy:
         for peer, theirs in self._theirs.items():
             assert theirs is not None
             lacking = [key for key, version in own if self._lacks(peer, key, version, theirs.get(key))]
-            self._repair.add(peer, lacking)
+            self._handoff.add(peer, lacking)
             if len(lacking) >= _BUSY_KEYS:
                 pause = _BUSY_S
         self.counters["audited_keys"] += len(own)
@@ -139,12 +138,12 @@ class AntiEntropy:
 
     def _lacks(self, peer: int, key: bytes, version: int, theirs: int | None) -> bool:
         if theirs is not None:
-            return 0 < theirs < version  # Of what it would have to look up it says 0.
-        # Others may have dropped a tombstone already. Its home does so last, and nobody else sees to that.
+            return 0 < theirs < version  # 0 means that the peer's version is unknown.
+        # A peer may already have collected the tombstone, but the key's home must be the last to drop it.
         return key not in self._deleted or self._context.placement.home(key) == peer
 
     def deadline(self) -> float:
-        """When the next tick is of use."""
+        """Return when the next tick is needed."""
         if not self._context.up:
             return _NEVER
         return self._wake if self._start is not None else max(self._wake, self._due_at)

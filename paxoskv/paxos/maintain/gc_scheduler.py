@@ -1,8 +1,7 @@
-"""Which keys this node sees to when they expire or are deleted, and when; protocol.md sections 6 and 8.
+"""Decides which expired and deleted keys this node cleans up, and when (protocol.md sections 6 and 8).
 
-It learns of most from its own acceptor, as they are written, and of the rest from the sweep. `core.reaper` makes a
-tombstone of what has expired, `forgetting` nothing of a tombstone. `promises` makes a tombstone of a key that was
-promised and never proposed.
+Candidates come from the local acceptor's writes and from a storage sweep. `records.expiry` and `orphan_promises` turn
+them into tombstones, and `tombstone_gc` removes those.
 """
 
 from collections.abc import Callable, Iterable
@@ -21,58 +20,58 @@ from paxoskv.records.expiry import ExpiryScheduler
 from paxoskv.records.sweep import Findings, Sweep
 from paxoskv.records.timer_wheel import TimerWheel
 
-# So long past its time, a value is seen to by whoever finds it: if its author cannot be reached, and if it can. That
-# one may have much to do, and nodes that saw to the same keys would take them from each other.
+# Time past its expiry after which any node deletes a value, if its writer is unreachable or reachable. A reachable
+# writer may just be busy, and competing nodes would preempt each other.
 _ORPHANED_MS: Final = 60_000
 _OVERLOOKED_MS: Final = 3_600_000
-# So long a tombstone stands before its home has it forgotten: a lock that is taken again meanwhile stays held.
+# Minimum tombstone age, so that a key which is soon rewritten, such as a lock, keeps its owner.
 _REST_S: Final = 5.0
-# And before its author asks whether the home knows of it.
+# Age at which a tombstone's writer checks that the key's home has it.
 _AUTHOR_S: Final = 15.0
 _SLOT_S: Final = 0.1
 _TOMBSTONES_AT_ONCE: Final = 1024
 
 
 class GcScheduler:
-    """One node's."""
+    """Schedules expiry and tombstone collection."""
 
     def __init__(
         self,
         context: Context,
         acceptor: Acceptor,
         pages: LocalPages,
-        forgetting: TombstoneCollector,
+        tombstone_gc: TombstoneCollector,
         promises: OrphanPromises,
         get: Callable[[Operation], None],
         pace: float,
     ) -> None:
-        """`get` takes a get of what has expired. All pauses are `pace` times as long."""
+        """`get` reads an expired key, which deletes it. `pace` scales all intervals."""
         self._context = context
         self._acceptor = acceptor
         self._resident = acceptor.records.resident
-        self._forgetting = forgetting
+        self._tombstone_gc = tombstone_gc
         self._pace = pace
-        self._reaper = ExpiryScheduler(context, acceptor.records, self._expiry_of, get, pace)
+        self._expiry = ExpiryScheduler(context, acceptor.records, self._expiry_of, get, pace)
         self._tombstones = TimerWheel(_SLOT_S * pace, context.capacity.timer_wheel_bytes)
         self._promises = promises
         self._sweep = Sweep(pages, self.look, pace)
 
     def accepted(self, records: Iterable[Record]) -> None:
-        """These were deleted in this turn, or given an expiry."""
+        """Schedule records that were deleted or given an expiry in this iteration."""
         context = self._context
         node, home = context.node, context.placement.home
         for record in records:
             is_author = _author(record.accepted) == node
             if not is_tombstone(record.register):
                 if is_author and (expires_at := expiry(record.register)):
-                    self._reaper.written(record.key, expires_at)
+                    self._expiry.written(record.key, expires_at)
             elif home(record.key) == node:
                 self._tombstones.add(record.key, context.now + _REST_S * self._pace)
             elif is_author:
                 self._tombstones.add(record.key, context.now + _AUTHOR_S * self._pace)
 
     def look(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Findings:
-        """See to a page of the sweep."""
+        """Schedule the cleanup that one page of the sweep needs."""
         expired = 0
         expiring = False
         tombstones: dict[bytes, int] = {}
@@ -87,7 +86,7 @@ class GcScheduler:
                 expired += self._promises.found(key, promised, self._sweep.counters["sweeps"])
             elif expires_at := expiry(register):
                 expiring = True
-                expired += self._sees_to(version, expires_at) and self._reaper.found(key, expires_at)
+                expired += self._is_responsible(version, expires_at) and self._expiry.found(key, expires_at)
             elif is_tombstone(register) and key not in self._tombstones:
                 tombstones[key] = version
         return Findings(expired + self._offer(tombstones), expiring)
@@ -97,21 +96,20 @@ class GcScheduler:
         if record is None:
             return None
         expires_at = expiry(record.register)
-        return expires_at if self._sees_to(record.accepted, expires_at) else 0
+        return expires_at if self._is_responsible(record.accepted, expires_at) else 0
 
-    def _sees_to(self, version: int, expires_at: int) -> bool:
-        """Who proposed a value does, and may still hold its key."""
+    def _is_responsible(self, version: int, expires_at: int) -> bool:
+        """Whether this node should expire the value. Its writer goes first, since it may still own the key."""
         context, author = self._context, _author(version)
         if author == context.node:
             return True
         return expires_at + (_OVERLOOKED_MS if author in context.up else _ORPHANED_MS) <= context.wall_ms
 
     def _offer(self, tombstones: dict[bytes, int]) -> int:
-        """Have them forgotten, as far as that is for this node to see to. Answers how many, if it comes to anything
-        now: else there is no hurry to look for more."""
-        context, forgetting = self._context, self._forgetting
+        """Offer this node's share of the tombstones for collection. Returns their number, or 0 if none is running."""
+        context, tombstone_gc = self._context, self._tombstone_gc
         home = context.placement.home
-        # What a node wrote that was replaced since is everybody's.
+        # Every node is responsible for tombstones written by a former member.
         others = set(context.placement.replicas(b"").nodes) - {context.node}
         keys = [
             key for key, version in tombstones.items() if home(key) == context.node or _author(version) not in others
@@ -119,34 +117,34 @@ class GcScheduler:
         if not keys:
             return 0
         for key in keys:
-            forgetting.offer(key, tombstones[key])
-        forgetting.tick()
-        if not forgetting.is_busy:
+            tombstone_gc.offer(key, tombstones[key])
+        tombstone_gc.tick()
+        if not tombstone_gc.is_busy:
             return 0
-        # In case that it fails; and so that the sweep does not offer them, too.
+        # Schedule a retry, which also keeps the sweep from offering them again.
         for key in keys:
             self._tombstones.add(key, context.now + _REST_S * self._pace)
         return len(keys)
 
     def tick(self) -> None:
-        """Go on with what is due."""
+        """Run the cleanup that is due."""
         now = self._context.now
-        self._reaper.tick()
-        if not self._forgetting.is_behind and (keys := self._tombstones.take(now, _TOMBSTONES_AT_ONCE)):
-            # What has left memory, the sweep finds.
+        self._expiry.tick()
+        if not self._tombstone_gc.is_behind and (keys := self._tombstones.take(now, _TOMBSTONES_AT_ONCE)):
+            # Evicted records are left to the sweep.
             records = [record for key in keys if (record := self._resident.get(key)) is not None]
             self._offer({record.key: record.accepted for record in records if is_tombstone(record.register)})
         self._promises.tick()
-        self._sweep.tick(now, self._acceptor.expiry_seen, self._reaper.is_behind or self._forgetting.is_behind)
+        self._sweep.tick(now, self._acceptor.expiry_seen, self._expiry.is_behind or self._tombstone_gc.is_behind)
 
     def deadline(self) -> float:
-        """When the next tick is of use."""
-        soonest = min(self._reaper.deadline(), self._sweep.deadline(), self._promises.deadline())
-        return soonest if self._forgetting.is_behind else min(soonest, self._tombstones.deadline())
+        """Return when the next tick is needed."""
+        soonest = min(self._expiry.deadline(), self._sweep.deadline(), self._promises.deadline())
+        return soonest if self._tombstone_gc.is_behind else min(soonest, self._tombstones.deadline())
 
     def status(self) -> dict[str, int]:
         """Counters."""
-        return self._reaper.counters | self._sweep.counters
+        return self._expiry.counters | self._sweep.counters
 
 
 def _author(version: int) -> int:

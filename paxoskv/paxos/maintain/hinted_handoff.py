@@ -1,4 +1,4 @@
-"""Background: replicas that missed a chosen step get it again, within bounds. protocol.md section 9."""
+"""Hinted handoff: resends writes to replicas that missed them (protocol.md section 9)."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -16,38 +16,37 @@ _REFUSED_S: Final = 10.0
 
 
 class HintedHandoff:
-    """What each peer is known to lack. What no hint tells of any more, `audit` finds, or the next reader."""
+    """A bounded set of keys that each peer lacks. Anti-entropy and read repair cover dropped hints."""
 
     def __init__(
         self,
         context: Context,
         acceptor: Acceptor,
-        directed: WriteBack,
+        write_back: WriteBack,
         load: Callable[[Sequence[bytes]], None],
         renew: Callable[[bytes, int, int], None],
     ) -> None:
-        """`load` asks for records that are not in memory. `renew` has what a key is at a version proposed again,
-        above a ballot."""
+        """`load` requests records. `renew(key, version, ballot)` proposes a version again above that ballot."""
         self._context = context
         self._acceptor = acceptor
-        self._directed = directed
+        self._write_back = write_back
         self._load = load
         self._renew = renew
         self.lost_hints = 0
-        """Those for which there was no room, of peers that can be reached."""
+        """Number of hints for reachable peers that were dropped for lack of room."""
         self._behind: dict[int, dict[bytes, None]] = {}
         self._sent: dict[int, dict[bytes, int]] = {}
-        """Keys and versions of the slice that is on its way."""
+        """Keys and versions in flight, by peer."""
         self._wake: dict[int, float] = {}
         self._refused: dict[tuple[int, bytes], tuple[int, int]] = {}
-        """By peer and key: the version that it has refused, and always will, and the ballot that it has named."""
+        """By (peer, key): the refused version and the ballot in the refusal."""
         self._later: deque[tuple[float, int, bytes]] = deque()
-        """When to look at those again that it had promised to somebody else."""
+        """When to recheck keys that a peer refused because of a higher promise."""
         self._awaits_records = False
         self.counters = {"repaired": 0, "repairs_dropped": 0}
 
     def add(self, peer: int, keys: Iterable[bytes]) -> None:
-        """A replica did not acknowledge steps of these keys, all of them chosen or lost since."""
+        """Record that the peer has missed writes to these keys."""
         behind = self._behind.setdefault(peer, {})
         for key in keys:
             if len(behind) >= self._context.capacity.repairs and key not in behind:
@@ -58,22 +57,21 @@ class HintedHandoff:
                 behind[key] = None
 
     def behind(self, peer: int) -> int:
-        """How many keys it is known to lack."""
+        """Return the number of hints for the peer."""
         return len(self._behind.get(peer, ()))
 
     def on_accepted(self, node: int, key: bytes) -> None:
-        """It has it now."""
+        """Complete one repair."""
         self.counters["repaired"] += 1
         self._answered(node, key)
         self._refused.pop((node, key), None)
 
     def on_refused(self, node: int, refusal: Refusal) -> None:
-        """Its floor has risen meanwhile; or it has promised the key to a higher ballot. The owner of that will see to
-        it, unless it is gone: then the key is here as it was a while later."""
+        """Schedule a new proposal. After a higher promise, first give that ballot's owner time to write the key."""
         key = refusal.key
         version = self._answered(node, key)
         if not version:
-            return  # Too late: it is sent again anyway.
+            return  # The repair has timed out and is already queued again.
         if len(self._refused) >= self._context.capacity.repairs:
             self.counters["repairs_dropped"] += 1
             self.lost_hints += 1
@@ -85,20 +83,20 @@ class HintedHandoff:
             self._later.append((self._context.now + _REFUSED_S, node, key))
 
     def _answered(self, peer: int, key: bytes) -> int:
-        """Which version was sent, 0 if none is waited for."""
+        """Remove an in-flight repair and return its version, or 0 if there is none."""
         return self._sent.get(peer, {}).pop(key, 0)
 
     def peer_lost(self, peer: int) -> None:
-        """Nothing comes back from there any more."""
+        """Queue the peer's in-flight repairs again."""
         self.add(peer, self._sent.pop(peer, ()))
 
     def loaded(self) -> None:
-        """Storage has brought records. By the next tick they may have left memory again."""
+        """Use newly loaded records before they can be evicted."""
         if self._awaits_records:
             self.tick()
 
     def tick(self) -> None:
-        """Send each peer that is up its next slice, when the last one is done."""
+        """Send each reachable peer its next batch, once the previous one is done."""
         context = self._context
         self._awaits_records = False
         later = self._later
@@ -114,27 +112,27 @@ class HintedHandoff:
             if sent:
                 if self._wake.get(peer, 0.0) > context.now:
                     continue
-                if self._directed.is_under_way(peer):
+                if self._write_back.is_in_transit(peer):
                     self._wake[peer] = context.now + context.timing.repair_delay_s
                     continue
-                self.add(peer, sent)  # Lost, on a link that lags.
+                self.add(peer, sent)  # Presumed lost.
                 sent.clear()
             if not behind:
-                behind.clear()  # Or each tick would step over the places of all that it once had.
+                behind.clear()  # Iterating over an emptied dict still visits its deleted slots.
             keys = list(islice(behind, _SLICE_KEYS))
-            self._wake[peer] = context.now + context.patience(context.timing.repair_delay_s)
+            self._wake[peer] = context.now + context.timeout(context.timing.repair_delay_s)
             size = 0
             missing = []
             for key in keys:
                 if size > _SLICE_BYTES_MAX:
                     break
                 if not self._acceptor.records.has((key,)):
-                    # More than is sent next would only drive others out of memory.
+                    # Load no more than one batch, to limit evictions.
                     missing.append(key)
                     size += self._acceptor.records.stored_bytes_of(key)
                     continue
                 del behind[key]
-                # Only what is on the own disk, so that nothing is revealed which a crash here could undo (D1).
+                # Send only durable state (D1).
                 [version], [register] = self._acceptor.read([key])
                 size += len(register)
                 refused = self._refused.pop((peer, key), None)
@@ -142,14 +140,14 @@ class HintedHandoff:
                     self._renew(key, *refused)
                 elif version:
                     sent[key] = version
-                    self._directed.accept(peer, key, version, register, self)
+                    self._write_back.accept(peer, key, version, register, self)
             if missing:
                 self._awaits_records = True
                 self._load(missing)
 
     @property
     def waiting(self) -> bool:
-        """A peer that can be reached lacks something."""
+        """Whether a reachable peer needs repair."""
         return any(
             [peer in self._context.up and bool(keys or self._sent.get(peer)) for peer, keys in self._behind.items()]
         )

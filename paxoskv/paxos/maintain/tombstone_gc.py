@@ -1,12 +1,11 @@
-"""Forgetting tombstones, in the background; protocol.md section 6.
+"""Tombstone garbage collection (protocol.md section 6).
 
-A tombstone keeps what was before it from coming back, so nobody may drop one while any replica still has something
-older. The key's home sees to that, for many keys at a time: it asks whether they stand on every replica's disk, and a
-while after all of them have said so, it has them dropped, its own last. If anything goes wrong in between, it still has
-the tombstone, finds it in its next sweep, and begins again. A replica that is down delays this, no more.
+A tombstone must stay while any replica has an older value. The key's home confirms that every replica has it on disk,
+waits for a grace period, and tells them to drop it. It drops its own copy last, so after a failure its next sweep
+starts over. An unreachable replica only delays collection.
 
-Who wrote a tombstone asks, too, since the home may have been down and know nothing of it, but leaves the rest to the
-home: of two nodes that each have a tombstone dropped, neither is the last to have it.
+A tombstone's writer also runs the confirmation, in case the home missed the delete. Only the home orders the drop: with
+two collectors, neither would be sure to hold the last copy.
 """
 
 from collections.abc import Callable
@@ -19,21 +18,21 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Forgets, Forgotten
 
 _KEYS_MAX: Final = 2048
-"""In one round. Dropping so many takes some milliseconds."""
+"""Tombstones per round. Dropping this many takes a few milliseconds."""
 _KEY_BYTES_MAX: Final = 256 * 1024
 _AGREED_MAX: Final = 32
 _OFFERS_MAX: Final = 8192
-_PATIENCE_S: Final = 1.0
-# The floor is every new key's. One whose rounds are nearly used up must not take them along, and stays.
+_TIMEOUT_S: Final = 1.0
+# New keys start above the floor, so a key that has used most of its rounds is never collected.
 _ROUND_MAX: Final = ballots.ROUND_MAX // 2
-# A checkpoint for deleted keys' sake writes all other changed records, too, most of which may be gone in a moment. It
-# waits once more for each so many of them, up to so many times.
+# A checkpoint also writes all other dirty records, which may be short-lived. It is delayed by one interval per _OTHERS
+# of them, up to _WAITS_MAX intervals.
 _OTHERS: Final = 8192
 _WAITS_MAX: Final = 6
 
 
 class _Round:
-    """Some tombstones, on their way out: all replicas are asked whether they have them, or to drop them."""
+    """A request to all replicas to confirm, or to drop, a set of tombstones."""
 
     __slots__ = ("exceptions", "group", "is_home", "message", "missing", "wake")
 
@@ -41,21 +40,21 @@ class _Round:
         self.message = message
         self.group = group
         self.is_home = is_home
-        """This node is the home of all these keys; or else of none, and only asks."""
+        """This node is the home of all the keys. Otherwise it is the home of none, and only confirms."""
         self.missing = set(group.nodes)
-        """Who has not answered."""
+        """Replicas that have not replied."""
         self.exceptions: set[int] = set()
         self.wake = wake
 
     def rest(self) -> tuple[tuple[bytes, ...], tuple[int, ...]]:
-        """Keys and versions of those that nobody has excepted."""
+        """Return the keys and versions that no replica has objected to."""
         asked = self.message
         left = [index for index in range(len(asked.keys)) if index not in self.exceptions]
         return tuple([asked.keys[index] for index in left]), tuple([asked.versions[index] for index in left])
 
 
 class TombstoneCollector:
-    """What this node has the cluster forget. One question at a time, while what was agreed on waits for its turn."""
+    """Runs collection rounds, one at a time."""
 
     def __init__(
         self,
@@ -64,8 +63,7 @@ class TombstoneCollector:
         own: Callable[[Forgets], None],
         renew: Callable[[bytes, int], None],
     ) -> None:
-        """`own` asks the own acceptor. `renew` has a tombstone that some replica lacks, or cannot take, proposed again
-        at a higher ballot."""
+        """`own` sends to the local acceptor. `renew` proposes a tombstone again for replicas that lack it."""
         self._context = context
         self._acceptor = acceptor
         self._own = own
@@ -73,12 +71,12 @@ class TombstoneCollector:
         self._offers: dict[bytes, int] = {}
         self._round: _Round | None = None
         self._agreed: list[_Round] = []
-        """All have said yes to these, and are to be told later."""
+        """Confirmed rounds in their grace period."""
         self._checkpoint_at = 0.0
         self._checkpoint_due = False
 
     def offer(self, key: bytes, version: int) -> None:
-        """Take note of a tombstone that this node is to see to."""
+        """Add a candidate for collection."""
         if ballots.round_of(ballots.ballot_of(version)) > _ROUND_MAX:
             return
         if len(self._offers) < _OFFERS_MAX or key in self._offers:
@@ -86,11 +84,11 @@ class TombstoneCollector:
 
     @property
     def _offers_min(self) -> int:
-        # From the first on new keys have to be asked for, in place of begun at their homes: not for the sake of a few.
+        # The first collection disables initial ballots, which a few tombstones do not justify.
         return 1 if self._context.floor_ballot else max(1, self._context.capacity.tombstones)
 
     def tick(self) -> None:
-        """Begin a round, if there is something to do and everybody can be reached; give up one that takes too long."""
+        """Time out the current round, or start one if there is work and all replicas are reachable."""
         context = self._context
         self._look_for_checkpoint()
         if self._round is not None and self._round.wake <= context.now:
@@ -126,7 +124,7 @@ class TombstoneCollector:
     ) -> None:
         context = self._context
         message = Forgets(context.next_batch(), sure, keys, versions)
-        self._round = _Round(message, group, is_home, context.now + context.patience(_PATIENCE_S))
+        self._round = _Round(message, group, is_home, context.now + context.timeout(_TIMEOUT_S))
         for node in group.nodes:
             if node != context.node:
                 context.send(node, message)
@@ -134,7 +132,7 @@ class TombstoneCollector:
             self._own(message)
 
     def on_forgotten(self, sender: int, message: Forgotten) -> None:
-        """A replica's answer."""
+        """Handle a replica's reply."""
         current = self._round
         if current is None or message.number != current.message.number or sender not in current.missing:
             return
@@ -149,7 +147,7 @@ class TombstoneCollector:
         if asked.sure:
             if current.missing != {self._context.node}:
                 return
-            # Gone from all the others' disks. Who kept one has promised the key to somebody since.
+            # All peers have dropped them durably, except for keys that they have promised since.
             if keys:
                 self._own(Forgets(asked.number, True, keys, versions))
             else:
@@ -166,8 +164,7 @@ class TombstoneCollector:
             self.tick()
 
     def _look_for_checkpoint(self) -> None:
-        """Sweeps find tombstones in storage, where checkpoints put them, and which they leave by another one. Where
-        little is written, no other reason for one may come for days."""
+        """Request a checkpoint if tombstones need one to enter or leave storage. An idle node takes none itself."""
         acceptor = self._acceptor
         if acceptor.dropped or acceptor.tombstones >= self._offers_min:
             waits = min(1 + max(len(acceptor.records.dirty) - acceptor.dropped, 0) // _OTHERS, _WAITS_MAX)
@@ -177,31 +174,31 @@ class TombstoneCollector:
                 self._context.wake_by(due)
 
     def checkpoint_begins(self) -> None:
-        """It saves what was deleted by now, and removes what was dropped."""
+        """Reset the counts that this checkpoint covers."""
         self._acceptor.dropped = self._acceptor.tombstones = 0
         self._checkpoint_at = self._context.now
         self._checkpoint_due = False
 
     @property
     def wants_checkpoint(self) -> bool:
-        """For deleted keys' sake."""
+        """Whether collection needs a checkpoint."""
         return self._checkpoint_due
 
     def peer_lost(self) -> None:
-        """An answer may never come. The next sweep finds what is left."""
+        """Cancel all rounds. The next sweep finds the remaining tombstones."""
         self._round, self._agreed = None, []
 
     @property
     def is_busy(self) -> bool:
-        """Something is under way."""
+        """Whether a round is in flight or in its grace period."""
         return self._round is not None or bool(self._agreed)
 
     @property
     def is_behind(self) -> bool:
-        """More has been offered than the next round takes."""
+        """Whether there are more candidates than fit in the next round."""
         return len(self._offers) > _KEYS_MAX and self.is_busy
 
     @property
     def waiting(self) -> bool:
-        """Answers are to come."""
+        """Whether replies are outstanding."""
         return self._round is not None

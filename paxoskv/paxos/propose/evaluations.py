@@ -1,4 +1,4 @@
-"""What an operation's origin remembers of it, by ballot, until it is answered; protocol.md section 5 (B5)."""
+"""Tentative results that a coordinator keeps, by ballot, for an in-doubt operation (protocol.md section 5, B5)."""
 
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -7,10 +7,12 @@ from paxoskv.paxos.propose.key_state import UNKNOWN
 
 
 def remember(operation: Operation, ballot: int, result: Result) -> None:
-    """Note what became of the operation in the chain of `ballot`: its result, or, with OutcomeUnknown, that it was
-    passed there, and at which version the lineage had it or a later one."""
+    """Record the operation's result at `ballot`.
+
+    OutcomeUnknown means that it was a duplicate there, and carries the version from the deduplication table.
+    """
     if result.status == UNKNOWN and ballots.ballot_of(result.version) >= ballot:
-        return  # Put through one chain twice: the first time tells more.
+        return  # Evaluated twice at this ballot; the first result is the informative one.
     if operation.evaluations is None:
         operation.evaluations = {}
     known = operation.evaluations.get(ballot)
@@ -19,11 +21,11 @@ def remember(operation: Operation, ballot: int, result: Result) -> None:
 
 
 def recall(operation: Operation, result: Result) -> Result:
-    """What is known of an operation that was passed, since the lineage had it, or a later one, at `result.version`.
+    """Look up the result of a duplicate whose deduplication entry has `result.version`.
 
-    That version's chain has put it through its tail before, since an origin's operations go together and in order. Its
-    result there holds in every history that has gone through that version, whoever held the ballot; a result from any
-    other ballot says nothing (B5). If the chain had passed it in its turn, that points to a lower ballot.
+    A coordinator's operations travel together and in order, so that version's ballot evaluated this one. Its result
+    there holds in every history that includes the version; results at other ballots prove nothing (B5). If it was a
+    duplicate there too, the search continues at a lower ballot.
     """
     evaluations = operation.evaluations
     while evaluations and result.status == UNKNOWN and result.version:

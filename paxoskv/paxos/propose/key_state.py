@@ -1,27 +1,45 @@
-"""The proposer's state for one key while something is in flight on it, and how operations enter a chain."""
+"""The proposer's state machine for one key. Only these transitions change the phase:
 
+transition            from                to
+start_prepare         any but FORWARDING  PREPARING
+become_owner          PREPARING           OWNING
+become_initial_owner  IDLE                OWNING
+resume_ownership      IDLE                OWNING
+lose_ballot           PREPARING, OWNING   IDLE
+start_forwarding      IDLE                FORWARDING
+stop_forwarding       FORWARDING          IDLE
+start_backoff         any but FORWARDING  BACKING_OFF
+cancel                any                 IDLE
+"""
+
+from enum import Enum
 from typing import Final
 
 from paxoskv.cluster.placement import ReplicaSet
-from paxoskv.core import errors, operations
+from paxoskv.cluster.quorum import Tally
+from paxoskv.core import errors
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos import register as registers
 from paxoskv.paxos.records import Record
 from paxoskv.paxos.register import Register
-
-# Phases of a chain.
-IDLE: Final = 0  # nothing asked for yet, or lost: wants the key
-PREPARING: Final = 1
-HOLDING: Final = 2
-RELAYING: Final = 3
-BACKING_OFF: Final = 4
 
 UNKNOWN: Final = errors.OutcomeUnknown.status
 
 
-class RelayJob:
-    """A list of another node's operations that was relayed to this one, which holds the key."""
+class Phase(Enum):
+    """What the proposer is doing about a key."""
+
+    IDLE = 0
+    PREPARING = 1
+    OWNING = 2
+    FORWARDING = 3
+    BACKING_OFF = 4
+
+
+class ForwardedRequest:
+    """Operations that node `origin` has forwarded to this node as the key's owner."""
 
     __slots__ = ("number", "operations", "origin", "results")
 
@@ -32,22 +50,22 @@ class RelayJob:
         self.results: list[Result] = []
 
 
-class Flight:
-    """One Accept of a chain on its way: the step that it carries, and who is answered when that is chosen."""
+class PendingAccept:
+    """An Accept in flight, and the results to return once it is chosen."""
 
-    __slots__ = ("answers", "chain", "jobs", "key", "register", "version")
+    __slots__ = ("answers", "jobs", "key", "register", "state", "version")
 
     def __init__(
         self,
-        chain: "KeyState",
+        state: "KeyState",
         version: int,
         register: bytes,
         answers: list[tuple[Operation, Result]],
-        jobs: list[RelayJob],
+        jobs: list[ForwardedRequest],
     ) -> None:
-        self.chain: KeyState | None = chain
-        """None once the step is chosen, or the chain was lost."""
-        self.key = chain.key
+        self.state: KeyState | None = state
+        """None once the Accept is chosen or its ballot is lost."""
+        self.key = state.key
         self.version = version
         self.register = register
         self.answers = answers
@@ -55,39 +73,42 @@ class Flight:
 
 
 class KeyState:
-    """One key in the hands of this proposer, from its first operation until nothing is in flight any more.
+    """Proposer state that exists while a key has operations in progress.
 
-    Operations are in one of three places: `flights` (in an Accept that is not chosen yet), `unresolved` (exposed, in
-    doubt, ascending by number; they enter again before anything new) and `waiting` (never exposed).
+    Each local operation is in one of three lists:
+
+        waiting   never sent
+        accepts   part of an Accept that is not chosen yet; empty unless OWNING
+        in_doubt  sent, outcome unknown; ordered by number and retried before anything new
     """
 
     __slots__ = (
+        "accepts",
         "attempt",
         "ballot",
         "base_register",
         "base_version",
         "deadline",
-        "flights",
         "floor",
+        "forward_ballot",
+        "forward_number",
+        "forward_resend_at",
+        "forward_sent_at",
+        "forwarded",
+        "forwarded_at",
         "group",
         "identity_wanted",
+        "in_doubt",
         "key",
         "known_register",
-        "own_first",
+        "local_first",
         "phase",
         "promises",
         "record",
-        "relay_again",
-        "relay_ballot",
-        "relay_number",
-        "relay_sent_at",
-        "relayed",
-        "relayed_at",
         "round_seen",
+        "scheduled",
         "step",
         "tail",
-        "touched",
-        "unresolved",
         "waiting",
         "wake",
     )
@@ -96,150 +117,148 @@ class KeyState:
         self.key = key
         self.group = group
         self.record = record
-        """The own acceptor's record; None where this node does not vote on the key, or could not read it in time."""
-        self.phase = IDLE
+        """The local record; None if this node is not a replica or could not load it in time."""
+        self.phase = Phase.IDLE
         self.ballot = 0
         self.step = 0
         self.tail: Register | None = None
-        """Where it holds the key and there is none, `base_register` is the tail, not decoded yet."""
-        self.own_first = False
-        """It holds the key at the initial ballot, and the own vote is not known to be on disk."""
-        self.flights: list[Flight] = []
-        self.unresolved: list[Operation] = []
+        """The latest proposed register. None while OWNING means that `base_register` is not decoded yet."""
+        self.local_first = False
+        """The key is owned at its initial ballot and the local vote is not durable yet."""
+        self.accepts: list[PendingAccept] = []
+        self.in_doubt: list[Operation] = []
         self.waiting: list[Operation] = []
-        self.relayed: list[RelayJob] = []
-        self.touched = False
+        self.forwarded: list[ForwardedRequest] = []
+        self.scheduled = False
         self.attempt = 0
         self.round_seen = 0
         self.wake = 0.0
         self.deadline = float("inf")
         self.identity_wanted = False
-        """A read has to be settled by a step of our own, since finishing what it saw failed repeatedly."""
-        self.relay_ballot = 0
-        self.relay_number = 0
-        self.relayed_at = 0.0
-        self.relay_sent_at = 0.0
-        """When it, or the last copy of it, was sent."""
-        self.relay_again = 0.0
-        """When to send it once more."""
-        self.promises = 0
-        """Bits by node."""
+        """A read needs an Accept even if nothing changes the register."""
+        self.forward_ballot = 0
+        self.forward_number = 0
+        self.forwarded_at = 0.0
+        self.forward_sent_at = 0.0
+        """When the forwarded request was last transmitted."""
+        self.forward_resend_at = 0.0
+        """When to retransmit it."""
+        self.promises = Tally(group)
         self.base_version = 0
         self.base_register = b""
         self.known_register = b""
         self.floor = 0
 
-    def is_quiet(self) -> bool:
-        """There is nothing to be done on it."""
-        return not (self.waiting or self.flights or self.unresolved or self.relayed)
+    def start_prepare(self, ballot: int, known_register: bytes) -> None:
+        """Start phase 1. Promises omit their register if it is the one that the Prepare names as known."""
+        assert self.phase is not Phase.FORWARDING
+        assert not self.accepts
+        assert ballot > self.ballot
+        self.phase = Phase.PREPARING
+        self.ballot = ballot
+        self.local_first = False
+        self.promises.clear()
+        self.base_version = self.floor = 0
+        self.base_register = registers.EMPTY
+        self.known_register = known_register
+
+    def add_promise(self, node: int, accepted: int, register: bytes | None, floor: int) -> bool:
+        """Count a promise and keep the highest accepted value. Returns whether it completes the quorum."""
+        assert self.phase is Phase.PREPARING
+        if floor > self.floor:
+            self.floor = floor
+        if accepted > self.base_version:
+            self.base_version = accepted
+            self.base_register = self.known_register if register is None else register
+        return self.promises.add(node)
+
+    def become_owner(self) -> None:
+        """Finish phase 1. Later writes skip Prepare until the ballot is preempted."""
+        assert self.phase is Phase.PREPARING
+        assert self.promises.has_quorum()
+        self.phase = Phase.OWNING
+        self.step = 0
+        self.tail = registers.decode(self.base_register)
+        if self.base_version == 0:
+            self.tail.horizon = self.floor
+        self.base_register = self.known_register = registers.EMPTY
+
+    def become_initial_owner(self, node: int) -> None:
+        """Own a never-written key at `node`'s initial ballot, without phase 1."""
+        assert self.phase is Phase.IDLE
+        assert not self.ballot
+        self.phase = Phase.OWNING
+        self.ballot = ballots.initial_ballot(node)
+        self.tail = registers.decode(registers.EMPTY)
+        self.local_first = True
+
+    def resume_ownership(self, ballot: int, step: int, register: bytes) -> None:
+        """Continue from the last step proposed at a ballot that this node already owns."""
+        assert self.phase is Phase.IDLE
+        assert not self.ballot
+        self.phase = Phase.OWNING
+        self.ballot = ballot
+        self.step = step
+        self.base_register = register
+
+    def lose_ballot(self) -> list[PendingAccept]:
+        """Give up the ballot. Returns the Accepts whose outcome is now in doubt."""
+        assert self.phase in (Phase.PREPARING, Phase.OWNING)
+        self.phase = Phase.IDLE
+        self.tail = None
+        return self._detach_accepts()
+
+    def start_forwarding(self, ballot: int, number: int, now: float) -> None:
+        """Wait for the owner of `ballot` to answer request `number`, which carries all of `in_doubt`."""
+        assert self.phase is Phase.IDLE
+        assert self.in_doubt
+        self.phase = Phase.FORWARDING
+        self.forward_ballot = ballot
+        self.forward_number = number
+        self.forwarded_at = self.forward_sent_at = now
+
+    def stop_forwarding(self) -> None:
+        """Stop waiting for the owner. Unanswered operations stay in doubt."""
+        assert self.phase is Phase.FORWARDING
+        self.phase = Phase.IDLE
+
+    def start_backoff(self, until: float) -> None:
+        """Delay phase 1 until the given time."""
+        assert self.phase is not Phase.FORWARDING
+        assert not self.accepts
+        self.phase = Phase.BACKING_OFF
+        self.wake = until
+
+    def cancel(self) -> None:
+        """Drop all work in progress, once no client waits for it."""
+        assert not self.waiting
+        assert not self.forwarded
+        self.phase = Phase.IDLE
+        self.in_doubt = []
+        self._detach_accepts()
+
+    def is_preparing(self, ballot: int) -> bool:
+        """Whether promises for `ballot` are still wanted."""
+        return self.phase is Phase.PREPARING and self.ballot == ballot
+
+    def is_drained(self) -> bool:
+        """Whether no operation is queued or in flight."""
+        return not (self.waiting or self.accepts or self.in_doubt or self.forwarded)
 
     def own_operations(self) -> list[Operation]:
-        """Those of this node, wherever they are."""
-        found = [operation for flight in self.flights for operation, _ in flight.answers]
-        return found + self.unresolved + self.waiting
+        """Return the local operations from all three lists."""
+        found = [operation for accept in self.accepts for operation, _ in accept.answers]
+        return found + self.in_doubt + self.waiting
 
-    def has_relay(self, origin: int, number: int) -> bool:
-        """It has taken that relay, and has not answered it yet."""
-        jobs = [job for flight in self.flights for job in flight.jobs] + self.relayed
+    def has_request(self, origin: int, number: int) -> bool:
+        """Whether this forwarded request is already queued or in flight."""
+        jobs = [job for accept in self.accepts for job in accept.jobs] + self.forwarded
         return any([job.origin == origin and job.number == number for job in jobs])
 
-    def take_flights(self) -> list[Flight]:
-        """Close all flights and answer them; they belong to the chain no more."""
-        flights = self.flights
-        self.flights = []
-        for flight in flights:
-            flight.chain = None
-        return flights
-
-
-def lapse(chain: KeyState, wall_ms: int) -> None:
-    """Let the tail's value cease to exist if its time has passed: a change like any other, at a step of its own.
-
-    It is judged on the tail and nowhere else. A tombstone for what some reader saw could fall on a later write (B8).
-    It needs no lineage: it belongs to no operation, and done twice it does nothing.
-    """
-    tail = chain.tail
-    assert tail is not None
-    if tail.expires_at and tail.expires_at <= wall_ms:
-        chain.step += 1
-        tail.value = None
-        tail.modified = chain.ballot << ballots.STEP_BITS | chain.step
-        tail.expires_at = 0
-
-
-def enter(chain: KeyState, origin: int, operation: Operation, value_bytes_max: int, wall_ms: int) -> Result:
-    """Evaluate one operation on the chain's tail, recording it in the lineage at a step of its own.
-
-    Every operation that is recorded gets its own step, also when it changes nothing; so `modified` equals the
-    lineage's version exactly when that operation took effect, which `_passed` stands on. protocol.md section 5.
-    """
-    tail = chain.tail
-    assert tail is not None
-    last = tail.lineage.get(origin)
-    number = operation.number
-    if last is not None and number <= last[0]:
-        return _passed(tail, operation, last, value_bytes_max)
-    if tail.horizon and operation.exposed <= ballots.ballot_of(tail.horizon):
-        # Lineage from before the horizon is lost: it may have been applied, and forgotten with its tombstone (B6).
-        return Result(UNKNOWN, None, 0)
-    if tail.expires_at:
-        lapse(chain, wall_ms)
-    chain.step += 1
-    version = chain.ballot << ballots.STEP_BITS | chain.step
-    tail.lineage[origin] = (number, version)
-    value = tail.value
-    expires_at = tail.expires_at
-    evaluation = operations.evaluate(
-        operation, value, 0 if value is None else tail.modified, expires_at, value_bytes_max
-    )
-    if evaluation.effect:
-        tail.value = evaluation.value
-        tail.modified = version
-        tail.expires_at = expires_at = evaluation.expires_at
-        return Result(evaluation.status, evaluation.result, 0 if evaluation.value is None else version, expires_at)
-    return Result(evaluation.status, evaluation.result, 0 if value is None else tail.modified, expires_at)
-
-
-def _passed(tail: Register, operation: Operation, last: tuple[int, int], value_bytes_max: int) -> Result:
-    """The result of an operation that this history has evaluated already; never applied again.
-
-    Where the register tells no more, OutcomeUnknown, with the lineage's version for the origin, which may remember
-    its own evaluation at that ballot.
-    """
-    number, version = last
-    unknown = Result(UNKNOWN, None, version)
-    if number != operation.number:
-        return unknown
-    if version == tail.modified:
-        # Its effect is what stands here. Only a value that it replaced or deleted is gone.
-        kind = operation.kind
-        result: bytes | int | None = None
-        if kind in (operations.SWAP, operations.TAKE):
-            return unknown
-        if kind not in (operations.PUT, operations.CAS, operations.DELETE):
-            value = tail.value
-            assert value is not None
-            if kind == operations.INCR:
-                result = int(value)
-            elif kind in (operations.APPEND, operations.SETRANGE):
-                result = len(value)
-            elif kind in (operations.RENEW, operations.INCRFLOAT):
-                result = value
-        return Result(operations.OK, result, tail.version, tail.expires_at)
-    if version > tail.modified:
-        # It changed nothing, and nothing has changed since: it fails on this value as it did then.
-        evaluation = operations.evaluate(operation, tail.value, tail.version, tail.expires_at, value_bytes_max)
-        if evaluation.effect:  # evaluated by a node with another limit on values
-            return unknown
-        return Result(evaluation.status, evaluation.result, tail.version, tail.expires_at)
-    return Result(operations.OK, None, version) if is_plain_put(operation) else unknown
-
-
-def is_plain_put(operation: Operation) -> bool:
-    """Whether the lineage's version is all of its result."""
-    # With an expiry, the same step may have deleted it again; and which one it kept is gone.
-    return (
-        operation.kind == operations.PUT
-        and operation.condition is None
-        and operation.expiry in (None, operations.NEVER)
-    )
+    def _detach_accepts(self) -> list[PendingAccept]:
+        """Remove and return the pending Accepts, so that later votes for them are ignored."""
+        accepts = self.accepts
+        self.accepts = []
+        for accept in accepts:
+            accept.state = None
+        return accepts

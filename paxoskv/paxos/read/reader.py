@@ -1,13 +1,15 @@
-"""Quorum reads: one round trip, no disk. protocol.md section 4.
+"""Quorum reads: normally one round trip and no disk write (protocol.md section 4).
 
-Replicas ship versions, not values. The value comes from the own acceptor, when its version is the one that a whole
-quorum reports (it nearly always is, Accepts go to everybody); otherwise the write that was seen is finished first.
+Replicas report versions, not values. If a quorum reports the local version, the local register is the answer. Otherwise
+the reader fetches the highest version and writes it back to a quorum first. If that keeps failing, the read goes
+through the proposer.
 """
 
 from collections.abc import Callable, Sequence
 from typing import Any
 
 from paxoskv.cluster.placement import ReplicaSet
+from paxoskv.cluster.quorum import Tally, is_quorum
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -15,17 +17,18 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.forward.outbox import cut
+from paxoskv.paxos.failure_detector import FailureDetector
+from paxoskv.paxos.forward.outbox import split_by_size
 from paxoskv.paxos.messages import Fetch, Fetches, Reads, Refusal, Registers, Versions
 from paxoskv.paxos.read.write_back import WriteBack
 
-# After so many reads of one key whose unfinished write could not be finished, the key is taken instead.
+# Failed write-backs after which a read goes through the proposer.
 _ATTEMPTS_MAX = 3
-# For so many of the longest pauses it is remembered that a key was found expired.
+# How long to remember an expired key, in multiples of the maximum backoff.
 _EXPIRED_PAUSES = 4
 _NEVER = (0, True, 0.0, 0)
 _BATCH_BYTES_MAX = 256 * 1024
-# What a key takes of a message besides its own bytes, about.
+# Approximate message overhead per key.
 _KEY_BYTES = 16
 
 
@@ -34,7 +37,7 @@ def _fetch_size(item: Fetch) -> int:
 
 
 class _Pending:
-    """Keys to be read at the end of this turn, from one set of replicas."""
+    """Keys to read from one replica set at the end of this iteration."""
 
     __slots__ = ("attempts", "bytes", "deadline", "wanted")
 
@@ -42,13 +45,13 @@ class _Pending:
         self.wanted: dict[bytes, list[Operation]] = {}
         """The gets of each key, which share a read."""
         self.attempts: dict[bytes, int] = {}
-        """How often a key was tried already, if it was."""
+        """Number of earlier attempts, for retried keys."""
         self.bytes = 0
         self.deadline = float("inf")
 
 
 class ReadBatch:
-    """One turn's reads, on their way. `answers` holds each node's versions in the order of `keys`."""
+    """A `Reads` message in flight. `answers` holds each node's versions in the order of `keys`."""
 
     __slots__ = (
         "answers",
@@ -75,13 +78,13 @@ class ReadBatch:
         self.attempts = pending.attempts
         self.answers: dict[int, tuple[int, ...]] = {}
         self.own: list[bytes] = []
-        """The own acceptor's registers, of the versions that it answered."""
+        """The registers of the versions that the local acceptor reported."""
         self.found: dict[bytes, tuple[int, bytes]] = {}
-        """What the own acceptor has of each key, until its disk has brought all of them."""
+        """Local versions and registers, collected while the remaining records load."""
         self.floor = 0
-        """The highest of those who have answered."""
+        """The highest floor in the replies."""
         self.partial: dict[int, KeyRead | None] | None = None
-        """What is left once a quorum has answered, by index: None, or the read that finishes it."""
+        """Keys still unanswered after a quorum has replied, by index, with their read repair if started."""
         self.sent_at = now
         self.wake = 0.0
         self.attempt = 0
@@ -89,7 +92,7 @@ class ReadBatch:
 
 
 class KeyRead:
-    """One key whose highest version no whole quorum has reported: fetch it, finish it, answer."""
+    """Read repair for one key: fetch the highest version, write it back to a quorum, then answer."""
 
     __slots__ = (
         "asked",
@@ -115,62 +118,62 @@ class KeyRead:
         self.key = batch.keys[index]
         self.version = 0
         self.register: bytes | None = None
-        self.holders = 0
-        """Bits by node: who has accepted `version`, or a later step of its ballot."""
+        self.holders = Tally(batch.group)
+        """The replicas that have accepted `version`, or a later step of its ballot."""
         self.asked = 0
         self.fetch = 0
         self.sources = 0
-        """Bits by node: who was asked for the register,"""
+        """Bit set of the nodes that were asked for the register."""
         self.fetched_at = 0.0
-        """when the last of them was,"""
+        """When the last fetch was sent."""
         self.source_due = 0.0
-        """and from when on one has to show that it is there."""
+        """When to start checking that the sources are responsive."""
         self.wake = 0.0
         self.done = False
 
     def nodes(self, bits: int) -> list[int]:
-        """Those of its replicas."""
+        """Return the replicas in a bit set."""
         return [node for node in self.batch.group.nodes if bits >> node & 1]
 
     def on_accepted(self, node: int, key: bytes) -> None:
-        """One of the replicas that lacked it has the version now."""
+        """Count a successful write-back."""
         if not self.done:
-            self.holders |= 1 << node
+            self.holders.add(node)
             self.reader.proceed(self)
 
     def on_refused(self, node: int, refusal: Refusal) -> None:
-        """Somebody has taken the key meanwhile: read again. What a floor forbids, it always will: take the key."""
+        """Retry after a refused write-back. A floor refuses permanently, so that case needs the proposer."""
         if not self.done:
-            self.reader.again(self, take=refusal.by_floor)
+            self.reader.retry(self, take=refusal.by_floor)
 
 
 class Reader:
-    """All quorum reads of this node."""
+    """Coordinates this node's quorum reads."""
 
     def __init__(
         self,
         context: Context,
+        detector: FailureDetector,
         acceptor: Acceptor,
-        directed: WriteBack,
-        settle: Callable[[Operation], None],
+        write_back: WriteBack,
+        propose_read: Callable[[Operation], None],
         load: Callable[[Sequence[bytes]], None],
     ) -> None:
-        """`settle` takes a get whose key has to be taken, since finishing what it sees keeps failing. `load` asks for
-        records that are not in memory; `loaded` hears when some are."""
+        """`propose_read` runs a get through the proposer. `load` requests records from storage."""
         self._context = context
+        self._detector = detector
         self._acceptor = acceptor
-        self._directed = directed
-        self._settle = settle
+        self._write_back = write_back
+        self._propose_read = propose_read
         self._load = load
         self.pending: dict[tuple[ReplicaSet, bool], _Pending] = {}
         self._batches: dict[int, ReadBatch] = {}
         self._without_own: dict[int, ReadBatch] = {}
-        """Batches that the own acceptor has not answered, since its disk did not bring the records in time."""
+        """Batches whose local answer waits for storage."""
         self._expired: dict[bytes, tuple[int, bool, float, int]] = {}
-        """Keys found expired lately, the latest last: how often that was to be settled, whether the next finding shall
-        be, when it was found, and at which version."""
+        """Recently expired keys, oldest first: (attempts, whether to propose next time, time found, version)."""
         self._pausing: list[tuple[float, Operation]] = []
-        """Reads of such keys that wait before they look again."""
+        """Reads of expired keys that are backing off."""
         self._fetches: dict[int, KeyRead] = {}
         self.fetch_items: dict[int, list[Fetch]] = {}
         self.counters = dict.fromkeys(
@@ -178,11 +181,11 @@ class Reader:
         )
 
     def submit(self, operation: Operation, local: bool, attempt: int = 0) -> None:
-        """Take a get. `local`: the own acceptor has the key's record in memory."""
+        """Queue a get. `local` means that the key's record is in memory."""
         self.submit_all((operation,), local, attempt)
 
     def submit_all(self, gets: Sequence[Operation], local: bool, attempt: int = 0) -> None:
-        """The same of several."""
+        """Queue several gets."""
         placement = self._context.placement
         group: ReplicaSet | None = None
         for operation in gets:
@@ -205,11 +208,11 @@ class Reader:
 
     @property
     def busy(self) -> bool:
-        """`flush` has something to do."""
+        """Whether `flush` has work."""
         return bool(self.pending or self.fetch_items)
 
     def flush(self) -> None:
-        """End of the turn: one batch of reads for each set of replicas."""
+        """Send the queued reads and fetches."""
         if self.pending:
             everything = self.pending
             self.pending = {}
@@ -217,14 +220,14 @@ class Reader:
                 self._send(group, local, pending)
         if self.fetch_items:
             for node, items in self.fetch_items.items():
-                for part in cut(items, _fetch_size):
+                for part in split_by_size(items, _fetch_size):
                     self._context.send(node, Fetches(part))
             self.fetch_items = {}
 
     def _send(self, group: ReplicaSet, local: bool, pending: _Pending) -> None:
         context = self._context
         batch = ReadBatch(context.next_batch(), group, pending, context.now)
-        batch.wake = context.now + context.patience(context.timing.resend_s)
+        batch.wake = context.now + context.timeout(context.timing.resend_s)
         self._batches[batch.number] = batch
         self.counters["reads"] += len(batch.keys)
         message = Reads(batch.number, batch.keys)
@@ -248,7 +251,7 @@ class Reader:
         self._answered(batch, self._context.node, tuple(versions))
 
     def loaded(self) -> None:
-        """Records have come: the own acceptor may be able to answer after all."""
+        """Add the local answer to batches whose records have now been loaded."""
         for number, batch in list(self._without_own.items()):
             if number not in self._batches:
                 del self._without_own[number]
@@ -257,7 +260,7 @@ class Reader:
                 self._answer_own(batch)
 
     def _finds_all(self, batch: ReadBatch) -> bool:
-        """Note what has come; it need not stay in memory until the last record has."""
+        """Copy newly loaded records, so that they can be evicted. Returns whether all have arrived."""
         records = self._acceptor.records
         missing = [key for key in batch.keys if key not in batch.found]
         here = missing if records.complete else [key for key in missing if key in records.resident]
@@ -265,7 +268,7 @@ class Reader:
         return len(here) == len(missing)
 
     def on_versions(self, sender: int, message: Versions) -> None:
-        """One replica's versions."""
+        """Handle a replica's reply to `Reads`."""
         batch = self._batches.get(message.number)
         if batch is None or len(message.versions) != len(batch.keys):
             return
@@ -276,8 +279,7 @@ class Reader:
     def _answered(self, batch: ReadBatch, sender: int, versions: tuple[int, ...]) -> None:
         answers = batch.answers
         answers[sender] = versions
-        quorum = batch.group.quorum
-        if len(answers) < quorum:
+        if not is_quorum(batch.group, answers):
             return
         own = answers.get(self._context.node)
         if batch.partial is None:
@@ -288,16 +290,16 @@ class Reader:
         assert batch.partial is not None
         for index, key_read in list(batch.partial.items()):
             if key_read is not None:
-                # It is being finished already, and this answer may help.
+                # Read repair is already running, and this reply may advance it.
                 version = versions[index]
                 if version < key_read.version:
-                    self.proceed(key_read)  # Who lacks it is asked to accept it.
+                    self.proceed(key_read)  # Write back to the sender.
                 elif ballots.ballot_of(version) == ballots.ballot_of(key_read.version):
                     # The version itself, or a later step of its ballot, which descends from it.
-                    key_read.holders |= 1 << sender
+                    key_read.holders.add(sender)
                     self.proceed(key_read)
                 else:
-                    self.again(key_read)
+                    self.retry(key_read)
                 continue
             column = [answer[index] for answer in answers.values()]
             highest = max(column)
@@ -309,24 +311,24 @@ class Reader:
             key_read.version = highest
             for node, answer in answers.items():
                 if answer[index] == highest:
-                    key_read.holders |= 1 << node
+                    key_read.holders.add(node)
             if own is not None and own[index] == highest:
                 key_read.register = batch.own[index]
             batch.partial[index] = key_read
             if highest <= batch.floor and 0 in column:
-                # Who has no record may have forgotten a tombstone that came after `highest`. It could have been chosen
-                # before this read began, and nothing that others answer later would rule that out.
-                self.again(key_read, take=True)
+                # A replica without a record may have collected a tombstone newer than `highest` that was chosen before
+                # this read began. No later reply could rule that out.
+                self.retry(key_read, take=True)
             else:
                 self.proceed(key_read)
         self._close_if_done(batch)
 
     def _answer_agreed(self, batch: ReadBatch, own: tuple[int, ...]) -> bool:
-        """Answer the keys of which the whole quorum reports the own version. False if none is left."""
+        """Answer the keys for which a quorum reports the local version. Returns whether any key remains."""
         others = [versions for versions in batch.answers.values() if versions != own]
         left: dict[int, KeyRead | None] = {}
         if others:
-            # Under writes there is one in nearly every large batch, and the other keys need not pay for it.
+            # Under write load most large batches have a mismatch, which should not delay the other keys.
             differing = [
                 index for versions in others for index, version in enumerate(versions) if version != own[index]
             ]
@@ -343,7 +345,7 @@ class Reader:
             self._batches.pop(batch.number, None)
 
     def proceed(self, key_read: KeyRead, everybody: bool = False) -> None:
-        """Take the next step with a key: answer, fetch its register, or have its write accepted by who lacks it."""
+        """Advance a read repair: fetch the register, write it back, or answer."""
         context = self._context
         batch = key_read.batch
         group = batch.group
@@ -351,34 +353,34 @@ class Reader:
             if not key_read.fetch:
                 self._fetch(key_read)
             return
-        if key_read.holders.bit_count() >= group.quorum:
+        if key_read.holders.has_quorum():
             self._finish(key_read)
             self._answer(batch.wanted[key_read.index], key_read.register)
             self._close_if_done(batch)
             return
         if not key_read.asked:
             self.counters["finished_writes"] += 1
-        key_read.wake = context.now + context.patience(context.timing.resend_s)
+        key_read.wake = context.now + context.timeout(context.timing.resend_s)
         for node in group.nodes:
             bit = 1 << node
-            # Who answered with less lacks it. Who has not answered is asked only when that did not suffice.
-            if not (key_read.holders | key_read.asked) & bit and (node in batch.answers or everybody):
+            # Write back to replicas known to be behind first, and to silent ones only if that is not enough.
+            if not (key_read.holders.voters | key_read.asked) & bit and (node in batch.answers or everybody):
                 key_read.asked |= bit
-                self._directed.accept(node, key_read.key, key_read.version, key_read.register, key_read)
+                self._write_back.accept(node, key_read.key, key_read.version, key_read.register, key_read)
 
     def _fetch(self, key_read: KeyRead) -> None:
         context = self._context
-        holders = [node for node in key_read.nodes(key_read.holders) if node != context.node]
+        holders = [node for node in key_read.holders.nodes() if node != context.node]
         if not holders:
-            # Only the own acceptor reported it, and its register is at hand then.
-            self.again(key_read)
+            # Only the local acceptor reported this version, so there is no peer to fetch from.
+            self.retry(key_read)
             return
         key_read.fetch = context.next_batch()
-        # Rounds are measured by writes, and a node far from the others may only read.
-        expected_s = min(3 * (context.now - key_read.batch.sent_at), context.timing.patience_s_max)
+        # Only writes update the round-trip estimate, and this node may only be reading.
+        expected_s = min(3 * (context.now - key_read.batch.sent_at), context.timing.timeout_s_max)
         key_read.sources = 0
         key_read.source_due = context.now + expected_s
-        key_read.wake = context.now + max(expected_s, context.patience(context.timing.resend_s))
+        key_read.wake = context.now + max(expected_s, context.timeout(context.timing.resend_s))
         self._fetches[key_read.fetch] = key_read
         self.counters["fetches"] += 1
         self._fetch_from(context.rng.choice(holders), key_read)
@@ -389,25 +391,25 @@ class Reader:
         self.fetch_items.setdefault(node, []).append(Fetch(key_read.fetch, key_read.key))
 
     def on_registers(self, sender: int, message: Registers) -> None:
-        """One replica's registers."""
+        """Handle a replica's reply to `Fetches`."""
         for fetched in message.items:
             key_read = self._fetches.pop(fetched.number, None)
             if key_read is None or key_read.done:
                 continue
             key_read.fetch = 0
             if fetched.version < key_read.version:
-                self.again(key_read)
+                self.retry(key_read)
                 continue
             if fetched.version > key_read.version:
-                # It has accepted something newer meanwhile: that is what must be finished now, and it is not known
-                # of anybody else.
+                # The sender has a newer version by now. Repair that one, counting from scratch.
                 key_read.version = fetched.version
-                key_read.holders = 1 << sender
+                key_read.holders.clear()
+                key_read.holders.add(sender)
             key_read.register = fetched.register
             self.proceed(key_read)
 
-    def again(self, key_read: KeyRead, take: bool = False) -> None:
-        """Read the key again; after a few times, or to `take` it at once, take it and propose the identity."""
+    def retry(self, key_read: KeyRead, take: bool = False) -> None:
+        """Read the key again. After several attempts, or with `take`, use the proposer instead."""
         self._finish(key_read)
         batch = key_read.batch
         wanted = batch.wanted[key_read.index]
@@ -420,7 +422,7 @@ class Reader:
                 self.submit(operation, self._acceptor.records.has((key_read.key,)), attempt)
             else:
                 self.counters["settled_reads"] += 1
-                self._settle(operation)
+                self._propose_read(operation)
         self._close_if_done(batch)
 
     def _finish(self, key_read: KeyRead) -> None:
@@ -432,34 +434,36 @@ class Reader:
     def _answer(self, wanted: list[Operation], register: bytes) -> None:
         value, version, expires_at = registers.user_view(register)
         if expires_at and expires_at <= self._context.wall_ms:
-            # Its time has passed, by this node's clock. That it is gone, a step has to say, or another node would
-            # still show it.
+            # The expiry must be chosen like a write, or a node with a slower clock could still return the value.
             self.counters["expired_reads"] += 1
-            self._settle_expired([operation for operation in wanted if not operation.done], version)
+            self._propose_expiry([operation for operation in wanted if not operation.done], version)
             return
         result = Result(operations.OK, value, version, expires_at)
         for operation in wanted:
             self._context.answer(operation, result)
 
-    def _settle_expired(self, operations_: list[Operation], version: int) -> None:
-        """Take the key, to have a step say that its value is gone; when that was in vain before, after a jittered pause
-        that grows and another look, since readers at several nodes would preempt each other for ever."""
+    def _propose_expiry(self, operations_: list[Operation], version: int) -> None:
+        """Propose the deletion of an expired value.
+
+        After a failed attempt, back off and read again first, so that readers on several nodes do not preempt each
+        other forever.
+        """
         context = self._context
         for operation in operations_:
             found = self._expired.pop(operation.key, _NEVER)
             attempt, looked, _, _ = found if found[3] == version else _NEVER
             self._expired[operation.key] = (attempt + looked, False, context.now, version)
             if looked:
-                self._settle(operation)
+                self._propose_read(operation)
                 continue
             timing = context.timing
-            ceiling = max(timing.backoff_s_min, context.round_s) * 2.0 ** min(attempt, 10)
+            ceiling = max(timing.backoff_s_min, context.round_trip_s) * 2.0 ** min(attempt, 10)
             wake = context.now + context.rng.uniform(0, min(ceiling, timing.backoff_s_max))
             self._pausing.append((wake, operation))
             context.wake_by(wake)
 
     def tick(self) -> None:
-        """Ask again who did not answer, and give up what is past its deadline."""
+        """Retransmit overdue requests and fail reads that are past their deadline."""
         context = self._context
         now = context.now
         if self._pausing:
@@ -477,8 +481,8 @@ class Reader:
         self.loaded()
         for fetching in list(self._fetches.values()):
             sources = [node for node in fetching.nodes(fetching.sources) if node in context.up]
-            if all([fetching.source_due <= now and context.is_silent(node, True) for node in sources]):
-                self.again(fetching)
+            if all([fetching.source_due <= now and self._detector.is_unresponsive(node, True) for node in sources]):
+                self.retry(fetching)
         for batch in list(self._batches.values()):
             if batch.deadline <= now:
                 self._expire(batch)
@@ -487,54 +491,56 @@ class Reader:
                 for key_read in list(batch.partial.values()):
                     if key_read is None or key_read.wake > now:
                         continue
-                    reached = key_read.holders | key_read.asked
-                    if self._is_under_way(key_read):
-                        key_read.wake = now + context.patience(context.timing.resend_s)
+                    reached = key_read.holders.voters | key_read.asked
+                    if self._is_in_transit(key_read):
+                        key_read.wake = now + context.timeout(context.timing.resend_s)
                         self._fetch_elsewhere_too(key_read)
                     elif not key_read.asked:
-                        self.again(key_read)
+                        self.retry(key_read)
                     elif any(not reached >> node & 1 for node in batch.group.nodes):
                         self.proceed(key_read, everybody=True)
                     else:
                         late.append(key_read)
                 if late:
-                    self._look_again(batch, late)
+                    self._poll_replicas(batch, late)
             elif batch.wake <= now:
                 batch.attempt += 1
-                batch.wake = now + context.patience(context.timing.resend_s, batch.attempt)
+                batch.wake = now + context.timeout(context.timing.resend_s, batch.attempt)
                 if batch.number in self._without_own:
                     self._load([key for key in batch.keys if key not in batch.found])
                 for node in batch.group.nodes:
                     if node not in batch.answers and node in context.up:
                         context.send(node, Reads(batch.number, batch.keys))
 
-    def _is_under_way(self, key_read: KeyRead) -> bool:
-        """Its register may still be on its way: from where it was fetched, or to all who were asked to accept it."""
-        context = self._context
+    def _is_in_transit(self, key_read: KeyRead) -> bool:
+        """Whether the fetch, or every outstanding write-back, may still be in transit."""
         if key_read.register is None:
-            return any([context.is_under_way(node, key_read.fetched_at) for node in key_read.nodes(key_read.sources)])
-        nodes = key_read.nodes(key_read.asked & ~key_read.holders)
-        return bool(nodes) and all([self._directed.is_under_way(node) for node in nodes])
+            return any(
+                [self._detector.is_in_transit(node, key_read.fetched_at) for node in key_read.nodes(key_read.sources)]
+            )
+        nodes = key_read.nodes(key_read.asked & ~key_read.holders.voters)
+        return bool(nodes) and all([self._write_back.is_in_transit(node) for node in nodes])
 
     def _fetch_elsewhere_too(self, key_read: KeyRead) -> None:
-        """A register that takes long may be a small one behind other things. Whichever answer comes first serves."""
+        """Hedge a slow fetch with another replica, since it may be stuck behind unrelated data."""
         context = self._context
-        if key_read.register is None and context.now - key_read.fetched_at > context.patience(context.timing.holder_s):
-            others = [node for node in key_read.nodes(key_read.holders & ~key_read.sources) if node in context.up]
+        if key_read.register is None and context.now - key_read.fetched_at > context.timeout(context.timing.owner_s):
+            others = [
+                node for node in key_read.nodes(key_read.holders.voters & ~key_read.sources) if node in context.up
+            ]
             if others:
-                self._fetch_from(min(others, key=context.is_busy), key_read)
+                self._fetch_from(min(others, key=self._detector.is_busy), key_read)
 
-    def _look_again(self, batch: ReadBatch, late: list[KeyRead]) -> None:
-        """Everybody was asked to finish these writes. Find out who has, and ask those who have not once more.
+    def _poll_replicas(self, batch: ReadBatch, late: list[KeyRead]) -> None:
+        """Ask which replicas have the written-back versions by now, and resend to the others.
 
-        Their disks may take long. To take the keys would only keep their owners from finishing, and who looks for what
-        is the newest by now may never come to an end.
+        Their disks may just be slow. Phase 1 would preempt the owner, and chasing the newest version might never end.
         """
         context = self._context
         batch.attempt += 1
         for key_read in late:
-            key_read.asked = 1  # Nobody's bit: it was begun, and whoever lacks it is to be asked again.
-            key_read.wake = context.now + context.patience(context.timing.resend_s, batch.attempt)
+            key_read.asked = 1  # Bit 0 is no node: the repair has started, but any replica may be asked again.
+            key_read.wake = context.now + context.timeout(context.timing.resend_s, batch.attempt)
         for node in batch.group.nodes:
             if node in context.up:
                 context.send(node, Reads(batch.number, batch.keys))
@@ -542,7 +548,7 @@ class Reader:
             self._answered(batch, context.node, tuple(self._acceptor.read(batch.keys)[0]))
 
     def _forget_expired(self, before: float) -> None:
-        """Keys that nobody has found expired since then."""
+        """Drop entries of `_expired` that are older than `before`."""
         while self._expired:
             key, (_, _, found_at, _) = next(iter(self._expired.items()))
             if found_at >= before:
@@ -550,7 +556,7 @@ class Reader:
             del self._expired[key]
 
     def peer_returned(self, peer: int) -> None:
-        """Ask it again what it may never have heard."""
+        """Make every read that the peer has not answered due for retransmission."""
         for batch in self._batches.values():
             if peer not in batch.answers:
                 batch.wake = self._context.now
@@ -586,7 +592,7 @@ class Reader:
 
     @property
     def waiting(self) -> bool:
-        """Somebody waits for an answer."""
+        """Whether any read is in progress."""
         return bool(self._batches or self._pausing)
 
     def status(self) -> dict[str, Any]:

@@ -1,14 +1,14 @@
-"""Scans: keys in order, from a quorum of acceptors, repaired as they are met.
+"""Ordered scans over a quorum of acceptors (protocol.md sections 4 and 8).
 
-Every replica is asked for its keys in a range and the versions that it has accepted of them, as far as a page goes.
-What a quorum reports at the same version is chosen, and answered from the own acceptor's page. All else is read as any
-key is, which finishes what it finds unfinished, and has what has expired made absent (protocol.md sections 4 and 8). A
-key that was chosen before the scan began is in some page of every quorum.
+Each replica returns a page of keys and accepted versions. A version that a whole quorum reports is chosen, and is
+answered from the local page. Other keys, and expired ones, get a normal read. Every quorum includes a replica that has
+each key chosen before the scan began.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from paxoskv.cluster.quorum import is_quorum
 from paxoskv.core import errors
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -30,22 +30,22 @@ class _Scan:
         self.operation = operation
         self.began = began
         self.answers: dict[int, tuple[dict[bytes, int], bytes | None]] = {}
-        """By node: versions, and the key to go on from."""
+        """By node: (versions, first key of the next page)."""
         self.own: Mapping[bytes, bytes] = {}
-        """The own acceptor's registers."""
+        """The local acceptor's registers."""
         self.others_at: float | None = None
-        """When a quorum of others had answered, if the own acceptor had not by then."""
+        """When a quorum replied, if that was before the local acceptor did."""
         self.wake = 0.0
         self.attempt = 0
 
 
 class Scanner:
-    """All scans of this node, and its share in others'."""
+    """Coordinates this node's scans and serves pages to peers."""
 
     def __init__(
         self, context: Context, acceptor: Acceptor, pages: LocalPages, get: Callable[[Operation], None]
     ) -> None:
-        """`get` takes a get whose answer the scan waits for."""
+        """`get` starts an internal quorum read."""
         self._context = context
         self._acceptor = acceptor
         self._pages = pages
@@ -55,7 +55,7 @@ class Scanner:
         self.counters = dict.fromkeys(("scan_pages", "scan_reads", "scan_keys"), 0)
 
     def submit(self, operation: ScanOperation) -> None:
-        """Take a scan."""
+        """Start reading one page."""
         context = self._context
         scan = _Scan(context.next_batch(), operation, context.now)
         self._scans[scan.number] = scan
@@ -66,9 +66,9 @@ class Scanner:
         context = self._context
         operation = scan.operation
         group = context.placement.replicas(operation.key)
-        scan.wake = context.now + context.patience(context.timing.resend_s, scan.attempt)
+        scan.wake = context.now + context.timeout(context.timing.resend_s, scan.attempt)
         scan.attempt += 1
-        # Others send versions alone. Without a limit they read values all the same, to end where the own page does.
+        # Peers send only versions, but for large pages they read values too, to end where the local page ends.
         keys_only = operation.keys_only or (operation.limit is not None and operation.limit <= FEW_KEYS)
         for node in group.nodes:
             if node in scan.answers:
@@ -92,8 +92,7 @@ class Scanner:
         keys_only: bool,
         then: Callable[[dict[bytes, int], dict[bytes, bytes], bytes | None], None],
     ) -> None:
-        """Have `then` called with versions and registers of the own acceptor, and the key to go on from. `keys_only`:
-        registers may lack their values."""
+        """Read a local page and call `then(versions, registers, next key)`. `keys_only` omits the values."""
 
         def found(keys: Sequence[bytes], blobs: Mapping[bytes, bytes], following: bytes | None) -> None:
             resident = self._acceptor.records.resident
@@ -116,10 +115,10 @@ class Scanner:
                     else:
                         _, version, register = parse(key, blobs[key])
                 else:
-                    # It has left memory since storage was asked: 0 makes it be read like any key.
+                    # Evicted during the scan. Version 0 forces a normal read.
                     version, register = 0, registers.EMPTY
                 if not version and (key in resident or key in blobs):
-                    continue  # Nothing is accepted, or all is forgotten: as if there were no record.
+                    continue  # The record has no accepted value.
                 versions[key] = version
                 own[key] = register
                 size += len(key) + 16
@@ -130,13 +129,13 @@ class Scanner:
         self._pages.page(start, end, found, self._context.now, limit, keys_only)
 
     def on_pages(self, sender: int, message: Pages) -> None:
-        """Another node scans."""
+        """Serve a page to a peer."""
 
         generation = self._restarts.get(sender, 0)
 
         def found(versions: dict[bytes, int], own: dict[bytes, bytes], following: bytes | None) -> None:
             if self._restarts.get(sender, 0) != generation:
-                # Its successor may have another scan of this number, which this page is older than (B9).
+                # The peer's new incarnation may reuse this number for a later scan (B9).
                 return
             self._context.send(
                 sender,
@@ -146,11 +145,11 @@ class Scanner:
         self.read(message.start, message.end, message.limit, message.keys_only, found)
 
     def peer_restarted(self, peer: int) -> None:
-        """What its former incarnation asked is nobody's any more."""
+        """Invalidate the requests of the peer's previous incarnation."""
         self._restarts[peer] = self._restarts.get(peer, 0) + 1
 
     def on_page(self, sender: int, message: Page) -> None:
-        """A replica's page."""
+        """Handle a replica's page."""
         scan = self._scans.get(message.number)
         if scan is not None and scan.operation.key == message.start:
             scan.answers[sender] = (dict(zip(message.keys, message.versions, strict=True)), message.following)
@@ -166,15 +165,15 @@ class Scanner:
         context = self._context
         operation = scan.operation
         group = context.placement.replicas(operation.key)
-        if len(scan.answers) < group.quorum:
+        if not is_quorum(group, scan.answers):
             return
         if context.node in group.nodes and context.node not in scan.answers and not context.joining:
-            # The values are there. Without them each is fetched, so who is late for having much to do would get more of
-            # it, and stay late: only a disk that hangs takes longer than it took the others, and as long again.
+            # Without the local page every value must be fetched, which adds load to a node that is already slow. So
+            # allow it twice the time that the peers took.
             if scan.others_at is None:
                 scan.others_at = context.now
             took = scan.others_at - scan.began
-            if context.now < scan.others_at + max(took, context.patience(context.timing.load_patience_s)):
+            if context.now < scan.others_at + max(took, context.timeout(context.timing.load_timeout_s)):
                 return
         del self._scans[scan.number]
         ends = [following for _, following in scan.answers.values() if following is not None]
@@ -182,7 +181,7 @@ class Scanner:
         pages = [versions for versions, _ in scan.answers.values()]
         keys = sorted({key for page in pages for key in page if following is None or key < following})
         if operation.limit is not None and len(keys) > operation.limit:
-            # Each page has as many, and not all of them the same.
+            # The union of the pages can exceed the limit.
             following = keys[operation.limit]
             del keys[operation.limit :]
         found: list[tuple[bytes, tuple[bytes | None, int, int] | None]] = []
@@ -203,7 +202,7 @@ class Scanner:
         PageBuilder(operation, found, following, context.capacity.page_bytes, self._get, context.answer).advance()
 
     def tick(self) -> None:
-        """Ask again who did not answer, and give up what is past its deadline."""
+        """Retransmit overdue requests and fail scans that are past their deadline."""
         now = self._context.now
         for scan in list(self._scans.values()):
             if scan.operation.deadline <= now:
@@ -216,7 +215,7 @@ class Scanner:
 
     @property
     def waiting(self) -> bool:
-        """Somebody waits for a page."""
+        """Whether any scan is in progress."""
         return bool(self._scans)
 
     def status(self) -> dict[str, Any]:

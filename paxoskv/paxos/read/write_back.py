@@ -1,12 +1,13 @@
-"""Accepts that go to some replicas only: to finish a write that a read saw, and to repair a replica.
+"""Sends existing Accepts to individual replicas, for read repair and hinted handoff.
 
-They are legal duplicates of what the version's owner sent: no new ballot, nobody is preempted.
+They duplicate what the version's owner sent, so they need no new ballot and preempt no proposer.
 """
 
 from collections.abc import Callable
 from typing import Protocol
 
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.messages import Accepted, Proposals, Refusal
 
 _BATCH_BYTES_MAX = 512 * 1024
@@ -14,7 +15,7 @@ _FORGET_S = 2.0
 
 
 class Waiter(Protocol):
-    """Who sent an Accept to one replica, and wants to know what became of it."""
+    """Receives the outcome of a write-back."""
 
     def on_accepted(self, node: int, key: bytes) -> None: ...
     def on_refused(self, node: int, refusal: Refusal) -> None: ...
@@ -32,10 +33,11 @@ class _Queue:
 
 
 class WriteBack:
-    """This turn's Accepts by replica, and those that wait for an answer."""
+    """Batches write-backs by replica and routes the replies."""
 
-    def __init__(self, context: Context, vote: Callable[[Proposals], None]) -> None:
+    def __init__(self, context: Context, detector: FailureDetector, vote: Callable[[Proposals], None]) -> None:
         self._context = context
+        self._detector = detector
         self._vote = vote
         self.queues: dict[int, _Queue] = {}
         self._sent: dict[int, tuple[int, float, list[tuple[bytes, Waiter]]]] = {}
@@ -57,7 +59,7 @@ class WriteBack:
         queue.bytes += len(key) + len(register) + 24
 
     def flush(self) -> None:
-        """Send what is queued; a vote of the own acceptor can queue more."""
+        """Send all queued Accepts, including any that a local vote adds."""
         while self.queues:
             queues = self.queues
             self.queues = {}
@@ -78,7 +80,7 @@ class WriteBack:
             self._context.send(node, message)
 
     def on_accepted(self, sender: int, message: Accepted) -> None:
-        """A replica has answered one of these batches."""
+        """Notify the waiters of an acknowledged batch."""
         sent = self._sent.get(message.number)
         if sent is None or sent[0] != sender:
             return
@@ -90,27 +92,27 @@ class WriteBack:
             else:
                 waiter.on_accepted(sender, key)
 
-    def is_under_way(self, node: int) -> bool:
-        """Something that was sent there, or its answer, may be a long frame or stand behind one."""
+    def is_in_transit(self, node: int) -> bool:
+        """Whether the latest batch to `node`, or its reply, may be delayed by a large frame."""
         last = self._last_sent.get(node, 0)
-        return last in self._sent and self._context.is_under_way(node, self._sent[last][1])
+        return last in self._sent and self._detector.is_in_transit(node, self._sent[last][1])
 
     def peer_lost(self, peer: int) -> None:
-        """Answers of that peer may be lost. Who waits has time-outs of its own."""
+        """Forget batches sent to the peer. Waiters have their own timeouts."""
         self._sent = {number: sent for number, sent in self._sent.items() if sent[0] != peer}
 
     def tick(self) -> None:
-        """Forget what was never answered."""
+        """Forget batches that have timed out."""
         if not self._sent:
             return
-        oldest = self._context.now - self._context.patience(_FORGET_S)
+        oldest = self._context.now - self._context.timeout(_FORGET_S)
         for number, (node, sent_at, _) in list(self._sent.items()):
             if sent_at > oldest:
                 break
-            if not self._context.is_under_way(node, sent_at):
+            if not self._detector.is_in_transit(node, sent_at):
                 del self._sent[number]
 
     @property
     def waiting(self) -> bool:
-        """Something is on its way."""
+        """Whether any batch is in flight."""
         return bool(self._sent)

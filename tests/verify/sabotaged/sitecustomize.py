@@ -12,8 +12,8 @@ if (name := os.environ.get("PAXOSKV_TEST_MUTANT")) and "serve" in sys.argv:
         "read answered from the local copy",
         "section 4",
         "paxoskv.paxos.read.reader:Reader._answered",
-        "quorum = batch.group.quorum",
-        "quorum = 1",
+        "not is_quorum(batch.group, answers)",
+        "False",
     )
     # Held for as long as the process lives: a generator that nobody holds ends, and mends the engine again.
     BROKEN = planted(next(mutant for mutant in (*PAXOS, LOCAL_READ) if mutant.name == name))

@@ -1,0 +1,183 @@
+"""The acceptor's message handlers: load the records, apply the voting rules, journal, and reply once durable."""
+
+from collections.abc import Sequence
+from itertools import pairwise
+from typing import Final
+
+from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.admission.pending_loads import PendingLoads
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.durability import Durability
+from paxoskv.paxos.forward.result_cache import ResultCache
+from paxoskv.paxos.maintain.bootstrap import Bootstrap
+from paxoskv.paxos.messages import (
+    Accepted,
+    Fetch,
+    Fetched,
+    Fetches,
+    Forgets,
+    Forgotten,
+    Message,
+    Promised,
+    Proposals,
+    Reads,
+    Refusal,
+    Refused,
+    Registers,
+    Versions,
+)
+
+_ANSWER_BYTES_MAX: Final = 512 * 1024
+
+
+class AcceptorService:
+    """Handles requests to the acceptor, from peers and from this node alike."""
+
+    def __init__(
+        self,
+        context: Context,
+        acceptor: Acceptor,
+        durability: Durability,
+        pending_loads: PendingLoads,
+        bootstrap: Bootstrap,
+        result_cache: ResultCache,
+        counters: dict[str, int],
+    ) -> None:
+        self._context = context
+        self._acceptor = acceptor
+        self._records = acceptor.records
+        self._durability = durability
+        self._pending_loads = pending_loads
+        self._bootstrap = bootstrap
+        self._result_cache = result_cache
+        self.counters = counters
+
+    def on_proposals(self, sender: int, message: Proposals) -> None:
+        """Vote on a batch of Prepares and Accepts."""
+        if self._durability.is_stalled:
+            self.counters["ignored_while_disk_hangs"] += 1
+            return
+        if self._context.joining and not self._bootstrap.has_promises_for(message.accept_keys):
+            return
+        # Usually one tuple is empty, and the concatenation copies nothing.
+        if self._pending_loads.has(sender, message, message.accept_keys + message.prepare_keys):
+            self._apply(sender, message)
+
+    def _apply(self, sender: int, message: Proposals) -> None:
+        acceptor = self._acceptor
+        answers: list[Message] = []
+        wait = 0
+        refusals: list[Refusal] = []
+        if message.prepare_keys:
+            self._result_cache.prepared(message.prepare_keys)
+            accepted, registers, refusals, wait = acceptor.prepare(
+                message.prepare_keys, message.prepare_ballots, message.prepare_known
+            )
+            if not self._context.joining:
+                answers = _split_promises(message, accepted, registers, refusals, acceptor.floor)
+        if message.accept_keys:
+            refused, accept_wait = acceptor.accept(
+                message.accept_keys, message.accept_versions, message.accept_registers, message.begins
+            )
+            # Accepted must follow the promises, because the proposer retires a fully acknowledged batch.
+            answers.append(Accepted(message.number, tuple(refused)))
+            if accept_wait > wait:
+                wait = accept_wait
+            refusals += refused
+        if wait == acceptor.sequence:
+            self._durability.journal(message)
+        is_sent = self._durability.reply_when_durable(wait, sender, answers)
+        if not is_sent and refusals:
+            self._durability.reply_now(sender, [Refused(message.number, tuple(refusals))])
+
+    def on_reads(self, sender: int, message: Reads) -> None:
+        """Reply with the durable version of each key."""
+        if not message.keys:
+            # An empty read is a ping.
+            self._context.send(sender, Versions(message.number, (), 0))
+        elif not self._context.joining and (versions := self._pending_loads.read(sender, message)):
+            self._context.send(sender, Versions(message.number, versions, self._acceptor.floor))
+
+    def on_fetches(self, sender: int, message: Fetches) -> None:
+        """Reply with the durable version and register of each key."""
+        here: Sequence[Fetch] = message.items
+        if not self._records.complete:
+            # Load each key separately: together they may not fit in memory.
+            here = [fetch for fetch in here if self._pending_loads.has(sender, Fetches((fetch,)), (fetch.key,))]
+        versions, registers = self._acceptor.read([fetch.key for fetch in here])
+        items: list[Fetched] = []
+        size = 0
+        for fetch, version, register in zip(here, versions, registers, strict=True):
+            items.append(Fetched(fetch.number, version, register))
+            size += len(register)
+            if size > _ANSWER_BYTES_MAX:
+                self._context.send(sender, Registers(tuple(items)))
+                items, size = [], 0
+        if items:
+            self._context.send(sender, Registers(tuple(items)))
+
+    def on_forgets(self, sender: int, message: Forgets) -> None:
+        """Confirm that tombstones are durable or, if `message.sure`, drop them."""
+        if (
+            self._durability.is_stalled
+            or self._context.joining
+            or not message.keys
+            or not self._pending_loads.has(sender, message, message.keys)
+        ):
+            return
+        # Announce the floor before any replica has it, so that new keys are prepared above it.
+        self._context.note_floor(ballots.ballot_of(max(message.versions)))
+        acceptor = self._acceptor
+        if not message.sure:
+            if self._durability.uncommitted_since + self._context.timing.timeout_s_max < self._context.now:
+                return  # Tombstones that a hanging disk reports as missing would be proposed repeatedly.
+            self._durability.reply_now(
+                sender, [Forgotten(message.number, tuple(acceptor.lacking(message.keys, message.versions)))]
+            )
+            return
+        dropped = acceptor.forget(message.keys, message.versions)
+        # This excludes tombstones dropped in an earlier round that their home did not finish.
+        kept = set(acceptor.lacking(message.keys, message.versions)).difference(dropped)
+        answer = Forgotten(message.number, tuple(sorted(kept)))
+        if not dropped:
+            self._durability.reply_now(sender, [answer])
+            return
+        keys, versions = [message.keys[i] for i in dropped], [message.versions[i] for i in dropped]
+        self._durability.journal(Forgets(message.number, True, tuple(keys), tuple(versions)))
+        self.counters["forgotten_tombstones"] += len(keys)
+        self._durability.reply_when_durable(acceptor.sequence, sender, [answer])
+
+
+def _split_promises(
+    message: Proposals,
+    accepted: list[int],
+    registers: list[bytes | None],
+    refusals: list[Refusal],
+    floor: int,
+) -> list[Message]:
+    """Build the reply to a batch's Prepares, in parts that each fit a frame."""
+    if not any(registers):
+        return [Promised(message.number, 0, tuple(accepted), tuple(registers), tuple(refusals), floor)]
+    bounds = [0]
+    size = 0
+    for index, register in enumerate(registers):
+        if register is not None:
+            size += len(register)
+        if size > _ANSWER_BYTES_MAX and index > bounds[-1]:
+            bounds.append(index)
+            size = len(register or b"")
+    # A part may arrive alone, so it carries its own refusals. Without them, a refused key would look like a promise
+    # with no accepted value.
+    refused = {refusal.key: refusal for refusal in refusals}
+    return [
+        Promised(
+            message.number,
+            start,
+            tuple(accepted[start:end]),
+            tuple(registers[start:end]),
+            tuple([refused[key] for key in message.prepare_keys[start:end] if key in refused]) if refused else (),
+            floor,
+        )
+        for start, end in pairwise([*bounds, len(registers)])
+    ]

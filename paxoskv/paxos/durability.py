@@ -1,0 +1,93 @@
+"""Rule D1: no promise or vote is revealed before it is on disk, not even to the local proposer.
+
+An iteration's changes form one journal row. The driver writes it and reports the commit, which releases the replies.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from math import inf
+
+from paxoskv.core.engine import Effects
+from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.admission.pending_loads import changes_bytes
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.messages import (
+    Copied,
+    Forgets,
+    Message,
+    Proposals,
+)
+
+
+class Durability:
+    """Tracks journal entries until they are committed, and the replies that depend on them."""
+
+    def __init__(self, context: Context, acceptor: Acceptor, deliver_locally: Callable[[Message], None]) -> None:
+        self._context = context
+        self._acceptor = acceptor
+        self._deliver_locally = deliver_locally
+        self.entries: list[Message] = []
+        """Journal entries of the current iteration."""
+        self._iteration_bytes = 0
+        self._held: deque[tuple[int, int, list[Message]]] = deque()
+        """Replies that wait for a commit: (sequence number, recipient, messages)."""
+        self._backlog: deque[tuple[int, int, float]] = deque()
+        """Uncommitted journal rows, oldest first: (sequence number, size, time written)."""
+        self._backlog_bytes = 0
+        self.is_cache_full = False
+        """Dirty records exceeded the cache limit at the end of the last iteration."""
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether commits or checkpoints are so far behind that the acceptor must stop voting."""
+        return self.is_cache_full or self._backlog_bytes > self._context.capacity.backlog_bytes
+
+    @property
+    def uncommitted_since(self) -> float:
+        """When the oldest uncommitted row was written; infinity if there is none."""
+        return self._backlog[0][2] if self._backlog else inf
+
+    def journal(self, message: Proposals | Forgets | Copied) -> None:
+        """Add a message that changed the acceptor to this iteration's row."""
+        self.entries.append(message)
+        self._iteration_bytes += changes_bytes(message)
+
+    def reply_when_durable(self, sequence: int, peer: int, messages: list[Message]) -> bool:
+        """Send replies once row `sequence` is committed. Returns whether they were sent immediately."""
+        if sequence <= self._acceptor.durable:
+            self.reply_now(peer, messages)
+            return True
+        self._held.append((sequence, peer, messages))
+        return False
+
+    def reply_now(self, peer: int, messages: list[Message]) -> None:
+        """Send replies that depend on no uncommitted change."""
+        for message in messages:
+            if peer == self._context.node:
+                self._deliver_locally(message)
+            else:
+                self._context.send(peer, message)
+
+    def seal_row(self, effects: Effects[Message]) -> None:
+        """Hand this iteration's entries to the driver as one row, and advance the sequence number."""
+        effects.journal, self.entries = self.entries, []
+        effects.sequence = self._acceptor.sequence
+        self._backlog.append((effects.sequence, self._iteration_bytes, self._context.now))
+        self._backlog_bytes += self._iteration_bytes
+        self._iteration_bytes = 0
+        self._acceptor.end_iteration()
+
+    def committed(self, sequence: int) -> None:
+        """Release the replies that waited for rows up to `sequence`, which are now on disk."""
+        self._acceptor.committed(sequence)
+        backlog = self._backlog
+        while backlog and backlog[0][0] <= sequence:
+            self._backlog_bytes -= backlog.popleft()[1]
+        held = self._held
+        while held and held[0][0] <= sequence:
+            _, peer, messages = held.popleft()
+            self.reply_now(peer, messages)
+
+    def peer_restarted(self, peer: int) -> None:
+        """Drop replies to the peer's previous incarnation (B9)."""
+        self._held = deque(held for held in self._held if held[1] != peer)

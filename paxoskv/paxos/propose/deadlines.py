@@ -1,0 +1,62 @@
+"""Operation deadlines. An error is definite only if the operation was never sent to an acceptor or an owner."""
+
+from typing import Final
+
+from paxoskv.core import errors
+from paxoskv.core.context import NO_QUORUM
+from paxoskv.core.results import Result
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.propose.key_state import UNKNOWN, KeyState, Phase
+
+_UNAVAILABLE: Final = Result(
+    errors.Unavailable.status,
+    b"no majority of the key's replicas answered in time; nothing was changed, try again",
+    0,
+)
+_NOT_BEGUN: Final = Result(
+    errors.Unavailable.status,
+    b"no majority of the key's replicas votes yet, as `paxoskv status` shows; nothing was changed, try again",
+    0,
+)
+
+
+def unknown_outcome(reason: str) -> Result:
+    """Build the error for an operation that may have taken effect."""
+    return Result(UNKNOWN, f"the operation may or may not have happened: {reason}".encode(), 0)
+
+
+def fail_overdue(context: Context, state: KeyState, counters: dict[str, int]) -> bool:
+    """Fail the key's overdue operations, and return whether any client still waits.
+
+    Without a reachable quorum, unsent operations fail early so that clients can try another node.
+    """
+    now = context.now
+    has_lost_quorum = context.has_lost_quorum
+    earliest = float("inf")
+    live = False
+    for accept in state.accepts:
+        live = live or bool(accept.jobs)
+    for operation in state.own_operations():
+        if operation.done:
+            continue
+        if has_lost_quorum and not operation.number:
+            context.answer(operation, NO_QUORUM)
+            continue
+        if operation.deadline > now:
+            earliest = min(earliest, operation.deadline)
+            live = True
+            continue
+        counters["timeouts"] += 1
+        if operation.number:
+            counters["unknown_outcomes"] += 1
+            context.answer(
+                operation, unknown_outcome("it was on its way to the replicas' disks, and no majority answered in time")
+            )
+        else:
+            context.answer(operation, _NOT_BEGUN if context.joining else _UNAVAILABLE)
+    state.deadline = earliest
+    state.waiting = [operation for operation in state.waiting if not operation.done]
+    if state.phase is not Phase.FORWARDING:
+        # Forwarded results are matched by position, so the list must not change while forwarding.
+        state.in_doubt = [operation for operation in state.in_doubt if not operation.done]
+    return live or bool(state.forwarded)
