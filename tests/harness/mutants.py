@@ -518,7 +518,7 @@ PAXOS_STEPS = (
     ),
 )
 
-# Found by the simulator, and by tests/paxos/test_parking.py and test_key_list.py.
+# Found by the simulator, and by tests/paxos/test_pending_loads.py and test_key_list.py.
 PAXOS_MEMORY = (
     Mutant(
         "a key that a checkpoint has written is taken for absent when it has left memory",

@@ -1,4 +1,4 @@
-"""The acceptor's rules, one at a time; docs/protocol.md, section 2."""
+"""The acceptor's voting rules (protocol.md section 2)."""
 
 import itertools
 
@@ -33,7 +33,7 @@ def version(round_: int, node: int, step: int) -> int:
 
 
 def test_a_ballot_is_promised_once() -> None:
-    """Strictness: a proposer that forgot its rounds in a crash would use one again (B9)."""
+    """A restarted proposer could otherwise reuse a ballot (B9)."""
     voter = acceptor()
     ballot = ballots.make_ballot(3, 1)
     assert voter.prepare([KEY], [ballot], [0])[2] == []
@@ -61,8 +61,8 @@ def test_an_earlier_step_of_the_same_ballot_changes_nothing_and_waits_for_the_la
     assert voter.records.resident[KEY].register == value(b"second")
 
 
-def test_what_was_accepted_before_a_promise_is_acknowledged_after_it_and_nothing_else_is() -> None:
-    """Its owner sends it again where disks take long, and would take a step that is about to be chosen for lost."""
+def test_only_steps_accepted_before_a_higher_promise_are_still_acknowledged() -> None:
+    """With slow disks the owner retransmits, and must not abandon a step that is about to be chosen."""
     voter = acceptor()
     voter.accept([KEY], [version(2, 1, 2)], [value(b"second")])
     voter.prepare([KEY], [ballots.make_ballot(3, 2)], [0])
@@ -74,8 +74,8 @@ def test_what_was_accepted_before_a_promise_is_acknowledged_after_it_and_nothing
     assert voter.records.resident[KEY].register == value(b"second")
 
 
-def test_who_asks_for_a_promise_again_hears_of_it_when_it_is_on_the_disk() -> None:
-    """If the promise has not come by then, it was lost."""
+def test_a_repeated_prepare_is_answered_once_the_promise_is_durable() -> None:
+    """The proposer can then conclude that a missing promise was lost."""
     voter = acceptor()
     ballot = ballots.make_ballot(3, 1)
     _, _, _, first = voter.prepare([KEY], [ballot], [0])
@@ -92,7 +92,7 @@ def test_a_version_carries_one_register() -> None:
         voter.accept([KEY], [version(1, 1, 1)], [value(b"another")])
 
 
-def test_reads_see_what_is_on_the_disk() -> None:
+def test_reads_return_durable_state() -> None:
     voter = acceptor()
     seen = []
     for step in (1, 2, 3):
@@ -105,7 +105,7 @@ def test_reads_see_what_is_on_the_disk() -> None:
     assert seen == [0, version(1, 1, 1), version(1, 1, 2), version(1, 1, 3)]
 
 
-def test_a_promise_names_the_register_unless_its_asker_has_it() -> None:
+def test_a_promise_omits_a_register_that_the_proposer_has() -> None:
     voter = acceptor()
     voter.accept([KEY], [version(1, 1, 1)], [value(b"x")])
     _, [lacking], _, _ = voter.prepare([KEY], [ballots.make_ballot(2, 2)], [0])
@@ -113,7 +113,7 @@ def test_a_promise_names_the_register_unless_its_asker_has_it() -> None:
     assert (lacking, having) == (value(b"x"), None)
 
 
-def test_a_key_that_changes_during_every_commit_keeps_no_more_of_its_past_than_the_disk_lacks() -> None:
+def test_a_hot_key_keeps_history_only_back_to_its_durable_state() -> None:
     voter = acceptor()
     for step in range(1, 101):
         voter.accept([KEY], [version(1, 1, step)], [value(b"%d" % step)])
@@ -138,7 +138,7 @@ commands = st.lists(
 def test_promises_never_decrease_and_replay_gives_the_same_record(
     script: list[tuple[bool, int, int, int, bool]],
 ) -> None:
-    """(A1), (A2), and what recovery stands on: the journal's messages over any later record change nothing."""
+    """Checks A1, A2, and that replay over a later record changes nothing."""
     voter = acceptor()
     journal = []
     promised = 0
@@ -174,8 +174,8 @@ def test_promises_never_decrease_and_replay_gives_the_same_record(
     assert (again.promised, again.accepted, again.register) == final
 
 
-def test_reads_see_what_is_on_disk_and_a_repeated_prepare_waits_for_it_in_any_order_of_turns() -> None:
-    """A promise alone keeps no shadow, and must take none away."""
+def test_reads_and_repeated_prepares_respect_durability_in_any_interleaving() -> None:
+    """A promise neither creates nor removes a shadow."""
     for course in itertools.product(("promise", "accept", "turn", "commit", "checkpoint"), repeat=6):
         records = Records(1 << 20)
         records.admit(b"k", None)

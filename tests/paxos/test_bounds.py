@@ -1,4 +1,4 @@
-"""What clients can make an engine hold and send: however much they ask for, no more than fits."""
+"""The engine's memory use and message sizes stay bounded under any client load."""
 
 import random
 from typing import Any
@@ -23,7 +23,7 @@ from paxoskv.wire import paxos
 
 KEY = b"k"
 MEGABYTE = 1 << 20
-# What a node takes in one frame with the usual limit on values.
+# The frame limit at the default value size limit.
 FRAME_BYTES_MAX = 3 * MEGABYTE
 
 
@@ -31,8 +31,8 @@ def sizes(messages: list[Message], kind: type) -> list[int]:
     return [len(paxos.CODEC.encode(message)) for message in messages if type(message) is kind]
 
 
-def test_a_chain_has_few_steps_under_way_and_what_waits_goes_with_the_next() -> None:
-    """Each holds the whole value: without a majority, they would come to gigabytes."""
+def test_pending_accepts_per_key_are_bounded() -> None:
+    """Each holds the whole value, and without a quorum they would accumulate."""
     cluster = Cluster()
     cluster.run(1, Operation(operations.PUT, KEY, b"v" * 1000))
     appends = [Operation(operations.APPEND, KEY, b"x") for _ in range(60)]
@@ -46,14 +46,14 @@ def test_a_chain_has_few_steps_under_way_and_what_waits_goes_with_the_next() -> 
     assert KEY not in cluster.engine(1).proposer.states
 
 
-def test_what_waits_behind_a_full_chain_goes_on_when_one_of_its_steps_is_chosen() -> None:
+def test_queued_writes_proceed_when_a_pending_accept_is_chosen() -> None:
     cluster = Cluster()
     cluster.run(1, Operation(operations.PUT, KEY, b""))
     appends = [Operation(operations.APPEND, KEY, b"x") for _ in range(10)]
     for append in appends:
         cluster.submit(1, append)
     assert len(cluster.of(1, 2, Proposals)) == 8
-    # Node 2 has the first, and so has a majority of disks.
+    # Node 2 completes a quorum for the first Accept.
     cluster.commit(1)
     cluster.deliver(cluster.of(1, 2, Proposals)[0])
     cluster.commit(2)
@@ -64,8 +64,8 @@ def test_what_waits_behind_a_full_chain_goes_on_when_one_of_its_steps_is_chosen(
     assert all(cluster.result(append) is not None for append in appends)
 
 
-def test_a_turn_proposes_only_so_much_and_the_next_goes_on_at_once() -> None:
-    """All its votes are one row of the journal; of a gigabyte SQLite would have refused it, which ended the node."""
+def test_proposals_beyond_the_byte_budget_go_in_the_next_iteration() -> None:
+    """An iteration's votes form one journal row, whose size is limited."""
     cluster = Cluster(capacity=Capacity(window_bytes=1 << 40))
     keys = [b"%d" % number for number in range(40)]
     for key in keys:
@@ -80,7 +80,7 @@ def test_a_turn_proposes_only_so_much_and_the_next_goes_on_at_once() -> None:
     assert all(sum(map(len, row)) < 35 * MEGABYTE for row in cluster.nodes[1].disk.rows)
 
 
-def test_a_turns_relays_and_answers_to_them_are_cut_so_that_each_fits_a_frame() -> None:
+def test_forwarded_requests_and_replies_are_split_to_fit_frames() -> None:
     cluster = Cluster()
     engine = cluster.engine(1)
     mail = engine.proposer.forward_outbox
@@ -96,7 +96,7 @@ def test_a_turns_relays_and_answers_to_them_are_cut_so_that_each_fits_a_frame() 
     assert sum(answers) > 8 * MEGABYTE
 
 
-def test_a_relay_takes_nothing_new_along_where_what_is_in_doubt_fills_it() -> None:
+def test_a_request_filled_by_in_doubt_operations_takes_no_new_ones() -> None:
     value = b"v" * MEGABYTE
     cas = Operation(operations.CAS, KEY, value, value)
     put = Operation(operations.PUT, KEY, value)
@@ -108,8 +108,8 @@ def test_a_relay_takes_nothing_new_along_where_what_is_in_doubt_fills_it() -> No
     assert exceeds_frame([cas, put], MEGABYTE)
 
 
-def test_two_nodes_whose_clients_put_large_values_on_one_key_both_get_through() -> None:
-    """What is in doubt is relayed as long as a frame holds it. Taking the key back each time starved one of them."""
+def test_two_nodes_whose_clients_put_large_values_on_one_key_both_make_progress() -> None:
+    """In-doubt operations are forwarded if they fit a frame. Constant takeovers would starve one node."""
     cluster = Cluster(seed=1)
     value = b"v" * 150_000
     cluster.run(1, Operation(operations.PUT, KEY, value))
@@ -141,8 +141,8 @@ def test_two_nodes_whose_clients_put_large_values_on_one_key_both_get_through() 
     assert min(done.values()) > 10, done
 
 
-def test_votes_that_are_made_again_are_bounded_too() -> None:
-    """A disk that was stalled gets what is open in portions, and not as one row."""
+def test_retransmissions_to_the_local_acceptor_are_bounded() -> None:
+    """After a stall, the backlog is journaled in several rows."""
     cluster = Cluster(capacity=Capacity(window_bytes=1 << 40))
     keys = [b"%d" % number for number in range(60)]
     for key in keys:
@@ -160,7 +160,7 @@ def test_votes_that_are_made_again_are_bounded_too() -> None:
     assert sum(map(len, row)) < 35 * MEGABYTE
 
 
-def test_more_in_doubt_than_a_relay_carries_is_not_relayed_but_the_key_taken() -> None:
+def test_in_doubt_operations_too_large_to_forward_cause_a_takeover() -> None:
     cluster = Cluster()
     cluster.run(1, Operation(operations.PUT, KEY, b"v"))
     puts = [Operation(operations.PUT, KEY, b"%d" % number + b"v" * (MEGABYTE - 1)) for number in range(8)]
@@ -189,7 +189,7 @@ def test_messages_carry_as_much_as_fits_and_one_at_least(sizes: list[int], parts
     assert [list(part) for part in split_by_size(sizes, lambda size: size)] == parts
 
 
-def test_fetches_of_many_long_keys_are_cut() -> None:
+def test_fetches_of_many_long_keys_are_split() -> None:
     cluster = Cluster()
     engine = cluster.engine(1)
     engine.reader.fetch_items[2] = [Fetch(number, b"%04d" % number + b"k" * 1020) for number in range(3200)]
@@ -206,7 +206,7 @@ def accept(number: int, key: bytes, value: bytes) -> Proposals:
 
 
 def alone(**more: Any) -> PaxosEngine:
-    """Node 1 of three, which has heard of node 2."""
+    """Node 1 of three, connected to node 2."""
     engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0), **more)
     engine.recover([])
     engine.take_effects()
@@ -214,8 +214,8 @@ def alone(**more: Any) -> PaxosEngine:
     return engine
 
 
-def test_what_waits_for_one_record_fits_a_row_of_the_journal() -> None:
-    """All of it is voted on when the record comes. Of a gigabyte SQLite would have refused the row."""
+def test_messages_waiting_for_one_record_fit_a_journal_row() -> None:
+    """They are all voted on when the record arrives."""
     engine = alone()
     for number in range(1, 101):
         engine.receive(2, [accept(number, b"cold", b"v" * MEGABYTE)], 1.0)
@@ -231,8 +231,8 @@ def test_what_waits_for_one_record_fits_a_row_of_the_journal() -> None:
 
 
 @pytest.mark.parametrize("kind", ["accept", "prepare"])
-def test_what_is_on_its_way_to_a_disk_that_hangs_counts_with_all_that_it_costs(kind: str) -> None:
-    """Small values of new keys, or promises: their records cost many times what their registers do."""
+def test_the_commit_backlog_includes_record_overhead(kind: str) -> None:
+    """For promises and small values, the record is much larger than the register."""
     engine = alone(stored=0)
     count = 0
     while not engine.durability.is_stalled:
@@ -249,7 +249,7 @@ def test_what_is_on_its_way_to_a_disk_that_hangs_counts_with_all_that_it_costs(k
 
 
 def test_a_key_whose_rounds_are_used_up_fails_and_nothing_else_does() -> None:
-    """A node had proposed beyond what anybody decodes: peers hung up, and its own journal could not be replayed."""
+    """A higher round could be neither decoded by peers nor replayed."""
     cluster = Cluster(watched=False)
     operation = Operation(operations.PUT, KEY, b"v", deadline=cluster.now + 1)
     cluster.submit(1, operation)
@@ -265,8 +265,8 @@ def test_a_key_whose_rounds_are_used_up_fails_and_nothing_else_does() -> None:
     assert cluster.run(1, Operation(operations.PUT, b"other", b"v")).status == operations.OK
 
 
-def test_a_disk_that_does_not_read_is_asked_for_no_more_than_so_many_records() -> None:
-    """A node whose disk hangs goes on through the others for as long as it takes, with ever more keys."""
+def test_outstanding_loads_are_bounded() -> None:
+    """A node with a hanging disk keeps serving new keys through its peers."""
     engine = alone(capacity=Capacity(loads=10))
     loads: list[bytes] = []
     for number in range(100):
@@ -286,7 +286,7 @@ def test_a_disk_that_does_not_read_is_asked_for_no_more_than_so_many_records() -
     assert engine.take_effects().loads == [b"99"]
 
 
-def test_what_was_replayed_is_no_backlog() -> None:
+def test_replayed_entries_do_not_count_as_backlog() -> None:
     engine = PaxosEngine(1, 2, FullReplication((1, 2, 3)), random.Random(0), stored=0)
     for number in range(1, 41):
         engine.recover([accept(number, b"k", b"v" * MEGABYTE)])
@@ -306,7 +306,7 @@ def test_keys_once_found_expired_are_forgotten_though_reads_never_cease() -> Non
         read = Operation(operations.GET, b"%d" % number)
         cluster.submit(1, read)
         while cluster.result(read) is None:
-            # There always is another one under way, so no moment at which nothing is.
+            # At least one read is always in flight.
             cluster.submit(1, Operation(operations.GET, b"other"))
             cluster.deliver(cluster.packets[0])
             for node in cluster.nodes:
@@ -316,7 +316,7 @@ def test_keys_once_found_expired_are_forgotten_though_reads_never_cease() -> Non
 
 
 def test_few_large_records_are_prepared_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Others load all of them to promise: 400 deletes of a megabyte took nodes with 16 MB of cache to 2.8 GB."""
+    """Every acceptor must load the records in order to promise."""
     cluster = Cluster()
     keys = [b"%03d" % number for number in range(80)]
     for key in keys:
@@ -341,7 +341,7 @@ def test_few_large_records_are_prepared_at_a_time(monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_disk_that_reads_is_waited_for_longer_than_one_that_does_not() -> None:
-    """Where much had to be loaded, nodes gave their own disks up, and had the others send all of it."""
+    """Giving up on a busy disk would make peers send the same records."""
     engine = alone()
     wanted = [Operation(operations.GET, b"%d" % number) for number in range(3)]
     engine.submit(wanted, 0.0)
@@ -353,8 +353,7 @@ def test_a_disk_that_reads_is_waited_for_longer_than_one_that_does_not() -> None
     assert not engine.intake.parked
 
 
-def test_what_waits_for_large_records_is_not_counted_for_each_of_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    """10,000 deletes took a second of each tick, of which there are a hundred in a second."""
+def test_throttling_large_prepares_is_not_quadratic(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster()
     keys = [b"%04d" % number for number in range(3000)]
     cluster.submit(1, *[Operation(operations.PUT, key, b"v" * 200, deadline=1e9) for key in keys])
@@ -380,8 +379,7 @@ def test_what_waits_for_large_records_is_not_counted_for_each_of_them(monkeypatc
     assert looks < 10 * len(keys)
 
 
-def test_what_one_turn_has_sent_again_does_not_count_against_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node whose disk hung, and that had nothing else to do, stopped sending again after 32 MB."""
+def test_retransmissions_do_not_use_the_next_iterations_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster()
     cluster.run(1, Operation(operations.PUT, KEY, b"v", deadline=1e9))
     monkeypatch.setattr(rounds, "ITERATION_BYTES_MAX", 1000)
@@ -393,8 +391,8 @@ def test_what_one_turn_has_sent_again_does_not_count_against_the_next(monkeypatc
         assert cluster.of(1, 2, Proposals)
 
 
-def test_what_comes_of_the_own_vote_on_a_full_batch_goes_with_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Here the own floor refuses the first Prepare. The second one was put where nobody looked."""
+def test_proposals_caused_by_flushing_a_full_batch_are_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The local floor refuses the first Prepare, so the second is queued during the flush."""
     for module in (rounds, fast_path):
         monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1)
     cluster = Cluster()

@@ -1,4 +1,4 @@
-"""What the parts of one engine do together, where no random schedule goes often enough."""
+"""Interactions between engine components that random schedules rarely reach."""
 
 import random
 from collections.abc import Sequence
@@ -63,8 +63,8 @@ def test_a_refusal_in_an_answer_that_comes_in_parts_is_no_promise() -> None:
     assert cluster.result(again) == Result(operations.OK, 2, cluster.run(2, get(b"counter")).version)
 
 
-def test_a_vote_that_the_own_hung_disk_took_no_notice_of_is_cast_when_it_works_again() -> None:
-    """With one other node up, the own vote is needed; the operation must not wait for it in vain."""
+def test_a_local_vote_skipped_during_a_stall_is_cast_afterwards() -> None:
+    """With only one peer up, the quorum needs the local vote."""
     cluster = Cluster(watched=True, capacity=Capacity(backlog_bytes=1000))
     cluster.run(1, put(b"k", b"1"))
     cluster.crash(3)
@@ -82,15 +82,15 @@ def test_a_vote_that_the_own_hung_disk_took_no_notice_of_is_cast_when_it_works_a
     assert cluster.result(operation) is not None
 
 
-def test_what_is_in_memory_is_never_asked_of_the_disk() -> None:
-    """An older copy of it could arrive when the newer one has been written, and has left memory."""
+def test_resident_records_are_never_loaded() -> None:
+    """The stale copy could arrive after a newer one was saved and evicted."""
     engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
     loads = []
     for key in (b"a", b"b"):
         engine.submit([get(key)], 0.0)
         loads += engine.take_effects().loads
     assert loads == [b"a", b"b"]
-    engine.tick(1.0)  # The gets go on without the own disk, in one batch.
+    engine.tick(1.0)  # The gets proceed without the local disk, in one batch.
     assert engine.take_effects().loads == []
     engine.loaded({b"a": None}, 1.1)
     engine.take_effects()
@@ -103,7 +103,7 @@ def test_what_is_in_memory_is_never_asked_of_the_disk() -> None:
 
 @pytest.mark.parametrize("is_prepare", [True, False])
 def test_a_change_behind_a_checkpoints_slice_is_written_by_the_next_one(is_prepare: bool) -> None:
-    """A slice can be taken in the middle of a turn, which has changed the record before and changes it again."""
+    """A slice can be taken between two changes to a record in one iteration."""
     engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0), stored=0)
     earlier, later = ballots.make_ballot(1, 2), ballots.make_ballot(2, 3)
 
@@ -129,8 +129,8 @@ def test_a_change_behind_a_checkpoints_slice_is_written_by_the_next_one(is_prepa
     assert Record.from_blob(b"k", blob).promised == later
 
 
-def test_a_message_whose_keys_are_on_disk_is_looked_at_when_the_last_of_them_has_come() -> None:
-    """Looking at each waiting message whenever any key comes takes a node of many cold keys all of its time."""
+def test_a_waiting_message_is_processed_only_after_its_last_load() -> None:
+    """Rescanning all waiting messages after each load would be quadratic."""
     cluster = Cluster(cache_bytes=1)
     names = [b"%02d" % number for number in range(20)]
     for name in names:
@@ -138,7 +138,7 @@ def test_a_message_whose_keys_are_on_disk_is_looked_at_when_the_last_of_them_has
     cluster.settle()
     for number in cluster.nodes:
         cluster.checkpoint(number)
-        cluster.turn(number)  # What was written last has had its second chance then.
+        cluster.turn(number)  # This uses up the last record's second chance in the cache.
     for name in names:
         cluster.submit(1, put(name, b"2"))
     cluster.load(1)

@@ -24,7 +24,7 @@ def set_clocks(cluster: Cluster, milliseconds: int, *numbers: int) -> None:
         cluster.engine(number).wall(milliseconds)
 
 
-def test_a_value_is_there_until_its_time_and_not_from_then_on() -> None:
+def test_a_value_is_visible_until_its_expiry() -> None:
     cluster = Cluster()
     set_clocks(cluster, 1_000)
     written = cluster.run(1, put(b"v", 2_000))
@@ -35,7 +35,7 @@ def test_a_value_is_there_until_its_time_and_not_from_then_on() -> None:
     assert cluster.run(2, get()) == Result(operations.OK, None, 0, 0)
 
 
-def test_who_has_seen_a_value_expire_does_not_see_it_again_through_a_node_whose_clock_is_behind() -> None:
+def test_an_expired_value_does_not_reappear_on_a_node_with_a_slow_clock() -> None:
     cluster = Cluster()
     cluster.run(1, put(b"v", 2_000))
     set_clocks(cluster, 3_000, 2)
@@ -45,7 +45,7 @@ def test_who_has_seen_a_value_expire_does_not_see_it_again_through_a_node_whose_
     assert cluster.run(3, get()).value is None
 
 
-def test_an_operation_finds_what_has_expired_absent() -> None:
+def test_operations_treat_an_expired_value_as_absent() -> None:
     cluster = Cluster()
     cluster.run(1, put(b"7", 2_000))
     set_clocks(cluster, 2_000)
@@ -56,14 +56,14 @@ def test_an_operation_finds_what_has_expired_absent() -> None:
     assert cluster.run(2, put(b"new", condition=0)).status == operations.OK
 
 
-def test_what_is_put_with_an_expiry_in_the_past_is_gone_for_every_clock() -> None:
+def test_a_put_with_a_past_expiry_is_absent_for_every_clock() -> None:
     cluster = Cluster()
     set_clocks(cluster, 5_000, 1)
     assert cluster.run(1, put(b"v", 4_000)).status == operations.OK
     assert cluster.run(2, get()) == Result(operations.OK, None, 0, 0)
 
 
-def test_a_relayed_operation_keeps_its_expiry() -> None:
+def test_a_forwarded_operation_keeps_its_expiry() -> None:
     cluster = Cluster()
     cluster.run(1, put(b"v"))
     cluster.submit(2, put(b"w", 9_000))
@@ -73,10 +73,10 @@ def test_a_relayed_operation_keeps_its_expiry() -> None:
     assert (found.value, found.expires_at) in ((b"w", 9_000), (b"wx", 9_000))
 
 
-def test_a_put_that_keeps_the_expiry_says_so_though_it_was_overtaken() -> None:
+def test_an_overwritten_put_still_reports_the_expiry_it_kept() -> None:
     """Its acknowledgement is lost, and node 2 writes over it."""
     cluster = Cluster()
-    # One whose home is the node that is asked.
+    # A key whose home is the coordinator.
     key = next(b"%d" % number for number in range(99) if FullReplication((1, 2, 3)).home(b"%d" % number) == 1)
     cluster.run(1, Operation(operations.PUT, key, b"v", expiry=9_000))
     keeps = Operation(operations.PUT, key, b"w", expiry=operations.KEEP)
@@ -103,7 +103,7 @@ def test_the_expiry_survives_a_restart_and_a_checkpoint() -> None:
     assert cluster.run(3, get()).value is None
 
 
-def test_the_sweep_reclaims_what_nobody_reads_in_memory_and_on_disk() -> None:
+def test_the_sweep_reclaims_unread_keys_in_memory_and_on_disk() -> None:
     cluster = Cluster(sweeps=True)
     keys = [b"%03d" % number for number in range(40)]
     set_clocks(cluster, 1_000)
@@ -123,7 +123,7 @@ def test_the_sweep_reclaims_what_nobody_reads_in_memory_and_on_disk() -> None:
     assert sum(swept) == 20, "each key is swept by the node that wrote it, and by no other"
 
 
-def test_what_a_lost_node_wrote_is_swept_by_the_others() -> None:
+def test_keys_written_by_a_failed_node_are_swept_by_the_others() -> None:
     cluster = Cluster(sweeps=True)
     cluster.run(1, put(b"v", 2_000))
     for number in cluster.nodes:
@@ -137,8 +137,8 @@ def test_what_a_lost_node_wrote_is_swept_by_the_others() -> None:
     assert not cluster.engine(2).records.resident[KEY].register[0]
 
 
-def test_a_key_that_expires_again_and_again_keeps_no_reader_waiting() -> None:
-    """What was settled before was another value. Readers waited for pauses that grew each time."""
+def test_a_key_that_expires_repeatedly_keeps_no_reader_waiting() -> None:
+    """Backoff restarts for each new value."""
     cluster = Cluster()
     for number in range(1, 12):
         cluster.run(1, put(b"v", 1_000 * number))
@@ -161,8 +161,8 @@ def test_readers_at_all_nodes_that_find_a_value_expired_do_not_preempt_each_othe
     assert [cluster.result(read) for read in reads] == [Result(operations.OK, None, 0, 0)] * 6
 
 
-def test_a_sweep_without_a_majority_has_no_more_than_a_pages_gets_under_way() -> None:
-    """They had come to as many as clients may have operations, who were refused."""
+def test_a_sweep_without_a_quorum_has_at_most_one_page_of_gets_in_flight() -> None:
+    """Otherwise they would use up the clients' operation limit."""
     cluster = Cluster(sweeps=True)
     set_clocks(cluster, 1000)
     cluster.submit(1, *[Operation(operations.PUT, b"%04d" % n, b"v", deadline=1e9, expiry=60_000) for n in range(1500)])
@@ -180,7 +180,7 @@ def test_a_sweep_without_a_majority_has_no_more_than_a_pages_gets_under_way() ->
     assert 0 < most <= 256
 
 
-def test_what_is_in_the_journal_alone_is_swept_after_a_restart() -> None:
+def test_keys_that_are_only_in_the_journal_are_swept_after_a_restart() -> None:
     cluster = Cluster(sweeps=True)
     set_clocks(cluster, 1000)
     cluster.run(1, put(b"v", expiry=60_000))

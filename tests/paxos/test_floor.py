@@ -1,6 +1,6 @@
-"""Floor and horizon, by which tombstones can be forgotten (docs/protocol.md, sections 5 and 6), rule by rule.
+"""The floor and horizon rules that make tombstone collection safe (protocol.md sections 5 and 6).
 
-How a floor comes about is another file's matter: here the test raises it, or says in a peer's name that it has one.
+These tests set floors directly; test_tombstone_gc.py covers how they arise.
 """
 
 import random
@@ -38,7 +38,7 @@ from paxoskv.paxos.register import Register
 
 PLACEMENT = FullReplication((1, 2, 3))
 UNKNOWN = errors.OutcomeUnknown.status
-# One that node 1 prepares, and one that it may begin.
+# One key that node 1 must prepare, and one whose initial ballot it has.
 KEY = next(key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) == 2)
 OWN_KEY = next(key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) == 1)
 
@@ -106,18 +106,18 @@ def test_a_key_without_a_record_accepts_versions_above_the_floor(
     assert acceptor.records.resident[KEY].accepted == (0 if is_refused else wanted)
 
 
-def test_a_key_with_a_record_does_not_ask_for_the_floor(acceptor: Acceptor) -> None:
+def test_the_floor_does_not_apply_to_a_key_with_a_record(acceptor: Acceptor) -> None:
     acceptor.floor = 0
     acceptor.prepare([KEY], [ballots.make_ballot(2, 1)], [0])
     acceptor.floor = FLOOR
     assert acceptor.accept([KEY], [version(2, 1, 1)], [made(b"v")])[0] == []
     assert acceptor.prepare([KEY], [ballots.make_ballot(3, 1)], [0])[2] == []
-    # What it has promised is no matter of the floor, either.
+    # A promise alone also counts as a record.
     [refusal] = acceptor.prepare([KEY], [ballots.make_ballot(2, 3)], [0])[2]
     assert refusal == Refusal(KEY, ballots.make_ballot(3, 1), False)
 
 
-# What an engine says of its own.
+# Reporting the floor.
 
 
 @pytest.fixture
@@ -131,7 +131,7 @@ def engine() -> PaxosEngine:
 
 
 def said(engine: PaxosEngine, peer: int = 2) -> list[Message]:
-    """What a peer is sent, once all is on the disk."""
+    """Return the messages sent to a peer after all commits."""
     messages: list[Message] = []
     for _ in range(3):
         messages += engine.take_effects().sends.get(peer, [])
@@ -149,8 +149,8 @@ def test_promises_and_versions_name_the_floor(engine: PaxosEngine) -> None:
     assert (promised.floor, versions.floor, versions.versions) == (FLOOR, FLOOR, (0,))
 
 
-def test_a_home_with_a_floor_asks_before_it_begins_a_key(engine: PaxosEngine) -> None:
-    """What was there before may have been forgotten."""
+def test_a_home_with_a_floor_runs_phase_1_for_new_keys(engine: PaxosEngine) -> None:
+    """The key may have had a tombstone that was collected."""
     engine.acceptor.floor = FLOOR
     engine.take_effects()
     engine.submit([incr(OWN_KEY)], 0.0)
@@ -169,7 +169,7 @@ def proposals(messages: list[Message]) -> Proposals:
 
 
 def held(engine: PaxosEngine, *operations_: Operation, floor: int = 0, base: tuple[int, bytes] = (0, b"")) -> Proposals:
-    """The Accept with which the engine begins once node 2 has promised, which has this floor, and accepted that."""
+    """Return the first Accept after node 2 promises with this floor and accepted value."""
     engine.submit(operations_, 0.0)
     prepare = proposals(said(engine))
     engine.receive(2, [Promised(prepare.number, 0, (base[0],), (base[1],), (), floor)], 0.0)
@@ -177,14 +177,14 @@ def held(engine: PaxosEngine, *operations_: Operation, floor: int = 0, base: tup
 
 
 def accepted(engine: PaxosEngine, accept: Proposals) -> dict[Operation, Result]:
-    """The others have accepted it: what that answers."""
+    """Acknowledge the Accept from the peers and return the results."""
     for peer in (2, 3):
         engine.receive(peer, [Accepted(accept.number, ())], engine.context.now)
     return dict(engine.take_effects().answers)
 
 
 def prepared_next(engine: PaxosEngine, own_disk: bool = True) -> Proposals:
-    """What the engine prepares after its pause."""
+    """Return the Prepare that follows the backoff."""
     for _ in range(100):
         messages = said(engine) if own_disk else engine.take_effects().sends.get(2, [])
         if messages:
@@ -200,10 +200,8 @@ def prepared_next(engine: PaxosEngine, own_disk: bool = True) -> Proposals:
 
 @pytest.mark.parametrize("node", [1, 2])
 @pytest.mark.parametrize("phase", ["prepare", "accept"])
-def test_who_is_refused_by_a_floor_goes_above_it_and_relays_to_nobody(
-    engine: PaxosEngine, phase: str, node: int
-) -> None:
-    """Also where that has the very ballot that was refused: it was ignored, and the operation hung (B11)."""
+def test_a_floor_refusal_raises_the_ballot_without_forwarding(engine: PaxosEngine, phase: str, node: int) -> None:
+    """This includes a floor at exactly the refused ballot (B11)."""
     engine.submit([incr()], 0.0)
     message = proposals(said(engine))
     own = message.prepare_ballots[0]
@@ -217,7 +215,7 @@ def test_who_is_refused_by_a_floor_goes_above_it_and_relays_to_nobody(
     assert engine.proposer.counters["prepare_retries"] == 0, "that is not left to a time-out"
 
 
-def test_a_refusal_at_its_own_ballot_that_is_no_floors_means_nothing(engine: PaxosEngine) -> None:
+def test_an_ordinary_refusal_at_the_current_ballot_is_ignored(engine: PaxosEngine) -> None:
     """It answers a duplicate of the Prepare."""
     engine.submit([incr()], 0.0)
     message = proposals(said(engine))
@@ -226,8 +224,8 @@ def test_a_refusal_at_its_own_ballot_that_is_no_floors_means_nothing(engine: Pax
     assert engine.proposer.counters["preemptions"] == 0
 
 
-def test_what_was_relayed_here_is_given_back_without_a_word_of_who_might_hold_the_key(engine: PaxosEngine) -> None:
-    """Its origin would relay it to the node of the floor's ballot, which holds nothing."""
+def test_a_floor_refusal_does_not_redirect_forwarded_requests(engine: PaxosEngine) -> None:
+    """The node in the floor's ballot does not own the key."""
     accept = held(engine, incr())
     ballot = ballots.ballot_of(accept.accept_versions[0])
     relayed = RelayedOperation(1, ballot, operations.INCR, 1, None)
@@ -245,17 +243,15 @@ LOW, HIGH = (ballots.initial_ballot(node) << ballots.STEP_BITS | 7 for node in (
 
 
 def promised(engine: PaxosEngine, number: int, *promises: tuple[int, int, int, bytes]) -> list[Message]:
-    """Peers promise: each with its floor, and what it has accepted. What node 2 is sent then."""
+    """Deliver these promises and return the messages sent to node 2."""
     for peer, floor, accepted_version, register in promises:
         engine.receive(peer, [Promised(number, 0, (accepted_version,), (register,), (), floor)], 0.0)
-    # The own disk is behind, so that its vote does not count.
+    # The local vote is uncommitted and does not count.
     return engine.take_effects().sends.get(2, [])
 
 
 @pytest.mark.parametrize(("two", "three"), [(LOW, HIGH), (HIGH, LOW)])
-def test_what_begins_from_absent_has_the_highest_floor_of_the_promises_as_its_horizon(
-    engine: PaxosEngine, two: int, three: int
-) -> None:
+def test_a_new_registers_horizon_is_the_highest_promised_floor(engine: PaxosEngine, two: int, three: int) -> None:
     engine.submit([incr()], 0.0)
     prepare = proposals(engine.take_effects().sends[2])
     accept = proposals(promised(engine, prepare.number, (2, two, 0, b""), (3, three, 0, b"")))
@@ -264,10 +260,8 @@ def test_what_begins_from_absent_has_the_highest_floor_of_the_promises_as_its_ho
 
 
 @pytest.mark.parametrize("floor", [FLOOR, version(1, 1, 7)], ids=["above", "at"])
-def test_nothing_begins_at_a_ballot_that_is_not_above_the_floors_of_who_promised_it(
-    engine: PaxosEngine, floor: int
-) -> None:
-    """Who knows the key promises below its floor, too. But what is exposed below the horizon never has a result."""
+def test_a_new_register_needs_a_ballot_above_all_promised_floors(engine: PaxosEngine, floor: int) -> None:
+    """An acceptor with a record promises below its floor, but operations below the horizon get no result."""
     engine.submit([incr()], 0.0)
     prepare = proposals(engine.take_effects().sends[2])
     assert prepare.prepare_ballots == (ballots.make_ballot(1, 1),)
@@ -276,7 +270,7 @@ def test_nothing_begins_at_a_ballot_that_is_not_above_the_floors_of_who_promised
     assert again.prepare_ballots[0] > ballots.ballot_of(floor)
 
 
-def test_what_begins_from_something_keeps_the_horizon_of_that(engine: PaxosEngine) -> None:
+def test_an_existing_register_keeps_its_horizon(engine: PaxosEngine) -> None:
     engine.submit([incr()], 0.0)
     prepare = proposals(engine.take_effects().sends[2])
     base = ballots.initial_ballot(2) << ballots.STEP_BITS | 9
@@ -311,7 +305,7 @@ def exposed(ballot: int, number: int = 5, kind: int = operations.PUT) -> Operati
 
 
 def below(value: bytes | None = b"old") -> Register:
-    """A register of which the lineage from before FLOOR is lost."""
+    """A register whose deduplication entries up to FLOOR are lost."""
     tail = Register()
     tail.value, tail.modified, tail.horizon = value, version(6, 3, 1), FLOOR
     tail.lineage = {3: (9, version(6, 3, 1))}
@@ -328,10 +322,10 @@ def below(value: bytes | None = b"old") -> Register:
         (ballots.make_ballot(7, 1), True),
     ],
 )
-def test_what_was_exposed_before_the_horizon_and_is_not_in_the_lineage_is_unknown(
+def test_an_unrecorded_operation_sent_below_the_horizon_has_an_unknown_outcome(
     origin: int, ballot: int, is_known: bool
 ) -> None:
-    """It may have happened, and been forgotten with the tombstone that came next: it happened twice (B6)."""
+    """Its entry may have been collected with a tombstone, so applying it could apply it twice (B6)."""
     tail = below()
     state = chain_at(ballots.make_ballot(7, 1), tail)
     before = registers.encode(tail)
@@ -344,7 +338,7 @@ def test_what_was_exposed_before_the_horizon_and_is_not_in_the_lineage_is_unknow
         assert (state.step, registers.encode(tail)) == (0, before), "nothing is recorded"
 
 
-def test_what_the_lineage_knows_was_not_lost_behind_the_horizon() -> None:
+def test_a_deduplication_entry_takes_precedence_over_the_horizon() -> None:
     tail = below()
     state = chain_at(ballots.make_ballot(7, 1), tail)
     result = apply_operation(state, 3, exposed(FLOOR_BALLOT, number=9), 1000, wall_ms=0)
@@ -364,8 +358,8 @@ def test_every_step_inherits_the_horizon() -> None:
     assert registers.decode(registers.encode(tail)).horizon == FLOOR
 
 
-def test_a_plain_put_on_a_held_key_inherits_it_too(engine: PaxosEngine) -> None:
-    """It is made of bytes, without a Register in between."""
+def test_a_fast_path_put_inherits_the_horizon(engine: PaxosEngine) -> None:
+    """It edits the encoded register directly."""
     operations_ = [Operation(operations.PUT, KEY, b"%d" % number) for number in range(3)]
     accept = held(engine, operations_[0], base=(LOW, made(b"old", LOW)))
     for operation in operations_[1:]:
@@ -376,12 +370,11 @@ def test_a_plain_put_on_a_held_key_inherits_it_too(engine: PaxosEngine) -> None:
         assert (register.value, register.horizon) == (operation.argument, LOW)
 
 
-# What a client is told.
+# Client results.
 
 
 def begun_in_vain(engine: PaxosEngine) -> tuple[Operation, Proposals]:
-    """An increment that its key's home, node 1, has proposed at (0, 1), which the floors of the others refuse; and the
-    Prepare that follows."""
+    """Return an increment whose initial ballot the peers' floors refuse, and the Prepare that follows."""
     operation = incr(OWN_KEY)
     engine.submit([operation], 0.0)
     accept = proposals(said(engine))
@@ -401,7 +394,7 @@ def test_an_operation_from_before_the_horizon_is_unknown_and_the_next_is_not(eng
     assert answers[new] == Result(operations.OK, 1, accept.accept_versions[0])
 
 
-def test_what_was_unknown_is_not_taken_for_done_when_a_later_one_is_in_the_lineage(engine: PaxosEngine) -> None:
+def test_a_later_deduplication_entry_does_not_make_a_skipped_operation_succeed(engine: PaxosEngine) -> None:
     """The step that skipped the one and recorded the other is adopted by a higher ballot (B14)."""
     old, prepare = begun_in_vain(engine)
     new = incr(OWN_KEY)
@@ -421,8 +414,8 @@ def test_what_was_unknown_is_not_taken_for_done_when_a_later_one_is_in_the_linea
 
 
 @pytest.mark.parametrize("number", [1, 2, 3])
-def test_a_cluster_whose_nodes_have_floors_goes_on(number: int) -> None:
-    """Keys that were never heard of are read, written and counted, none of it lost or unknown."""
+def test_a_cluster_with_floors_keeps_serving(number: int) -> None:
+    """New keys are read, written and incremented, all with known outcomes."""
     cluster = Cluster(watched=True)
     for node, floor in ((1, version(3, 3, 3)), (2, FLOOR), (3, version(4, 1, 1))):
         cluster.engine(node).acceptor.floor = floor
@@ -437,7 +430,7 @@ def test_a_cluster_whose_nodes_have_floors_goes_on(number: int) -> None:
             assert registers.decode(record.register).horizon in (FLOOR, version(4, 1, 1), version(3, 3, 3))
 
 
-def test_a_read_that_a_floor_keeps_from_finishing_what_it_saw_has_a_step_say_so() -> None:
+def test_a_read_whose_write_back_is_refused_by_a_floor_uses_the_proposer() -> None:
     cluster = Cluster()
     cluster.settle()
     # Node 3 alone has it, from before there was a floor.
@@ -453,8 +446,8 @@ def test_a_read_that_a_floor_keeps_from_finishing_what_it_saw_has_a_step_say_so(
         assert cluster.engine(node).records.resident[KEY].accepted > FLOOR
 
 
-def test_a_read_goes_by_the_own_floor_too_though_the_own_disk_answers_last() -> None:
-    """Since the other one has answered, a tombstone may have come to all replicas, and have been forgotten."""
+def test_a_read_respects_the_local_floor_when_the_local_disk_answers_last() -> None:
+    """A tombstone may have been written and collected since the peer replied."""
     engine = PaxosEngine(1, 1, PLACEMENT, random.Random(0))
     for peer in (2, 3):
         engine.peer_up(peer, 1, 0.0)

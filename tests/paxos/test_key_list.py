@@ -1,4 +1,4 @@
-"""What a node that has just started makes of the list of its keys; see `core.key_filter`."""
+"""Races between record loads and the Bloom filter of stored keys (`records.bloom`)."""
 
 from harness.cluster import Cluster
 
@@ -12,9 +12,8 @@ from paxoskv.paxos.messages import Copied, Copies
 KEY = next(key for key in (b"k%d" % number for number in range(50)) if FullReplication((1, 2, 3)).home(key) == 1)
 
 
-def test_a_load_from_before_the_list_was_known_takes_no_vote_back() -> None:
-    """The key was taken for absent while storage still looked for it. Its record came to be, was saved, and left
-    memory, and then storage's answer, that there is none, took its place: an acknowledged write was gone."""
+def test_a_load_started_before_the_filter_was_built_loses_no_vote() -> None:
+    """A late "no record" result must not replace a record that was created, saved and evicted meanwhile."""
     cluster = Cluster(3, cache_bytes=1)
     cluster.run(1, Operation(operations.PUT, b"old", b"x", deadline=1e9))
     for node in (1, 2, 3):
@@ -47,7 +46,7 @@ def test_a_load_from_before_the_list_was_known_takes_no_vote_back() -> None:
     assert cluster.run(2, Operation(operations.GET, b"k", deadline=1e9)).value == b"value"
 
 
-def test_a_page_for_a_node_that_joins_takes_no_vote_back() -> None:
+def test_serving_a_bootstrap_page_loses_no_vote() -> None:
     """Storage was asked for a key that was known to have no record, and its answer came after the record had been
     saved, and had left memory."""
     cluster = Cluster(3, capacity=Capacity(tombstones=1), timing=Timing(forget_s=0.0))
@@ -63,17 +62,17 @@ def test_a_page_for_a_node_that_joins_takes_no_vote_back() -> None:
     two = cluster.engine(2)
     assert two.records.complete
     assert two.records.resident[KEY].is_void
-    # The newcomer, for which node 3 stands here, asks for the first page,
+    # Node 3, acting as the joining node, requests the first page.
     two.receive(3, [Copies(1, b"")], cluster.now)
     cluster.turn(2)
     cluster.load(2)
-    # a checkpoint has the key leave memory,
+    # A checkpoint lets the key be evicted.
     two.records.cache_bytes = 1
     cluster.checkpoint(2)
     cluster.turn(2)
     assert two.records.complete
     assert KEY not in two.records.resident
-    # and the newcomer asks for another page.
+    # The joining node requests another page.
     two.receive(3, [Copies(2, b"")], cluster.now)
     cluster.turn(2)
     cluster.load(2)
@@ -99,8 +98,8 @@ def test_a_page_for_a_node_that_joins_takes_no_vote_back() -> None:
     assert found.value == b"new"
 
 
-def test_what_waited_for_a_disk_with_much_to_read_does_not_get_a_second_chain() -> None:
-    """The chain that it had was closed by that, and one of its operations never answered."""
+def test_an_operation_that_skipped_its_load_does_not_get_a_second_key_state() -> None:
+    """Replacing the first state would leave one of its operations unanswered."""
     cluster = Cluster(3, capacity=Capacity(loads=1))
     cluster.run(1, Operation(operations.PUT, b"old", b"x", deadline=1e9))
     for node in (1, 2, 3):
@@ -113,7 +112,7 @@ def test_what_waited_for_a_disk_with_much_to_read_does_not_get_a_second_chain() 
     cluster.settle(1.0)
     one = cluster.engine(1)
     first, second, third = [Operation(operations.INCR, KEY, 1, deadline=1e9) for _ in range(3)]
-    cluster.submit(1, Operation(operations.GET, b"other", deadline=1e9))  # The one look at the disk that there may be.
+    cluster.submit(1, Operation(operations.GET, b"other", deadline=1e9))  # This uses the only load slot.
     cluster.submit(1, first)
     one.stored([b"old"], True)
     cluster.submit(1, second)
@@ -121,7 +120,7 @@ def test_what_waited_for_a_disk_with_much_to_read_does_not_get_a_second_chain() 
         if cluster.packets:
             cluster.deliver(cluster.packets[0])
     assert cluster.result(second) is not None
-    # One turn: a client's operation, and a tick.
+    # A client operation and a tick in one iteration.
     cluster.now += 0.05
     one.submit([third], cluster.now)
     one.tick(cluster.now)
@@ -130,8 +129,8 @@ def test_what_waited_for_a_disk_with_much_to_read_does_not_get_a_second_chain() 
     assert [cluster.result(operation) is not None for operation in (first, third)] == [True, True]
 
 
-def test_a_node_that_joins_gets_on_where_memory_has_no_room_for_a_record() -> None:
-    """A key that had been saved since somebody scanned was loaded for the next page, and gone by then, for ever."""
+def test_bootstrap_progresses_when_the_cache_cannot_hold_a_record() -> None:
+    """A record loaded for the next page may be evicted before that page is requested."""
     cluster = Cluster(3, cache_bytes=1)
     cluster.run(1, Operation(operations.PUT, KEY, b"value", deadline=1e9))
     two = cluster.engine(2)
@@ -151,7 +150,7 @@ def test_a_node_that_joins_gets_on_where_memory_has_no_room_for_a_record() -> No
             break
         cluster.packets.clear()
         following = page.following or b""
-        # What was missing comes, and some turns pass until the next page is asked for.
+        # The missing record arrives several iterations before the next request.
         cluster.load(2)
         for _ in range(3):
             cluster.turn(2)

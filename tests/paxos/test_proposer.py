@@ -1,4 +1,4 @@
-"""The proposer, where no random schedule goes often enough."""
+"""Proposer cases that random schedules rarely reach."""
 
 import random
 
@@ -25,8 +25,8 @@ from paxoskv.paxos.messages import (
 from paxoskv.paxos.register import Register, encode
 
 
-def test_who_never_heard_of_a_relays_ballot_is_no_holder_all_the_same() -> None:
-    """Its promise can be lost in a crash. An answer that names no ballot would say that the list was taken."""
+def test_a_request_for_an_unknown_ballot_is_rejected() -> None:
+    """The promise can be lost in a crash, and a reply with ballot 0 would mean success."""
     engine = PaxosEngine(2, 2, FullReplication((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(1, 1, 0.0)
@@ -38,8 +38,7 @@ def test_who_never_heard_of_a_relays_ballot_is_no_holder_all_the_same() -> None:
     assert answers.items[0].promised == ballot
 
 
-def test_an_answer_of_a_type_that_the_operation_never_has_is_as_none() -> None:
-    """It went to the client: a text for an increment, which the Redis door then failed over."""
+def test_a_forwarded_result_of_the_wrong_type_is_ignored() -> None:
     engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)
@@ -53,7 +52,7 @@ def test_an_answer_of_a_type_that_the_operation_never_has_is_as_none() -> None:
     assert isinstance(relays, Relays)
     [relay] = relays.items
     for nonsense in (b"1", None):
-        # In time; and of a relay that was taken back, whose results are only remembered.
+        # Check both a timely reply and a late one to an abandoned request.
         answer = RelayAnswer(relay.number, 0, 0, (Result(operations.OK, nonsense, 8, 0),))
         engine.receive(2, [RelayAnswers((answer,))], 0.0)
         assert engine.take_effects().answers == []
@@ -66,8 +65,8 @@ def test_an_answer_of_a_type_that_the_operation_never_has_is_as_none() -> None:
     assert engine.take_effects().answers == [(operation, Result(operations.OK, 1, 8))]
 
 
-def test_who_gives_up_waiting_leaves_the_others_of_its_relay_their_own_results() -> None:
-    """Results come in the order in which the operations were relayed, without their names."""
+def test_a_timeout_does_not_shift_the_other_forwarded_results() -> None:
+    """Results are matched by position."""
     engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)
@@ -87,8 +86,8 @@ def test_who_gives_up_waiting_leaves_the_others_of_its_relay_their_own_results()
     assert engine.take_effects().answers == [(patient, Result(operations.OK, 2, 9))]
 
 
-class ForwardReceiver:
-    """Node 1 prepares a key for an operation of its own, and node 2 relays it another one."""
+class Owner:
+    """Node 1 prepares a key for a local operation, and node 2 forwards it another."""
 
     def __init__(self, deadline: float) -> None:
         placement = FullReplication((1, 2, 3))
@@ -116,7 +115,7 @@ class ForwardReceiver:
         self.asked = self.proposed()
 
     def end(self, now: float) -> tuple[list[Operation], bool]:
-        """Node 3 accepts. Which operations are answered here, and whether node 2 hears of its own."""
+        """Let node 3 accept. Return the local results, and whether node 2 gets a reply."""
         self.engine.committed(2, now)
         self.engine.receive(3, [Accepted(self.asked.number, ())], now)
         effects = self.engine.take_effects()
@@ -124,9 +123,9 @@ class ForwardReceiver:
 
 
 @pytest.mark.parametrize("is_proposed", [False, True])
-def test_a_node_that_was_restarted_is_not_answered_what_it_had_relayed(is_proposed: bool) -> None:
-    """It counts its relays anew, and would take that for the answer to another one."""
-    holder = ForwardReceiver(deadline=9.0)
+def test_a_restarted_node_gets_no_reply_to_its_earlier_requests(is_proposed: bool) -> None:
+    """It reuses request numbers."""
+    holder = Owner(deadline=9.0)
     if is_proposed:
         holder.hold()
     holder.engine.peer_up(2, 2, 0.0)
@@ -136,8 +135,8 @@ def test_a_node_that_was_restarted_is_not_answered_what_it_had_relayed(is_propos
     assert holder.end(0.0) == ([holder.own], False)
 
 
-def test_what_was_relayed_is_answered_though_the_own_operations_time_is_over() -> None:
-    holder = ForwardReceiver(deadline=0.05)
+def test_a_forwarded_request_is_answered_after_the_local_operation_times_out() -> None:
+    holder = Owner(deadline=0.05)
     holder.hold()
     holder.engine.tick(0.06)
     assert [operation for operation, _ in holder.engine.take_effects().answers] == [holder.own]
@@ -145,7 +144,7 @@ def test_what_was_relayed_is_answered_though_the_own_operations_time_is_over() -
 
 
 def test_a_prepare_is_sent_again_as_it_was_until_its_promise_is_known_to_be_lost() -> None:
-    """But for what is known: the own record may have changed, and its register be taken for that of another version."""
+    """Only the known version is cleared, since the local record may have changed."""
     engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)

@@ -1,4 +1,4 @@
-"""Reads, where they end in no answer, or have to look twice."""
+"""Read timeouts, retries and read repair."""
 
 import random
 
@@ -33,8 +33,8 @@ def test_a_read_without_a_deadline_outlives_the_ones_it_shares_a_batch_with() ->
 
 
 @pytest.mark.parametrize("is_under_way", [False, True])
-def test_a_read_that_takes_a_key_which_is_held_waits_for_a_step_of_its_own(is_under_way: bool) -> None:
-    """The key may be another's by now, and what was sent before the read came, older than what that one has written."""
+def test_a_proposed_read_of_an_owned_key_needs_its_own_accept(is_under_way: bool) -> None:
+    """Another node may have written the key since the earlier Accepts were sent."""
     cluster = Cluster(watched=True)
     cluster.run(1, Operation(operations.PUT, b"k", b"v"))
     if is_under_way:
@@ -81,7 +81,7 @@ def asked(engine: PaxosEngine) -> Reads:
 
 
 def fetched(engine: PaxosEngine) -> int:
-    """The others have SEEN, and node 2 is asked for its register: under this number."""
+    """Let the peers report SEEN, and return the number of the fetch sent to node 2."""
     number = asked(engine).number
     engine.receive(2, [Versions(number, (SEEN,), 0)], 0.0)
     [fetches] = engine.take_effects().sends[2]
@@ -90,8 +90,7 @@ def fetched(engine: PaxosEngine) -> int:
     return fetches.items[0].number
 
 
-def test_who_has_something_newer_by_now_is_alone_with_it(engine: PaxosEngine) -> None:
-    """That two had the version before says nothing of this one."""
+def test_fetching_a_newer_version_restarts_the_tally(engine: PaxosEngine) -> None:
     engine.receive(2, [Registers((Fetched(fetched(engine), version(4, 3), made(b"new")),))], 0.0)
     effects = engine.take_effects()
     assert effects.answers == []
@@ -101,13 +100,13 @@ def test_who_has_something_newer_by_now_is_alone_with_it(engine: PaxosEngine) ->
     assert result.value == b"new"
 
 
-def test_who_has_forgotten_it_by_now_is_no_source(engine: PaxosEngine) -> None:
+def test_a_replica_that_has_collected_the_key_is_not_used_as_a_source(engine: PaxosEngine) -> None:
     """The version would have no register."""
     engine.receive(2, [Registers((Fetched(fetched(engine), 0, b""),))], 0.0)
     assert asked(engine).keys == (b"k",)
 
 
-def test_an_answer_to_other_keys_is_none(engine: PaxosEngine) -> None:
+def test_a_reply_for_other_keys_is_ignored(engine: PaxosEngine) -> None:
     number = asked(engine).number
     for versions in ((), (0, 0)):
         engine.receive(2, [Versions(number, versions, 0)], 0.0)
@@ -116,7 +115,7 @@ def test_an_answer_to_other_keys_is_none(engine: PaxosEngine) -> None:
     assert len(engine.take_effects().answers) == 1
 
 
-def test_keys_on_which_a_quorum_agrees_do_not_wait_for_those_of_their_batch_on_which_it_does_not() -> None:
+def test_agreed_keys_do_not_wait_for_disputed_keys_in_their_batch() -> None:
     cluster = Cluster(5, watched=True)
     keys = (b"a", b"b", b"c")
     for key in keys:
@@ -137,7 +136,7 @@ def test_keys_on_which_a_quorum_agrees_do_not_wait_for_those_of_their_batch_on_w
     assert [result and result.value for result in map(cluster.result, gets)] == [b"old", b"new", b"new", None]
 
 
-def test_a_key_whose_write_cannot_be_finished_three_times_is_taken(engine: PaxosEngine) -> None:
+def test_three_failed_write_backs_hand_the_read_to_the_proposer(engine: PaxosEngine) -> None:
     for settled in (0, 0, 1):
         engine.receive(2, [Registers((Fetched(fetched(engine), 0, b""),))], 0.0)
         assert engine.reader.counters["settled_reads"] == settled

@@ -1,4 +1,4 @@
-"""Memory: what stays, what leaves, and what a record costs."""
+"""Record encoding, eviction and memory accounting."""
 
 import gc
 import tracemalloc
@@ -44,7 +44,7 @@ def test_a_damaged_blob_is_refused(blob: bytes) -> None:
         Record.from_blob(b"k", blob)
 
 
-def test_eviction_keeps_what_is_changed_or_in_use_and_ends_within_the_bound() -> None:
+def test_eviction_keeps_dirty_and_busy_records_and_meets_the_limit() -> None:
     records = filled(50 * COST, 100)
     dirty = records.resident[b"key000001"]
     dirty.state = DIRTY
@@ -69,7 +69,7 @@ def test_a_record_that_was_used_gets_a_second_chance() -> None:
     assert b"key000000" in records.resident
 
 
-def test_a_checkpoint_writes_each_changed_record_once_and_what_changes_meanwhile_again() -> None:
+def test_a_checkpoint_writes_dirty_records_once_and_later_changes_again() -> None:
     records = filled(1 << 20, 5)
     for record in records.resident.values():
         record.state = DIRTY
@@ -87,8 +87,8 @@ def test_a_checkpoint_writes_each_changed_record_once_and_what_changes_meanwhile
     assert list(records.dirty) == [b"key000000"]
 
 
-def test_a_cached_key_costs_what_it_is_counted_at() -> None:
-    """Under 450 bytes over key and value, as docs/operating.md says, and no more than the bound counts."""
+def test_memory_accounting_matches_the_real_cost_of_a_key() -> None:
+    """The overhead is under 450 bytes and no more than the cache counts."""
     count = 20_000
     filled(1 << 30, 100)
     gc.collect()

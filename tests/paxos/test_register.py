@@ -1,4 +1,4 @@
-"""The register's bytes."""
+"""Register encoding."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -27,7 +27,7 @@ def made(draw: st.DrawFn) -> Register:
 
 
 @given(made())
-def test_what_is_decoded_is_what_was_encoded(given_register: Register) -> None:
+def test_encoding_round_trips(given_register: Register) -> None:
     encoded = register.encode(given_register)
     decoded = register.decode(encoded)
     for name in Register.__slots__:
@@ -42,7 +42,7 @@ def test_what_is_decoded_is_what_was_encoded(given_register: Register) -> None:
 
 @st.composite
 def plain(draw: st.DrawFn) -> Register:
-    """Mostly one that was written by few origins, and has nothing but a value."""
+    """Generate mostly simple registers with few coordinators."""
     found = draw(made())
     if draw(st.booleans()):
         found.horizon, found.expires_at = draw(st.sampled_from((0, 2**28 + 1))), 0
@@ -62,7 +62,7 @@ def plain(draw: st.DrawFn) -> Register:
     st.integers(-1, 1),
     st.booleans(),
 )
-def test_a_plain_put_on_the_bytes_is_the_one_on_the_register(
+def test_the_put_shortcut_matches_general_evaluation(
     before: Register, number: int, ballot: int, step: int, value: bytes, late_ms: int, expires: bool
 ) -> None:
     state = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
@@ -71,7 +71,7 @@ def test_a_plain_put_on_the_bytes_is_the_one_on_the_register(
     operation = Operation(operations.PUT, b"k", value, expiry=wall_ms + 1 if expires else None)
     operation.number, operation.exposed = number, ballot
     if ballots.ballot_of(before.horizon) >= ballot:
-        before.horizon = 0  # Nobody holds a key at a ballot that is not above its horizon's.
+        before.horizon = 0  # An owner's ballot is always above the horizon.
     encoded = register.encode(before)
     is_plain = not 0 < before.expires_at <= wall_ms
     apply_operation(state, ORIGIN, operation, 1000, wall_ms)

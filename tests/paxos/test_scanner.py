@@ -73,8 +73,7 @@ def test_absent_keys_are_in_no_scan() -> None:
     assert cluster.run(1, Operation(operations.GET, b"c")).value is None
 
 
-def test_keys_alone_are_found_by_the_beginnings_of_their_records() -> None:
-    """Which is all that disks are asked for: values may be long."""
+def test_a_keys_only_scan_reads_only_record_headers() -> None:
     cluster = Cluster(cache_bytes=1)
     for name in (b"a", b"b", b"c", b"d", b"e"):
         cluster.run(1, put(name, bytes(1000), expiry=5_000 if name == b"b" else None))
@@ -149,8 +148,8 @@ def test_deleted_keys_count_towards_the_limit_of_a_page() -> None:
     assert [item.key for item in page(cluster, 1, b"a\0", None, limit=1).items] == [b"b"]
 
 
-def test_a_scan_finishes_what_a_minority_has_accepted() -> None:
-    """A value that a scan has shown is there for everybody from then on."""
+def test_a_scan_writes_back_a_value_that_a_minority_accepted() -> None:
+    """Once a scan has returned a value, every later read must see it."""
     cluster = Cluster()
     cluster.run(1, put(b"k", b"old"))
     cluster.submit(1, put(b"k", b"new"))
@@ -176,7 +175,7 @@ def test_a_scan_goes_on_without_its_nodes_own_disk() -> None:
     assert [(item.key, item.value) for item in operation.items] == [(b"a", b"a"), (b"b", b"b"), (b"c", b"c")]
 
 
-def test_a_node_that_is_as_slow_as_the_others_does_not_fetch_what_its_own_disk_will_bring() -> None:
+def test_an_equally_slow_node_waits_for_its_disk_instead_of_fetching() -> None:
     """Under load everything takes long, and a page of gets would be more load."""
     cluster = Cluster()
     cluster.scan_records = 100
@@ -222,8 +221,8 @@ def test_pages_lost_on_their_way_are_asked_for_again() -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_keys_that_are_there_all_the_while_are_in_every_scan(seed: int) -> None:
-    """While others come and go, are saved, leave memory, and messages are lost."""
+def test_stable_keys_appear_in_every_scan(seed: int) -> None:
+    """Meanwhile other keys are written, deleted, saved and evicted, and messages are lost."""
     rng = random.Random(seed)
     cluster = Cluster(seed=seed, cache_bytes=4_000)
     cluster.scan_records = 2
@@ -262,8 +261,8 @@ def test_keys_that_are_there_all_the_while_are_in_every_scan(seed: int) -> None:
     assert all(item.value == item.key for item in found if item.key in stable)
 
 
-def test_a_read_of_a_scan_that_the_own_vote_completes_is_answered_to_the_scan() -> None:
-    """What is read was accepted here meanwhile, so the own acceptor confirms it at once, while effects are taken."""
+def test_a_read_completed_by_the_local_vote_returns_to_its_scan() -> None:
+    """The local acceptor confirms the write-back immediately, inside `take_effects`."""
     cluster = Cluster()
     cluster.run(2, put(b"k", b"old"))
     cluster.crash(3)
@@ -286,8 +285,8 @@ def test_a_read_of_a_scan_that_the_own_vote_completes_is_answered_to_the_scan() 
     assert [item.value for item in operation.items] == [b"new"]
 
 
-def test_what_left_memory_while_the_disk_was_reading_is_read_like_any_key() -> None:
-    """It was not saved when the disk read, and not in memory any more when the page was made: in neither of both."""
+def test_a_key_evicted_during_a_scan_gets_a_normal_read() -> None:
+    """It is in neither the storage result nor the cache."""
     cluster = Cluster(cache_bytes=1)
     cluster.submit(3, put(b"k", b"value"))
     for _ in range(2):
@@ -312,8 +311,7 @@ def test_what_left_memory_while_the_disk_was_reading_is_read_like_any_key() -> N
     assert [(item.key, item.value) for item in operation.items] == [(b"k", b"value")]
 
 
-def test_what_left_memory_while_the_disk_was_reading_is_not_taken_from_what_it_read_before() -> None:
-    """The record that the disk brings is older than the one that was in memory when it was asked."""
+def test_a_key_evicted_during_a_scan_does_not_use_the_stale_stored_record() -> None:
     cluster = Cluster(nodes=1, cache_bytes=1)
     cluster.run(1, put(b"k", b"old"))
     cluster.checkpoint(1)
@@ -333,7 +331,7 @@ def test_what_left_memory_while_the_disk_was_reading_is_not_taken_from_what_it_r
 
 
 def test_a_page_that_a_former_incarnation_asked_for_is_sent_to_nobody() -> None:
-    """(B9) The new one numbers its scans from the beginning, and this page is older than what it asks for."""
+    """The new incarnation reuses scan numbers, and would get a stale page (B9)."""
     cluster = Cluster()
     cluster.run(2, put(b"k"))
     cluster.scan(1, ScanOperation(b"", None, deadline=cluster.now + 10))

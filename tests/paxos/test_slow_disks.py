@@ -1,7 +1,4 @@
-"""All disks take long: nobody is taken for dead for that, what is asked is waited for, and nothing is begun anew.
-
-Time is virtual, so how long something may take is said in seconds.
-"""
+"""Uniformly slow disks cause no false suspicion or needless new ballots. Time is virtual."""
 
 import pytest
 from harness.cluster import Cluster
@@ -10,14 +7,14 @@ from paxoskv.cluster.placement import FullReplication
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 
-# The home gives its own disk up after 15 ms; the rest is the steps in which time passes here.
+# The home abandons its initial ballot after 15 ms. The rest allows for the test's time step.
 _SOME_S = 0.05
 PLACEMENT = FullReplication((1, 2, 3))
 KEY = next(key for key in (b"k%d" % number for number in range(100)) if PLACEMENT.home(key) == 1)
 
 
 class Disks:
-    """A cluster whose network takes no time, and every commit so long. Rows that come meanwhile share the next one."""
+    """A cluster with an instant network, a fixed commit latency and group commit."""
 
     def __init__(self, *commit_s: float) -> None:
         self.cluster = Cluster(watched=True)
@@ -25,7 +22,7 @@ class Disks:
         self._ends: dict[int, tuple[float, int]] = {}
 
     def work(self, asked: dict[Operation, int], seconds: float) -> float:
-        """Have nodes asked, and wait until all is answered, but not longer than that. How long it took."""
+        """Submit operations, wait for them up to a limit, and return the elapsed time."""
         cluster = self.cluster
         began = cluster.now
         for operation, node in asked.items():
@@ -43,14 +40,14 @@ class Disks:
         return cluster.now - began
 
     def become_slow(self, *commit_s: float) -> None:
-        """After a while in which everybody has got used to quick ones."""
+        """Slow the disks after the nodes have measured fast round trips."""
         for number in range(30):
             self.work({put(b"before %d" % (number % 10)): number % 3 + 1}, 1.0)
         self.work({}, 0.5)
         self.commit_s = dict(zip(self.cluster.nodes, commit_s, strict=True))
 
     def count(self, name: str) -> int:
-        """Of all proposers."""
+        """Sum a counter over all proposers."""
         return sum([self.cluster.engine(number).proposer.counters[name] for number in self.cluster.nodes])
 
 
@@ -63,15 +60,15 @@ def incr(key: bytes) -> Operation:
 
 
 @pytest.mark.parametrize("commit_s", [0.05, 0.3])
-def test_two_nodes_that_write_one_key_get_through(commit_s: float) -> None:
-    """Each took the other for dead while that waited for disks, and took the key from it, for ever."""
+def test_two_nodes_that_write_one_key_make_progress(commit_s: float) -> None:
+    """Neither may suspect the other while it waits for a commit."""
     asked = {incr(b"k"): node for node in (1, 2)}
     Disks(commit_s, commit_s, commit_s).work(asked, 60.0)
     assert all(operation.done for operation in asked)
 
 
-def test_a_key_can_be_taken_though_a_promise_takes_longer_than_a_second() -> None:
-    """Each second a higher ballot was asked for, and what was promised for the former ones came too late."""
+def test_phase_1_succeeds_when_promises_take_longer_than_a_second() -> None:
+    """Retrying with a higher ballot would invalidate the pending promises."""
     asked = put(b"k")
     Disks(1.2, 1.2, 1.2).work({asked: 2}, 120.0)
     assert asked.done
@@ -80,7 +77,7 @@ def test_a_key_can_be_taken_though_a_promise_takes_longer_than_a_second() -> Non
 @pytest.mark.parametrize("commit_s", [0.3, 1.0, 3.0])
 @pytest.mark.parametrize("node", [1, 2], ids=["at its home", "elsewhere"])
 def test_a_keys_first_write_takes_two_commits_when_disks_have_just_become_slow(commit_s: float, node: int) -> None:
-    """It took seven of a second each: a higher ballot was asked for whenever promises took longer than they used to."""
+    """Late promises must not trigger a higher ballot."""
     disks = Disks(0.0005, 0.0005, 0.0005)
     disks.become_slow(commit_s, commit_s, commit_s)
     prepares = disks.count("prepares")
@@ -90,16 +87,15 @@ def test_a_keys_first_write_takes_two_commits_when_disks_have_just_become_slow(c
 
 @pytest.mark.parametrize("commit_s", [0.05, 0.3, 1.0])
 def test_three_nodes_that_write_one_key_share_its_commits(commit_s: float) -> None:
-    """Who relayed took the holder for dead, since that said nothing while it waited for disks. With a second for each
-    commit, none of the three came to an end in a minute."""
+    """An owner is silent while it commits, and must not be suspected for that."""
     disks = Disks(0.0005, 0.0005, 0.0005)
     disks.become_slow(commit_s, commit_s, commit_s)
     assert disks.work({incr(KEY): node for node in (1, 2, 3)}, 60.0) < 2 * commit_s + _SOME_S
     assert disks.count("takeovers") == 0
 
 
-def test_a_write_that_the_disks_were_given_before_its_key_was_taken_is_done_with_them() -> None:
-    """Sent once more, it was refused for the other node's sake, and waited for that one's two commits."""
+def test_a_write_accepted_before_a_preemption_completes_with_its_commit() -> None:
+    """Its retransmission must not be refused because of the later promise."""
     disks = Disks(0.0005, 0.0005, 0.0005)
     disks.become_slow(1.0, 1.0, 1.0)
     disks.work({put(KEY): 1}, 10.0)
@@ -111,9 +107,8 @@ def test_a_write_that_the_disks_were_given_before_its_key_was_taken_is_done_with
     assert not second.done
 
 
-def test_who_reads_does_not_take_the_key_from_its_writer() -> None:
-    """A read that sees an unfinished write has it finished, which takes a commit. It was taken for lost before, and the
-    key from who was writing it: both took ten seconds."""
+def test_a_reader_does_not_preempt_a_writer() -> None:
+    """The read's write-back takes a commit, and must not time out into phase 1."""
     disks = Disks(0.0005, 0.0005, 0.0005)
     disks.become_slow(1.0, 1.3, 1.5)
     disks.work({put(KEY): 1}, 10.0)
@@ -129,9 +124,8 @@ def test_who_reads_does_not_take_the_key_from_its_writer() -> None:
     assert disks.cluster.engine(2).reader.counters["settled_reads"] == 0
 
 
-def test_all_who_write_a_hot_key_get_through() -> None:
-    """Whoever was told that the key had gone on to a third node took it, as did the others, and nobody kept it for as
-    long as a commit takes."""
+def test_all_writers_of_a_hot_key_make_progress() -> None:
+    """A node redirected to a third owner forwards there instead of taking over."""
     disks = Disks(0.0005, 0.0005, 0.0005)
     disks.become_slow(1.0, 1.0, 1.0)
     asked = {}

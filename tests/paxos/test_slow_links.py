@@ -1,7 +1,4 @@
-"""Large values on slow links: what is on its way for long is not lost, and copies of it would fill the link.
-
-Time is virtual, so how long something may take is said in seconds.
-"""
+"""Large values in transit on slow links are not presumed lost and retransmitted. Time is virtual."""
 
 import pytest
 from harness.cluster import Cluster, Packet
@@ -22,11 +19,11 @@ class Links:
         self.cluster = Cluster(nodes)
         self.megabyte_s = megabyte_s
         self.slow: dict[tuple[int, int], float] = {}
-        """The same of single links, by source and target."""
+        """Overrides of `megabyte_s`, by source and target."""
         self.way_s = 0.0
-        """How long a frame takes besides, on every link."""
+        """Propagation delay of every link."""
         self.far: dict[int, float] = {}
-        """And how much longer to and from single nodes."""
+        """Extra delay to and from individual nodes."""
         self.commit_s = commit_s
         self._committed_at: dict[int, float] = {}
         self.sent_bytes = 0
@@ -34,7 +31,7 @@ class Links:
         self._free_at: dict[tuple[int, int], float] = {}
 
     def work(self, asked: dict[Operation, int], seconds: float = 60.0) -> float:
-        """Have nodes asked, and wait until all is answered, but not longer than that. How long it took."""
+        """Submit operations, wait for them up to a limit, and return the elapsed time."""
         cluster = self.cluster
         began = cluster.now
         for operation, node in asked.items():
@@ -75,7 +72,7 @@ class Links:
                 cluster.turn(packet.target)
 
     def get_used_to_it(self) -> None:
-        """Each node writes a large value, between many small ones, whose rounds are quick. Then nothing is counted."""
+        """Warm up with one large and many small writes per node, then reset the counts."""
         for node in self.cluster.up:
             self.work({put(b"before %d" % node): node})
             self.work({}, 20 * self.megabyte_s)
@@ -90,7 +87,6 @@ def put(key: bytes, size: int = MEGABYTE) -> Operation:
 
 @pytest.mark.parametrize("megabyte_s", [0.3, 0.8])
 def test_a_large_value_goes_to_each_replica_once(megabyte_s: float) -> None:
-    """It went again after 0.1 s, and so on, while the first copy was on its way."""
     links = Links(megabyte_s)
     links.get_used_to_it()
     links.work({put(b"k"): 1})
@@ -99,8 +95,8 @@ def test_a_large_value_goes_to_each_replica_once(megabyte_s: float) -> None:
 
 
 @pytest.mark.parametrize("down", [False, True], ids=["all up", "one down"])
-def test_two_nodes_that_write_large_values_to_one_key_get_through(down: bool) -> None:
-    """The question whether the holder is there stood behind the relay, so the key was taken from it, and back."""
+def test_two_nodes_that_write_large_values_to_one_key_make_progress(down: bool) -> None:
+    """A ping queued behind the forwarded value must not cause a takeover."""
     links = Links(0.5)
     links.get_used_to_it()
     links.work({put(b"k"): 1})
@@ -112,7 +108,7 @@ def test_two_nodes_that_write_large_values_to_one_key_get_through(down: bool) ->
     assert links.sent_bytes < 9 * MEGABYTE
 
 
-def test_a_read_that_finishes_a_large_write_sends_it_once() -> None:
+def test_read_repair_sends_a_large_value_once() -> None:
     links = Links(0.5)
     links.get_used_to_it()
     cluster = links.cluster
@@ -133,7 +129,6 @@ def test_a_read_that_finishes_a_large_write_sends_it_once() -> None:
 
 
 def test_a_read_that_lacks_a_large_value_waits_while_that_arrives() -> None:
-    """It was given up after 0.1 s and fetched again, three times, and then the key was taken."""
     links = Links(0.5)
     cluster = links.cluster
     cluster.crash(3)
@@ -166,7 +161,6 @@ def test_a_fetch_that_is_lost_is_not_waited_for_as_long_as_other_things_arrive()
 
 @pytest.mark.parametrize("commit_s", [0.0, 0.02])
 def test_a_replica_that_has_missed_large_values_gets_each_once(commit_s: float) -> None:
-    """Each slice was taken for lost after half a second and went again, for ever, since its answer came too late."""
     links = Links(0.005, commit_s=commit_s)
     cluster = links.cluster
     cluster.crash(3)
@@ -180,7 +174,7 @@ def test_a_replica_that_has_missed_large_values_gets_each_once(commit_s: float) 
     assert links.sent_bytes < 4.1 * MEGABYTE
 
 
-def test_a_paused_holder_of_a_large_value_is_hardly_waited_for_however_slow_links_have_been() -> None:
+def test_a_paused_owner_of_a_large_value_is_hardly_waited_for_however_slow_links_have_been() -> None:
     links = Links(1.0)
     links.get_used_to_it()
     links.megabyte_s = 0.0
@@ -197,7 +191,7 @@ def test_a_paused_holder_of_a_large_value_is_hardly_waited_for_however_slow_link
         cluster.tick(_STEP_S, origin, 3)
 
 
-def test_a_large_value_that_is_lost_on_a_busy_link_goes_again() -> None:
+def test_a_large_value_that_is_lost_on_a_busy_link_is_resent() -> None:
     cluster = Cluster()
     cluster.crash(3)
     cluster.run(1, put(b"k", 1))
@@ -211,7 +205,7 @@ def test_a_large_value_that_is_lost_on_a_busy_link_goes_again() -> None:
         cluster.exchange(1, 2)
 
 
-def test_a_large_value_that_is_lost_on_quick_links_goes_again_as_soon_as_a_small_one() -> None:
+def test_a_large_value_that_is_lost_on_quick_links_is_resent_as_soon_as_a_small_one() -> None:
     links = Links(0.005)
     links.get_used_to_it()
     links.work({put(b"k", 1): 1})
@@ -222,7 +216,7 @@ def test_a_large_value_that_is_lost_on_quick_links_goes_again_as_soon_as_a_small
     assert lost.done
 
 
-def test_the_copy_of_a_lost_value_is_not_copied_while_it_is_on_its_way() -> None:
+def test_the_copy_of_a_lost_value_is_not_copied_while_it_is_in_transit() -> None:
     links = Links(0.0, commit_s=0.005)
     cluster = links.cluster
     cluster.crash(3)
@@ -238,8 +232,8 @@ def test_the_copy_of_a_lost_value_is_not_copied_while_it_is_on_its_way() -> None
 
 
 @pytest.mark.parametrize("steps", range(17, 23))
-def test_the_first_value_of_a_key_goes_once_though_it_leaves_after_a_question(steps: int) -> None:
-    """It is numbered before the own disk has it, and was taken for lost when a later number was answered."""
+def test_an_initial_ballot_accept_is_sent_once_despite_an_earlier_ping_reply(steps: int) -> None:
+    """It is numbered before the local commit, so a reply to a later number does not show that it was lost."""
     links = Links(0.0, commit_s=0.005)
     links.work({put(b"before", 1): 1})
     links.work({}, 1.0)
@@ -253,7 +247,7 @@ def test_the_first_value_of_a_key_goes_once_though_it_leaves_after_a_question(st
 @pytest.mark.parametrize(
     ("link", "talks"), [((1, 2), False), ((1, 2), True), ((2, 1), False)], ids=["to it", "to it, who talks", "from it"]
 )
-def test_a_small_write_does_not_wait_for_a_holder_behind_a_long_frame(link: tuple[int, int], talks: bool) -> None:
+def test_a_small_write_does_not_wait_for_an_owner_behind_a_large_frame(link: tuple[int, int], talks: bool) -> None:
     links = Links(0.0)
     links.work({put(b"k", 1): 1})
     links.work({put(b"large", 1): link[0]})
@@ -273,8 +267,8 @@ def test_a_small_write_does_not_wait_for_a_holder_behind_a_long_frame(link: tupl
     [((1, 2), 0.0), ((2, 1), 0.0), ((2, 1), 0.03)],
     ids=["to it", "from it", "from it, and the third node is far"],
 )
-def test_a_small_write_does_not_wait_for_a_holder_behind_many_small_frames(link: tuple[int, int], far_s: float) -> None:
-    """Something came from it all the time, so it was waited for as one whose disks are slow: for seconds."""
+def test_a_small_write_does_not_wait_for_an_owner_behind_many_small_frames(link: tuple[int, int], far_s: float) -> None:
+    """Constant traffic makes the owner look responsive, but it is backlogged."""
     links = Links(0.0)
     cluster = links.cluster
     links.far[3] = far_s
@@ -297,7 +291,7 @@ def takeovers(cluster: Cluster) -> int:
     return sum([cluster.engine(node).proposer.counters["takeovers"] for node in cluster.up])
 
 
-def test_a_holder_keeps_its_key_where_all_links_have_become_slow() -> None:
+def test_an_owner_keeps_its_key_where_all_links_have_become_slow() -> None:
     links = Links(0.0)
     cluster = links.cluster
     for node in (1, 2, 3) * 10:
@@ -310,7 +304,7 @@ def test_a_holder_keeps_its_key_where_all_links_have_become_slow() -> None:
     assert takeovers(cluster) == 0
 
 
-def test_who_did_not_run_does_not_take_its_holder_for_backlogged() -> None:
+def test_a_paused_node_does_not_consider_the_localer_backlogged() -> None:
     cluster = Cluster()
     context = cluster.engine(1).context
     group = context.placement.replicas(b"k")
@@ -330,7 +324,7 @@ def test_who_did_not_run_does_not_take_its_holder_for_backlogged() -> None:
 
 
 @pytest.mark.parametrize("is_busy", [False, True], ids=["the other holder is idle", "it sends long frames, too"])
-def test_a_fetch_behind_a_long_frame_is_not_waited_for_without_end(is_busy: bool) -> None:
+def test_a_fetch_behind_a_large_frame_is_not_waited_for_without_end(is_busy: bool) -> None:
     links = Links(0.0)
     cluster = links.cluster
     links.work({put(b"large %d" % node, 1): node for node in (1, 2)})
@@ -353,7 +347,7 @@ def test_a_fetch_behind_a_long_frame_is_not_waited_for_without_end(is_busy: bool
 
 
 def a_megabyte_that_node_3_lacks() -> Links:
-    """And nobody knows that, so that it is not repaired."""
+    """Leave node 3 without a large value, and without a hint for it."""
     links = Links(0.0)
     cluster = links.cluster
     cluster.submit(1, put(b"k"))
@@ -395,7 +389,7 @@ def test_a_replica_that_is_down_does_not_have_a_slow_one_sent_a_value_twice() ->
     assert links.sent_bytes < 4.1 * MEGABYTE, "one for each peer"
 
 
-def test_a_replica_behind_a_long_frame_does_not_keep_another_from_being_repaired() -> None:
+def test_a_replica_behind_a_large_frame_does_not_keep_another_from_being_repaired() -> None:
     links = Links(0.0, nodes=5)
     cluster = links.cluster
     links.work({put(key, 1): 1 for key in (b"large", b"k")})
@@ -411,7 +405,7 @@ def test_a_replica_behind_a_long_frame_does_not_keep_another_from_being_repaired
 
 
 def after_an_outage(cluster: Cluster, seconds: float, *asked: Operation) -> float:
-    """Node 1 is asked just before it is cut off for so long. How long it takes to answer once it is back."""
+    """Submit to node 1 just before an outage, and return its latency after the outage ends."""
     cluster.submit(1, *asked)
     for peer in (2, 3):
         cluster.cut(1, peer)
@@ -427,8 +421,8 @@ def after_an_outage(cluster: Cluster, seconds: float, *asked: Operation) -> floa
     return cluster.now - began
 
 
-def test_an_outage_is_not_taken_for_a_round() -> None:
-    """A quiet node waited four times as long as the outage had been for whatever was lost next: for twelve seconds."""
+def test_an_outage_is_not_a_round_trip_sample() -> None:
+    """It would inflate all later timeouts."""
     cluster = Cluster()
     cluster.run(1, put(b"k", 1))
     after_an_outage(cluster, 4.0, put(b"k", 1))
@@ -436,7 +430,7 @@ def test_an_outage_is_not_taken_for_a_round() -> None:
 
 
 @pytest.mark.parametrize("seconds", [0.02, 0.9], ids=["it has no chain yet", "it has been asked again"])
-def test_a_prepare_that_an_outage_has_lost_goes_again_when_that_ends(seconds: float) -> None:
+def test_a_prepare_that_an_outage_has_lost_is_resent_when_that_ends(seconds: float) -> None:
     cluster = Cluster()
     cluster.run(2, put(b"k", 1))
     assert after_an_outage(cluster, seconds, put(b"k", 1)) < 0.05

@@ -1,4 +1,4 @@
-"""A ballot has so many steps, one for each version of a key that its holder writes; then it takes a new ballot (A3)."""
+"""An owner moves to a new ballot when its steps run out (A3)."""
 
 import pytest
 from harness.cluster import Cluster
@@ -16,7 +16,7 @@ FEW = 63
 def test_where_steps_run_out_a_new_ballot_is_taken_and_nothing_is_lost(
     monkeypatch: pytest.MonkeyPatch, together: int
 ) -> None:
-    """One step more would be of another node's ballot."""
+    """One more step would overflow into another node's ballot."""
     monkeypatch.setattr(ballot, "STEP_MAX", FEW)
     cluster = Cluster(3)
     versions: list[int] = []
@@ -35,8 +35,8 @@ def test_where_steps_run_out_a_new_ballot_is_taken_and_nothing_is_lost(
 
 
 @pytest.mark.parametrize("is_relayed", [False, True])
-def test_there_are_steps_for_what_expires_at_once_too(monkeypatch: pytest.MonkeyPatch, is_relayed: bool) -> None:
-    """Each of these takes one for itself and one for its end."""
+def test_steps_are_reserved_for_immediate_expiries(monkeypatch: pytest.MonkeyPatch, is_relayed: bool) -> None:
+    """Each write takes one step, and its expiry another."""
     monkeypatch.setattr(ballot, "STEP_MAX", FEW)
     cluster = Cluster(3)
     cluster.run(1, Operation(operations.PUT, b"k", b"v"))
@@ -59,7 +59,7 @@ def test_there_are_steps_for_what_expires_at_once_too(monkeypatch: pytest.Monkey
 
 
 def test_no_node_takes_more_operations_of_one_key_than_a_ballot_has_steps_for() -> None:
-    """They would wait for a ballot with more, which there is not."""
+    """No ballot could ever fit them."""
     [option] = [parameter for parameter in serve.params if parameter.name == "operations_max"]
     most = getattr(option.type, "max", None)
     assert most is not None

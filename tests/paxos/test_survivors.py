@@ -1,4 +1,4 @@
-"""What a node in trouble costs the clients of the others, where all want the same keys. In virtual time."""
+"""The effect of a faulty node on other nodes' clients under contention. Time is virtual."""
 
 import itertools
 import random
@@ -17,16 +17,16 @@ ANSWERS = (operations.OK, operations.CONDITION_FAILED)
 
 
 class Load:
-    """Clients in closed loops; links that keep their order, and take some 0.4 ms; disks that take 0.6."""
+    """Closed-loop clients, ordered links of about 0.4 ms, and disks of 0.6 ms."""
 
     def __init__(self, seed: int, nodes: int) -> None:
         self.cluster = Cluster(nodes, seed)
         self.running = list(self.cluster.nodes)
         self.done: list[tuple[Operation, Result, float]] = []
-        """Of survivors' clients, with the seconds that each took."""
+        """Completed operations of the survivors' clients, with their latencies."""
         self.victims_done: list[tuple[Operation, Result, float]] = []
         self.delay_s: dict[int, float] = {}
-        """Of the victim's link to a node, each way."""
+        """One-way delay between the victim and each node."""
         self._sent_at: dict[Packet, float] = {}
         self._rng = random.Random(seed)
         self._open: dict[Operation, tuple[int, float]] = {}
@@ -77,7 +77,7 @@ class Load:
                     self._begin(node)
 
     def strike(self, fault: str) -> None:
-        """Its last words reach some, and not others."""
+        """Fail the victim, so that its last messages reach only some nodes."""
         cluster = self.cluster
         self.running.remove(VICTIM)
         for node in self.running:
@@ -115,7 +115,6 @@ def test_survivors_clients_see_no_error_and_wait_for_less_than_50_ms(fault: str,
 
 
 def test_a_slow_node_does_not_keep_keys_that_others_want() -> None:
-    """They relayed to it for as long as it answered, and got a quarter done."""
     for seed in range(4):
         load = Load(seed, 3)
         load.run(0.05)
@@ -127,8 +126,8 @@ def test_a_slow_node_does_not_keep_keys_that_others_want() -> None:
         assert len(load.done) > healthy / 2, seed
 
 
-def test_two_who_cannot_reach_each_other_take_turns() -> None:
-    """Who had the key took it back at once, and the other waited longer and longer."""
+def test_two_partitioned_proposers_alternate() -> None:
+    """An immediate takeover would starve the other node."""
     for seed in range(4):
         load = Load(seed, 3)
         load.run(0.02)
@@ -140,8 +139,8 @@ def test_two_who_cannot_reach_each_other_take_turns() -> None:
         assert max(seconds for _, _, seconds in load.done) < 0.050, seed
 
 
-def test_the_slower_of_two_who_cannot_reach_each_other_gets_its_turns() -> None:
-    """It was left as long as the quick one's rounds take, and got nothing done."""
+def test_the_slower_of_two_partitioned_proposers_is_not_starved() -> None:
+    """A backoff based on the faster node's round trips is too short."""
     for seed in range(2):
         load = Load(seed, 3)
         load.delay_s = {1: float("inf"), 3: 0.005}
@@ -152,8 +151,8 @@ def test_the_slower_of_two_who_cannot_reach_each_other_gets_its_turns() -> None:
 
 
 @pytest.mark.parametrize("is_held", [False, True])
-def test_what_a_link_lost_for_long_is_asked_for_within_a_second_after_it_has_healed(is_held: bool) -> None:
-    """Nothing says that it has: no connection broke. Waits that doubled without end had come to half a minute."""
+def test_retransmission_resumes_within_a_second_of_a_link_healing(is_held: bool) -> None:
+    """No reconnect signals the recovery, so timeouts must be capped."""
     cluster = Cluster()
     cluster.run(1, Operation(operations.PUT, b"k", b"before"))
     node = 1 if is_held else 2

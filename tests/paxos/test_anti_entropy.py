@@ -1,4 +1,4 @@
-"""What a replica missed, and nobody remembers, is found (docs/protocol.md, section 9)."""
+"""Anti-entropy repairs missed writes for which no hint exists (protocol.md section 9)."""
 
 import pytest
 from harness.cluster import Cluster
@@ -19,7 +19,7 @@ def put(cluster: Cluster, node: int, *keys: bytes) -> None:
 
 
 def held(cluster: Cluster, number: int) -> dict[bytes, int]:
-    """The keys that a node has on its disk, and their versions."""
+    """Return the versions on a node's disk, by key."""
     cluster.checkpoint(number)
     records = cluster.nodes[number].disk.records
     return {key: Record.from_blob(key, blob).accepted for key, blob in records.items() if key != FLOOR_KEY}
@@ -27,8 +27,8 @@ def held(cluster: Cluster, number: int) -> dict[bytes, int]:
 
 @pytest.mark.parametrize("away", [1, 2, 3])
 @pytest.mark.parametrize("are_saved", [False, True])
-def test_a_node_that_was_away_gets_all_that_it_missed(away: int, are_saved: bool) -> None:
-    """Those who coordinated the writes remember some of it, and nothing when they have restarted since."""
+def test_a_returning_node_receives_every_missed_write(away: int, are_saved: bool) -> None:
+    """Hints are bounded, and are lost when the coordinator restarts."""
     cluster = Cluster(sweeps=True, capacity=Capacity(repairs=1))
     put(cluster, 1, b"before")
     cluster.crash(away)
@@ -46,8 +46,8 @@ def test_a_node_that_was_away_gets_all_that_it_missed(away: int, are_saved: bool
     assert held(cluster, away) == held(cluster, others[0])
 
 
-def test_of_five_nodes_two_can_miss_something() -> None:
-    """Each asked the next one alone, which had passed the key by the time that it got it."""
+def test_two_of_five_nodes_can_be_repaired_together() -> None:
+    """Comparing with one neighbour only would miss keys that it receives later."""
     cluster = Cluster(5, sweeps=True)
     for number in (4, 5):
         cluster.crash(number)
@@ -61,7 +61,7 @@ def test_of_five_nodes_two_can_miss_something() -> None:
     assert [len(held(cluster, number)) for number in (4, 5)] == [300, 300]
 
 
-def test_a_node_that_is_down_has_nobody_look_again_and_again() -> None:
+def test_a_down_node_does_not_trigger_repeated_passes() -> None:
     cluster = Cluster(sweeps=True, capacity=Capacity(repairs=10))
     cluster.crash(3)
     cluster.settle(30)
@@ -72,8 +72,7 @@ def test_a_node_that_is_down_has_nobody_look_again_and_again() -> None:
     assert cluster.engine(1).status()["engine"]["audits"] == audits
 
 
-def test_a_promise_to_who_is_gone_keeps_no_replica_from_getting_the_key() -> None:
-    """Its refusal was left to the owner of that ballot."""
+def test_a_promise_to_a_failed_proposer_does_not_block_repair() -> None:
     cluster = Cluster(sweeps=True)
     put(cluster, 1, b"k")
     promise = Proposals(1, (b"k",), (ballots.make_ballot(50, 2),), (0,), (), (), ())
@@ -92,7 +91,7 @@ def test_a_promise_to_who_is_gone_keeps_no_replica_from_getting_the_key() -> Non
 
 
 def restart(cluster: Cluster, *numbers: int) -> None:
-    """With all that they have on their disks, and nothing in memory."""
+    """Restart with full disks and empty caches."""
     for number in numbers:
         cluster.checkpoint(number)
         cluster.crash(number)
@@ -101,7 +100,7 @@ def restart(cluster: Cluster, *numbers: int) -> None:
 
 
 def test_a_replica_that_has_only_promised_a_key_lacks_it() -> None:
-    """Once its record was on the disk alone, it passed for one that had yet to be looked up."""
+    """An evicted promise-only record must not be reported as an unknown version."""
     cluster = Cluster(sweeps=True)
     key = next(key for key in (b"a", b"b", b"c") if cluster.engine(1).context.placement.home(key) != 1)
     cluster.submit(1, Operation(operations.PUT, key, b"v", deadline=1e6))
@@ -115,7 +114,7 @@ def test_a_replica_that_has_only_promised_a_key_lacks_it() -> None:
 
 
 def test_a_replica_that_missed_a_deletion_does_not_keep_the_value() -> None:
-    """It was left to forgetting, which does not begin for a few keys."""
+    """Tombstone collection does not run for a few keys, so it cannot be relied on."""
     cluster = Cluster(sweeps=True)
     put(cluster, 1, b"k")
     cluster.crash(3)
@@ -129,7 +128,7 @@ def test_a_replica_that_missed_a_deletion_does_not_keep_the_value() -> None:
     assert held(cluster, 3) == {b"k": held(cluster, 1)[b"k"]}
 
 
-def test_what_is_below_a_replicas_floor_is_proposed_again_though_it_has_left_memory() -> None:
+def test_an_evicted_version_below_a_replicas_floor_is_proposed_again() -> None:
     cluster = Cluster(cache_bytes=1)
     cluster.crash(3)
     put(cluster, 1, b"k")
@@ -145,8 +144,8 @@ def test_what_is_below_a_replicas_floor_is_proposed_again_though_it_has_left_mem
     assert held(cluster, 3) == held(cluster, 1) != {}
 
 
-def test_what_a_slow_replica_has_refused_is_proposed_again_above_what_it_has_named() -> None:
-    """One round higher, it was chosen before the next refusal came, and each audit gained one round more."""
+def test_a_refused_repair_is_proposed_above_the_refusing_ballot() -> None:
+    """Otherwise each pass would advance by only one round."""
     cluster = Cluster()
     cluster.crash(3)
     put(cluster, 1, b"k")
@@ -163,7 +162,7 @@ def test_what_a_slow_replica_has_refused_is_proposed_again_above_what_it_has_nam
 
 
 def test_the_home_gets_a_tombstone_of_a_key_that_it_never_had() -> None:
-    """Nobody else has it dropped; and for a floor above it, the home passed for one that had done so."""
+    """Only the home collects it, and a higher floor does not prove that it has."""
     cluster = Cluster(sweeps=True)
     key = next(key for key in (b"a", b"b", b"c", b"d", b"e") if cluster.engine(1).context.placement.home(key) == 3)
     cluster.crash(3)
@@ -176,7 +175,6 @@ def test_the_home_gets_a_tombstone_of_a_key_that_it_never_had() -> None:
 
 
 def test_a_record_that_is_read_for_a_repair_is_sent_before_it_leaves_memory_again() -> None:
-    """It waited for the next tick."""
     cluster = Cluster(cache_bytes=1)
     cluster.crash(3)
     put(cluster, 1, b"k")
@@ -189,7 +187,7 @@ def test_a_record_that_is_read_for_a_repair_is_sent_before_it_leaves_memory_agai
     assert cluster.of(1, 3, Proposals)
 
 
-def test_what_is_missed_without_anybody_noticing_is_found_some_minutes_later() -> None:
+def test_a_periodic_pass_finds_silently_missed_writes() -> None:
     """A replica that refuses a step which the others choose has answered, and no link was down."""
     cluster = Cluster(sweeps=True)
     put(cluster, 1, b"k")
@@ -208,7 +206,7 @@ def test_what_is_missed_without_anybody_noticing_is_found_some_minutes_later() -
     assert held(cluster, 3) == held(cluster, 1)
 
 
-def test_where_nothing_is_missing_nothing_is_sent_again() -> None:
+def test_replicas_in_sync_exchange_no_values() -> None:
     cluster = Cluster(sweeps=True)
     put(cluster, 1, *[b"%d" % number for number in range(400)])
     assert cluster.run(2, Operation(operations.DELETE, b"0")).status == operations.OK
@@ -222,8 +220,7 @@ def test_where_nothing_is_missing_nothing_is_sent_again() -> None:
         assert counters["repaired"] == 0
 
 
-def test_it_hurries_where_much_is_missing() -> None:
-    """What a node had missed in twenty seconds, it got in four minutes."""
+def test_a_pass_speeds_up_when_many_keys_differ() -> None:
     cluster = Cluster(sweeps=True, capacity=Capacity(repairs=1))
     cluster.scan_records = 256
     cluster.crash(3)
@@ -241,8 +238,8 @@ def test_it_hurries_where_much_is_missing() -> None:
     assert len(held(cluster, 3)) == 2560
 
 
-def test_no_more_is_read_for_a_repair_than_is_sent_next() -> None:
-    """Large records drove each other out of memory: twenty were read for one that was sent."""
+def test_repair_loads_only_one_batch_of_records() -> None:
+    """Otherwise large records evict each other before they are sent."""
     cluster = Cluster(cache_bytes=500_000)
     cluster.crash(3)
     for number in range(30):

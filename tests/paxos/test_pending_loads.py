@@ -1,4 +1,4 @@
-"""Messages whose records storage has to bring, with less memory than they need."""
+"""Messages that need more records from storage than fit in the cache."""
 
 import random
 from collections.abc import Iterator, Sequence
@@ -34,7 +34,7 @@ def record(key: bytes) -> bytes:
 
 
 class Node:
-    """Node 1 of three, with room for three records, and a disk that brings one record at a time."""
+    """Node 1 of three, with a three-record cache and a disk that loads one record at a time."""
 
     def __init__(self) -> None:
         room = 3 * (RECORD_BYTES + VALUE_BYTES + 50)
@@ -46,7 +46,7 @@ class Node:
         self.now = 0.0
 
     def run(self) -> Iterator[Message]:
-        """What node 2 is sent until there is nothing more to load."""
+        """Complete all loads and return the messages sent to node 2."""
         wanted: list[bytes] = []
         for _ in range(1000):
             effects = self.engine.take_effects()
@@ -78,7 +78,7 @@ def versions(answers: Sequence[Message]) -> dict[int, tuple[int, ...]]:
 
 
 def test_reads_of_more_than_fits_into_memory_are_answered() -> None:
-    """They took each other's records away, and went on doing so when all clients were gone."""
+    """The reads must not keep evicting each other's records."""
     node = Node()
     answers = node.receive(Reads(1, tuple(KEYS[:8])), Reads(2, tuple(KEYS[4:])))
     assert versions(answers) == {1: (VERSION,) * 8, 2: (VERSION,) * 8}
@@ -86,7 +86,7 @@ def test_reads_of_more_than_fits_into_memory_are_answered() -> None:
     assert len(node.engine.records.resident) < 6
 
 
-def test_what_was_in_memory_when_a_read_came_is_in_its_answer() -> None:
+def test_a_delayed_read_includes_records_that_were_resident_on_arrival() -> None:
     node = Node()
     node.receive(Reads(1, (KEYS[0],)))
     assert versions(node.receive(Reads(2, tuple(KEYS)))) == {2: (VERSION,) * len(KEYS)}
@@ -116,7 +116,7 @@ def test_records_are_not_kept_for_a_peer_that_has_been_restarted() -> None:
     assert list(node.run()) == []
 
 
-def test_own_reads_find_what_the_disk_brings_late_though_it_does_not_fit_into_memory() -> None:
+def test_local_reads_use_late_loads_that_exceed_the_cache() -> None:
     node = Node()
     gets = [Operation(operations.GET, key, deadline=60.0) for key in KEYS]
     node.engine.submit(gets, 0.0)
@@ -134,8 +134,8 @@ def test_own_reads_find_what_the_disk_brings_late_though_it_does_not_fit_into_me
     assert answered == gets
 
 
-def test_a_record_stays_from_a_read_s_arrival_to_the_end_of_its_turn() -> None:
-    """A checkpoint's slice that ended in between took it away, and the own acceptor could not answer."""
+def test_a_reads_record_stays_resident_until_the_iteration_ends() -> None:
+    """A checkpoint slice that finishes in between must not evict it."""
     node = Node()
     node.engine.loaded({key: record(key) for key in KEYS}, 0.0)
     assert node.engine.records.bytes > node.engine.records.cache_bytes
@@ -145,8 +145,7 @@ def test_a_record_stays_from_a_read_s_arrival_to_the_end_of_its_turn() -> None:
     assert [type(message) for message in node.run()] == [Reads]
 
 
-def test_storage_is_not_asked_for_what_it_has_said_that_it_lacks() -> None:
-    """After a restart each new key took two looks at the disk of each node."""
+def test_keys_known_to_be_absent_are_not_loaded() -> None:
     node = Node()
     node.engine.stored(KEYS, True)
     absent = [b"new %d" % number for number in range(50)]
@@ -159,8 +158,8 @@ def test_storage_is_not_asked_for_what_it_has_said_that_it_lacks() -> None:
     assert node.loads >= len(KEYS)
 
 
-def test_what_a_checkpoint_has_written_is_looked_for_in_storage() -> None:
-    """It may have left memory since."""
+def test_checkpointed_keys_are_loaded_from_storage() -> None:
+    """They may have been evicted since."""
     node = Node()
     node.engine.stored([], True)
     keys = [b"%02d" % number for number in range(40)]
@@ -179,7 +178,7 @@ def test_what_a_checkpoint_has_written_is_looked_for_in_storage() -> None:
 
 
 def test_a_replay_that_overfills_memory_reads_each_record_once() -> None:
-    """Those that were read ahead had left before their turn came: thirteen times the reads, five times the time."""
+    """Prefetched records must stay until their entry is replayed."""
     keys = [b"%04d" % number for number in range(1000)]
     journal = [Proposals(1, (), (), (), (key,), (VERSION + 1,), (register(b"new"),)) for key in keys]
     engine = Node().engine

@@ -1,4 +1,4 @@
-"""Operations that are alone on their key do without a chain, and nobody can tell."""
+"""The fast path is indistinguishable from the general path."""
 
 import random
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ def put(value: bytes, deadline: float = LATER) -> Operation:
 
 
 def held() -> Cluster:
-    """Node 1 holds the key, and nothing is under way."""
+    """An idle cluster in which node 1 owns the key."""
     cluster = Cluster(3, watched=True)
     cluster.submit(1, put(b"1"))
     cluster.settle(0.1)
@@ -32,7 +32,7 @@ def held() -> Cluster:
 
 
 def fast_writes(cluster: Cluster) -> int:
-    """How many operations node 1 has under way without a chain."""
+    """Count node 1's fast-path writes."""
     return sum(record.fast_write is not None for record in cluster.engine(1).records.resident.values())
 
 
@@ -56,10 +56,9 @@ def build(request: tuple[int, int, int | None, int | None]) -> Operation:
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(REQUESTS, min_size=1, max_size=8))
-def test_what_is_proposed_and_answered_is_what_a_chain_would_have(
+def test_proposals_and_results_match_the_general_path(
     requests: list[tuple[int, int, int | None, int | None]],
 ) -> None:
-    """Versions, registers with their lineage and all, and results."""
     without, chained = held(), held()
     for number, request in enumerate(requests):
         alone, other = build(request), build(request)
@@ -82,7 +81,7 @@ def test_what_is_proposed_and_answered_is_what_a_chain_would_have(
 
 
 def course(seed: int, chained: bool) -> Iterator[object]:
-    """What is on its way and what is answered, after each of some accidents to one key, which nobody has at first."""
+    """Yield the messages and results after each random event on a new key."""
     rng = random.Random(seed)
     cluster = Cluster(rng.choice((3, 3, 5)), watched=True)
     if rng.random() < 0.3:
@@ -108,7 +107,7 @@ def course(seed: int, chained: bool) -> Iterator[object]:
         elif draw < 0.5:
             cluster.commit(number)
         else:
-            # Several in one turn.
+            # Several in one iteration.
             for packet in [packet for packet in cluster.packets if packet.target == number]:
                 if rng.random() < loss:
                     cluster.packets.remove(packet)
@@ -118,13 +117,13 @@ def course(seed: int, chained: bool) -> Iterator[object]:
         yield [(packet.target, packet.message) for packet in cluster.packets], [result for _, result in cluster.answers]
 
 
-def test_whatever_happens_to_it_every_message_is_what_a_chain_would_have_sent() -> None:
+def test_messages_match_the_general_path_under_faults() -> None:
     for seed in range(300):
         for without, chained in zip(course(seed, False), course(seed, True), strict=True):
             assert without == chained, f"seed {seed}"
 
 
-def test_keys_are_begun_and_taken_without_chains_but_for_one_of_which_others_know_more() -> None:
+def test_acquiring_keys_demotes_only_one_with_a_newer_remote_version() -> None:
     cluster = Cluster(3, watched=True)
     keys = [b"%d" % number for number in range(12)]
     for node in (1, 2):
@@ -135,7 +134,7 @@ def test_keys_are_begun_and_taken_without_chains_but_for_one_of_which_others_kno
     cluster.submit(2, Operation(operations.INCR, keys[5], 1, deadline=LATER))
     cluster.exchange(1, 2)
     cluster.packets.clear()
-    # The first key twice, so that a chain's Prepare is in the same batch.
+    # Writing the first key twice puts a general-path Prepare into the same batch.
     increments = [Operation(operations.INCR, key, 1, deadline=LATER) for key in (*keys, keys[0])]
     cluster.submit(3, *increments)
     cluster.settle(0.05)
@@ -172,7 +171,7 @@ def test_promises_are_asked_for_again_though_all_have_acknowledged_their_batch()
     assert result.status == operations.OK
 
 
-def test_an_operation_that_comes_while_one_is_on_its_way_follows_it() -> None:
+def test_a_second_write_is_ordered_after_the_one_in_flight() -> None:
     cluster = held()
     first, second = put(b"a"), Operation(operations.APPEND, KEY, b"b", deadline=LATER)
     cluster.submit(1, first)
@@ -190,7 +189,7 @@ def test_an_operation_that_comes_while_one_is_on_its_way_follows_it() -> None:
     assert [result and result.value for result in results] == [None, 2]
 
 
-def test_two_that_come_in_one_turn_take_one_accept() -> None:
+def test_two_writes_in_one_iteration_share_an_accept() -> None:
     cluster = held()
     operations_ = [put(b"a"), put(b"b")]
     cluster.submit(1, *operations_)
@@ -199,7 +198,7 @@ def test_two_that_come_in_one_turn_take_one_accept() -> None:
     assert None not in [cluster.result(operation) for operation in operations_]
 
 
-def test_a_get_of_the_same_turn_goes_along() -> None:
+def test_a_get_in_the_same_iteration_shares_the_accept() -> None:
     cluster = held()
     get = Operation(operations.GET, KEY, deadline=LATER)
     cluster.submit(1, put(b"a"), get)
@@ -210,8 +209,8 @@ def test_a_get_of_the_same_turn_goes_along() -> None:
     assert result.value == b"a"
 
 
-def test_a_key_that_was_taken_without_a_promise_of_its_holder_is_not_held_any_more() -> None:
-    """The holder accepts what the next one has proposed, and must not go on from there at that one's ballot."""
+def test_accepting_a_higher_ballot_ends_ownership() -> None:
+    """The former owner must not continue at the new owner's ballot."""
     cluster = held()
     taken = put(b"2")
     cluster.submit(2, taken)
@@ -227,8 +226,8 @@ def test_a_key_that_was_taken_without_a_promise_of_its_holder_is_not_held_any_mo
     assert None not in [cluster.result(operation) for operation in both]
 
 
-def test_what_is_chosen_after_its_key_was_promised_to_another_node_leaves_nobody_holding_it() -> None:
-    """Of a chain as of an operation alone. The next one would go on at the other node's ballot."""
+def test_a_write_chosen_after_a_higher_promise_does_not_keep_ownership() -> None:
+    """On either path, the next write would use the other node's ballot."""
     cluster = held()
     both = [put(b"a"), put(b"b")]
     cluster.submit(1, *both)
@@ -248,7 +247,7 @@ def test_what_is_chosen_after_its_key_was_promised_to_another_node_leaves_nobody
 
 
 def hanging() -> Cluster:
-    """Node 1 takes no votes any more, not even its own, since its disk owes too much."""
+    """A cluster in which node 1 has stopped voting because of its commit backlog."""
     cluster = Cluster(3, watched=True, capacity=Capacity(backlog_bytes=1000))
     cluster.run(1, put(b""))
     cluster.submit(1, Operation(operations.PUT, b"other", bytes(2000), deadline=LATER))
@@ -264,8 +263,8 @@ def go_on_without_it(cluster: Cluster) -> None:
         cluster.commit(3)
 
 
-def test_what_was_chosen_without_the_own_acceptor_is_no_base_for_the_next_one() -> None:
-    """Its record stays behind."""
+def test_a_write_chosen_without_the_local_vote_does_not_keep_ownership() -> None:
+    """The local record is stale."""
     cluster = hanging()
     for texts in ((b"a", b"b"), (b"c", b"d")):
         cluster.submit(1, *[Operation(operations.APPEND, KEY, text, deadline=LATER) for text in texts])
@@ -275,8 +274,8 @@ def test_what_was_chosen_without_the_own_acceptor_is_no_base_for_the_next_one() 
     assert cluster.run(1, Operation(operations.GET, KEY, deadline=LATER)).value == b"abcd"
 
 
-def test_a_ballot_that_the_own_acceptor_did_not_hear_of_is_not_used_again() -> None:
-    """It would be refused by all who have promised it, and those refusals mean nothing."""
+def test_a_ballot_that_the_local_acceptor_did_not_hear_of_is_not_used_again() -> None:
+    """Peers would refuse it, and refusals at the current ballot are ignored."""
     cluster = hanging()
     asked = []
     for _ in range(2):
@@ -289,8 +288,8 @@ def test_a_ballot_that_the_own_acceptor_did_not_hear_of_is_not_used_again() -> N
     assert asked[0] < asked[1]
 
 
-def test_what_was_lost_on_its_way_is_sent_again() -> None:
-    """As it was: where nobody answers any more, thousands would be given a chain at once."""
+def test_a_lost_accept_is_retransmitted() -> None:
+    """It stays on the fast path, so an outage does not demote thousands of writes at once."""
     cluster = held()
     operation = put(b"a")
     cluster.submit(1, operation)
@@ -305,8 +304,8 @@ def test_what_was_lost_on_its_way_is_sent_again() -> None:
 
 
 @pytest.mark.parametrize("arrives", [False, True])
-def test_without_a_majority_it_is_unknown_when_its_time_is_over(arrives: bool) -> None:
-    """Not definite: it was sent. And what becomes of it is found out all the same, before the next one."""
+def test_a_sent_write_times_out_with_an_unknown_outcome(arrives: bool) -> None:
+    """The next write still resolves it first."""
     cluster = held()
     operation = put(b"a", deadline=cluster.now + 0.5)
     cluster.submit(1, operation)
@@ -328,7 +327,7 @@ def test_without_a_majority_it_is_unknown_when_its_time_is_over(arrives: bool) -
     assert result.value == 2
 
 
-def test_only_what_is_overdue_is_given_a_chain() -> None:
+def test_only_overdue_writes_are_demoted() -> None:
     cluster = held()
     cluster.submit(1, Operation(operations.PUT, b"other", b"1", deadline=LATER))
     cluster.settle(0.1)
@@ -356,22 +355,22 @@ def test_a_key_that_was_promised_since_the_operation_came_is_asked_for_again() -
     assert None not in [cluster.result(each) for each in (other, operation)]
 
 
-def test_a_read_of_this_very_turn_can_give_an_operation_its_chain_before_the_batch_leaves() -> None:
-    """A node alone completes a read at once, when there are many; one of an expired key takes a step of its own."""
+def test_a_read_can_demote_a_write_before_its_batch_is_sent() -> None:
+    """On a single node a full read batch completes immediately, and an expired key then needs an Accept."""
     cluster = Cluster(1)
     expiring = b"x" * 1000
     cluster.engine(1).wall(1000)
     cluster.submit(1, Operation(operations.PUT, expiring, b"v", deadline=LATER, expiry=2000), put(b"v"))
     cluster.settle(0.1)
     for _ in range(8):
-        cluster.submit(1, put(b"v"))  # As many as a chain has on its way.
+        cluster.submit(1, put(b"v"))  # The limit of pending Accepts.
     late, get = put(b"v", deadline=cluster.now + 0.05), Operation(operations.GET, KEY, deadline=LATER)
     cluster.submit(1, late, get)
     cluster.tick(0.06)
     assert late.done
     assert not get.done
     cluster.engine(1).wall(3000)
-    # Almost a batch of reads; the one that waits in the chain completes it, in the middle of the turn's end.
+    # One read short of a batch. The read queued at the proposer fills it during the flush.
     reads = [Operation(operations.GET, (b"%04d" % n) * 250, deadline=LATER) for n in range(257)]
     written = Operation(operations.PUT, expiring, b"new", deadline=LATER)
     engine = cluster.engine(1)

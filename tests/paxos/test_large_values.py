@@ -1,4 +1,4 @@
-"""Operations on large values are begun a few at a time."""
+"""Flow control for operations on large values."""
 
 import pytest
 from harness.cluster import Cluster
@@ -13,7 +13,7 @@ KEYS = [b"%d" % number for number in range(20)]
 
 
 def holding(value: bytes, cache_bytes: int = 1 << 28) -> Cluster:
-    """Node 1 holds all keys, and has room for three large ones on their way."""
+    """Node 1 owns all keys, and its window fits three large values."""
     cluster = Cluster(capacity=Capacity(window_bytes=250_000), cache_bytes=cache_bytes)
     for key in KEYS:
         cluster.run(1, Operation(PUT, key, value))
@@ -29,8 +29,7 @@ def statuses(cluster: Cluster, asked: list[Operation]) -> list[int | None]:
     [(b"", PUT, LARGE), (LARGE, APPEND, b"x"), (b"", SETRANGE, len(LARGE).to_bytes(OFFSET_BYTES, "big") + b"x")],
     ids=["put", "append", "setrange"],
 )
-def test_a_few_are_on_their_way_and_small_ones_overtake_the_rest(before: bytes, kind: int, argument: bytes) -> None:
-    """Of 256 clients that put a megabyte each, nearly half were left in doubt, and others waited for seconds."""
+def test_large_writes_are_throttled_and_small_ones_bypass_them(before: bytes, kind: int, argument: bytes) -> None:
     cluster = holding(before)
     cluster.run(1, Operation(PUT, b"small", b"v"))
     asked = [*[Operation(kind, key, argument) for key in KEYS], Operation(PUT, b"small", b"w")]
@@ -55,7 +54,7 @@ def test_appends_to_one_key_count_once() -> None:
 
 
 @pytest.mark.parametrize(("down", "error"), [((), errors.Overloaded), ((2, 3), errors.Unavailable)])
-def test_what_waits_in_vain_is_not_in_doubt(down: tuple[int, ...], error: type[errors.PaxosKVError]) -> None:
+def test_a_timeout_in_the_window_is_a_definite_error(down: tuple[int, ...], error: type[errors.PaxosKVError]) -> None:
     cluster = holding(b"")
     asked = [Operation(PUT, key, LARGE, deadline=cluster.now + 4) for key in KEYS]
     cluster.submit(1, *asked)
@@ -66,8 +65,8 @@ def test_what_waits_in_vain_is_not_in_doubt(down: tuple[int, ...], error: type[e
     assert cluster.engine(1).status()["operations_in_flight"] == 3
 
 
-def test_gets_have_a_few_large_records_read_at_a_time() -> None:
-    """They drove each other out of memory on all replicas: 1,000 clients got a fifth of what eight got."""
+def test_gets_load_few_large_records_at_a_time() -> None:
+    """Otherwise the records evict each other on every replica."""
     cluster = holding(LARGE, cache_bytes=150_000)
     cluster.checkpoint(1)
     cluster.run(1, Operation(GET, KEYS[0]))
@@ -81,8 +80,8 @@ def test_gets_have_a_few_large_records_read_at_a_time() -> None:
 
 
 @pytest.mark.parametrize(("kind", "argument"), [(GET, None), (PUT, b"v")])
-def test_nobody_waits_in_line_for_a_disk_that_reads_nothing(kind: int, argument: bytes | None) -> None:
-    """Small keys were taken for large ones, which nothing could correct, and refused."""
+def test_the_window_opens_while_loads_hang(kind: int, argument: bytes | None) -> None:
+    """Size estimates cannot be corrected then, so small keys would be rejected as large."""
     cluster = holding(b"", cache_bytes=1)
     cluster.checkpoint(1)
     cluster.run(1, Operation(GET, b"other"))
@@ -109,8 +108,7 @@ def mixed() -> Cluster:
 
 
 @pytest.mark.parametrize("read_last", [b"small", KEYS[0]])
-def test_a_write_counts_with_what_storage_has_of_its_key(read_last: bytes) -> None:
-    """It counted with what had been read last: large ones all began at once, or small ones waited behind them."""
+def test_a_write_is_sized_by_its_stored_record(read_last: bytes) -> None:
     cluster = mixed()
     cluster.run(1, Operation(GET, read_last))
     asked = [Operation(APPEND, key, b"x") for key in [*KEYS, b"small"]]

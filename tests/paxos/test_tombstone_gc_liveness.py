@@ -1,4 +1,4 @@
-"""What forgetting must not cost: nothing is stuck, no outcome unknown without a fault, no read slow."""
+"""Tombstone collection causes no stuck keys, slow reads or needless unknown outcomes."""
 
 import pytest
 from harness.cluster import Cluster
@@ -13,7 +13,7 @@ from paxoskv.paxos.messages import Forgets
 
 
 def homes(node: int, nodes: int = 3) -> list[bytes]:
-    """Keys whose home the node is."""
+    """Return keys whose home is the node."""
     placement = FullReplication(tuple(range(1, nodes + 1)))
     return [key for key in (b"k%d" % number for number in range(60)) if placement.home(key) == node]
 
@@ -30,7 +30,7 @@ def ask(cluster: Cluster, node: int, kind: int, argument: bytes | int | None = N
 
 
 def forget(cluster: Cluster, key: bytes = KEY, home: int = 1) -> None:
-    """The key's home finds the tombstone, if it has one, and begins."""
+    """Start collection at the key's home, if it has the tombstone."""
     engine = cluster.engine(home)
     record = engine.records.resident[key]
     if not record.is_void:
@@ -40,7 +40,7 @@ def forget(cluster: Cluster, key: bytes = KEY, home: int = 1) -> None:
 
 
 def have_others_drop(cluster: Cluster, key: bytes = KEY, home: int = 1) -> None:
-    """All have said yes, and all but the home have dropped the key. Their answers are on their way."""
+    """Run until all peers have dropped the key and their replies are in flight."""
     forget(cluster, key, home)
     while not any(isinstance(packet.message, Forgets) and packet.message.sure for packet in cluster.packets):
         cluster.deliver(cluster.packets[0])
@@ -52,7 +52,7 @@ def have_others_drop(cluster: Cluster, key: bytes = KEY, home: int = 1) -> None:
 
 
 def run_with_slow_disks(cluster: Cluster, slow: set[int], *asked: Operation) -> list[int]:
-    """Everything happens in order; those nodes' disks are a little slower. Answers how the operations ended."""
+    """Run in order, with slightly slower disks on these nodes, and return the results."""
     while any(cluster.result(one) is None for one in asked):
         while cluster.packets:
             cluster.deliver(cluster.packets[0])
@@ -65,12 +65,12 @@ def run_with_slow_disks(cluster: Cluster, slow: set[int], *asked: Operation) -> 
 
 @pytest.fixture
 def cluster() -> Cluster:
-    """Nobody waits between question and drop."""
+    """A cluster with no grace period."""
     return Cluster(capacity=Capacity(tombstones=1), timing=Timing(forget_s=0.0))
 
 
 def test_repair_reaches_a_replica_whose_floor_has_risen(cluster: Cluster) -> None:
-    """It was down when the key was written. The value stays on two disks of three, and nobody knows."""
+    """The replica was down during the write."""
     ask(cluster, 1, operations.PUT, b"old")
     ask(cluster, 1, operations.DELETE)
     forget(cluster)
@@ -92,8 +92,8 @@ def test_repair_reaches_a_replica_whose_floor_has_risen(cluster: Cluster) -> Non
     assert record.register.endswith(b"precious")
 
 
-def test_a_tombstone_that_its_home_never_had_is_forgotten() -> None:
-    """The home was down from the key's first write to its last; who knew of that has been restarted since."""
+def test_a_tombstone_that_its_home_never_had_is_collected() -> None:
+    """The home was down for all of the key's writes, and the hints were lost in a restart."""
     cluster = Cluster(capacity=Capacity(tombstones=1), sweeps=True)
     cluster.crash(1)
     ask(cluster, 2, operations.PUT, b"old")
@@ -110,8 +110,7 @@ def test_a_tombstone_that_its_home_never_had_is_forgotten() -> None:
     assert all(record is None or record.is_void for record in found)
 
 
-def test_a_read_does_not_try_again_what_a_floor_forbids(cluster: Cluster) -> None:
-    """While the home still has the tombstone, a read of the deleted key takes 17 ms in place of 0.4."""
+def test_a_read_does_not_retry_a_write_back_that_a_floor_refuses(cluster: Cluster) -> None:
     ask(cluster, 1, operations.PUT, b"old")
     ask(cluster, 1, operations.DELETE)
     have_others_drop(cluster)
@@ -123,8 +122,8 @@ def test_a_read_does_not_try_again_what_a_floor_forbids(cluster: Cluster) -> Non
     assert reader["read_retries"] == 0
 
 
-def test_two_who_read_a_key_that_is_half_forgotten_do_not_duel_for_ever(cluster: Cluster) -> None:
-    """A message takes 0.2 ms and a commit 3 ms, always. Each takes the key before the other's Accept has come."""
+def test_two_readers_of_a_partly_collected_key_do_not_livelock(cluster: Cluster) -> None:
+    """With constant delays, each Prepare arrives just before the other reader's Accept."""
     ask(cluster, 1, operations.PUT, b"old")
     ask(cluster, 1, operations.DELETE)
     have_others_drop(cluster)
@@ -148,7 +147,7 @@ def test_two_who_read_a_key_that_is_half_forgotten_do_not_duel_for_ever(cluster:
 
 
 def test_first_writes_have_results_while_the_first_floor_comes() -> None:
-    """No fault, and nobody else uses the key: its home began it just before the others had a floor."""
+    """The home uses its initial ballot just before the peers get a floor."""
     cluster = Cluster(nodes=5, capacity=Capacity(tombstones=1))
     [key, *_], [new, *_] = homes(1, 5), homes(2, 5)
     ask(cluster, 2, operations.PUT, b"old", key)
@@ -159,8 +158,8 @@ def test_first_writes_have_results_while_the_first_floor_comes() -> None:
     assert run_with_slow_disks(cluster, {1, 2}, put) == [operations.OK]
 
 
-def test_two_who_begin_a_key_have_results_while_a_floor_rises() -> None:
-    """No fault. The key was never deleted, but the floor of others has become its horizon, above what was exposed."""
+def test_concurrent_first_writes_have_results_while_a_floor_rises() -> None:
+    """The floor from other keys becomes this key's horizon while the writes are in flight."""
     cluster = Cluster(capacity=Capacity(tombstones=1))
     ask(cluster, 1, operations.PUT, b"old")
     ask(cluster, 1, operations.DELETE)

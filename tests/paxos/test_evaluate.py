@@ -1,4 +1,4 @@
-"""Operations that enter a chain once more; docs/protocol.md, section 5."""
+"""Evaluation of duplicate operations (protocol.md section 5)."""
 
 from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import errors, operations
@@ -10,8 +10,8 @@ from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.register import Register
 
 
-def test_what_was_too_large_is_not_taken_for_done_by_a_node_with_another_limit() -> None:
-    """There it would have taken effect, so what it would have been answered is not what happened."""
+def test_an_oversized_write_is_not_reported_as_applied_by_a_node_with_a_higher_limit() -> None:
+    """Evaluating it again there would give a result that differs from the real one."""
     tail = Register()
     tail.value = b"1234"
     state = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)

@@ -1,4 +1,4 @@
-"""What is told and kept of relayed operations is bounded. What it is good for: test_survivors.py."""
+"""Bounds on broadcast and cached results. test_survivors.py covers their effect on clients."""
 
 from harness.cluster import Cluster
 
@@ -12,7 +12,7 @@ from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
 
 
 def told(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:
-    """Which operations of a relay, whose results have these values."""
+    """Return which operations are broadcast when their results have these values."""
     job = ForwardedRequest(2, 1, [Operation(kind, b"k", b"v") for _ in values])
     for number, operation in enumerate(job.operations):
         operation.number = number
@@ -26,7 +26,7 @@ def test_large_results_are_left_out_and_keep_no_others_back() -> None:
     assert told(operations.SWAP, large, large, b"small") == [(0, 2)]
 
 
-def test_the_lineage_tells_enough_of_one_put_and_not_of_two() -> None:
+def test_results_are_broadcast_for_two_puts_but_not_for_one() -> None:
     assert told(operations.PUT, None) == []
     assert told(operations.PUT, None, None) == [(0, 1)]
 

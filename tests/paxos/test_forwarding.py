@@ -1,4 +1,4 @@
-"""Relays follow hints: after one was answered, the next operations on the key go the same way at once."""
+"""Forwarding hints: after a successful request, the key's next operations are forwarded immediately."""
 
 import random
 
@@ -17,20 +17,20 @@ from paxoskv.paxos.register import Register, encode
 
 PLACEMENT = FullReplication((1, 2, 3))
 HELD = ballots.make_ballot(3, 2)
-# Of others' homes, so that node 1 prepares them.
+# Keys with other homes, so that node 1 prepares them.
 KEYS = [key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) != 1]
 KEY = KEYS[0]
 
 
 def asked(engine: PaxosEngine, key: bytes, now: float) -> Message:
-    """What node 2 is sent when a client asks for something."""
+    """Submit an operation and return the messages sent to node 2."""
     engine.submit([Operation(operations.INCR, key, 1)], now)
     [message] = engine.take_effects().sends[2]
     return message
 
 
 def answered_relay(engine: PaxosEngine, *keys: bytes, now: float = 0.0) -> None:
-    """Node 2 holds the keys at HELD: it has refused node 1, was relayed what that wanted, and has done it."""
+    """Let node 2, the owner at HELD, preempt node 1 and complete its forwarded operations."""
     for key in keys:
         message = asked(engine, key, now)
         assert type(message) is Proposals
@@ -53,7 +53,7 @@ def engine() -> PaxosEngine:
     return engine
 
 
-def test_the_next_operation_is_relayed_at_once_to_where_the_last_one_was_done(engine: PaxosEngine) -> None:
+def test_the_next_operation_is_forwarded_to_the_same_owner(engine: PaxosEngine) -> None:
     answered_relay(engine, KEY)
     relays = asked(engine, KEY, 0.001)
     assert isinstance(relays, Relays)
@@ -62,23 +62,23 @@ def test_the_next_operation_is_relayed_at_once_to_where_the_last_one_was_done(en
 
 
 def test_a_hint_serves_once(engine: PaxosEngine) -> None:
-    """Else a holder that does not answer would be asked again and again."""
+    """Otherwise an owner that stops answering would be tried repeatedly."""
     answered_relay(engine, KEY)
     engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.001)
     assert type(engine.take_effects().sends[2][0]) is Relays
-    engine.receive(2, [], 0.06)  # It is there.
+    engine.receive(2, [], 0.06)  # The owner is responsive.
     engine.tick(0.06)
     assert engine.take_effects().answers
     assert type(asked(engine, KEY, 0.06)) is Proposals
 
 
-def test_an_answer_for_which_nobody_waits_any_more_changes_nothing(engine: PaxosEngine) -> None:
-    """The chain is closed by then, and the key may have another one."""
+def test_a_reply_after_the_timeout_changes_nothing(engine: PaxosEngine) -> None:
+    """The key's state is closed by then, and may have been replaced."""
     answered_relay(engine, KEY)
     engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.001)
     [relays] = engine.take_effects().sends[2]
     assert isinstance(relays, Relays)
-    engine.receive(2, [], 0.06)  # It is there.
+    engine.receive(2, [], 0.06)  # The owner is responsive.
     engine.tick(0.06)
     assert engine.take_effects().answers
     answer = RelayAnswer(relays.items[0].number, 0, 0, (Result(operations.OK, 2, HELD << ballots.STEP_BITS | 2, 0),))
@@ -87,14 +87,14 @@ def test_an_answer_for_which_nobody_waits_any_more_changes_nothing(engine: Paxos
 
 
 @pytest.mark.parametrize(("after_s", "kind"), [(0.5, Relays), (1.5, Proposals)])
-def test_a_hint_is_good_for_a_while(engine: PaxosEngine, after_s: float, kind: type) -> None:
+def test_a_hint_expires(engine: PaxosEngine, after_s: float, kind: type) -> None:
     answered_relay(engine, KEY)
     now = after_s * Timing().hint_s
-    engine.receive(2, [], now)  # It is there.
+    engine.receive(2, [], now)  # The owner is responsive.
     assert type(asked(engine, KEY, now)) is kind
 
 
-def test_a_hint_that_has_run_out_costs_no_chain(engine: PaxosEngine) -> None:
+def test_an_expired_hint_does_not_prevent_the_fast_path(engine: PaxosEngine) -> None:
     answered_relay(engine, KEY)
     assert type(asked(engine, KEY, 1.5 * Timing().hint_s)) is Proposals
     assert not engine.proposer.states
@@ -102,8 +102,8 @@ def test_a_hint_that_has_run_out_costs_no_chain(engine: PaxosEngine) -> None:
 
 
 @pytest.mark.parametrize("kind", [operations.INCR, operations.GET])
-def test_a_holder_that_is_silent_is_not_followed(engine: PaxosEngine, kind: int) -> None:
-    """Nor is a read begun once more that was to be settled."""
+def test_a_hint_to_an_unresponsive_owner_is_ignored(engine: PaxosEngine, kind: int) -> None:
+    """A read queued at the proposer is not restarted either."""
     answered_relay(engine, KEY)
     now = 2 * Timing().ping_timeout_s
     engine.context.advance(now)
@@ -116,8 +116,8 @@ def test_a_holder_that_is_silent_is_not_followed(engine: PaxosEngine, kind: int)
     assert type(message) is Proposals
 
 
-def test_who_has_said_nothing_for_long_is_asked_before_it_is_taken_for_dead(engine: PaxosEngine) -> None:
-    """All that it does may wait for its disk, or for others'."""
+def test_a_silent_peer_is_pinged_before_it_is_suspected(engine: PaxosEngine) -> None:
+    """It may only be waiting for disks."""
     answered_relay(engine, KEY)
     for now in (0.05, 0.1):
         engine.context.advance(now)
@@ -132,7 +132,7 @@ def test_who_has_said_nothing_for_long_is_asked_before_it_is_taken_for_dead(engi
 
 
 def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engine: PaxosEngine) -> None:
-    """Only the record says who holds it."""
+    """Only the record identifies the owner."""
     answered_relay(engine, KEY)
     engine.committed(1, 0.0)
     engine.begin_checkpoint(0)
@@ -144,14 +144,14 @@ def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engin
     engine.submit([Operation(operations.INCR, KEY, 1)], 0.001)
     assert engine.take_effects().loads == [KEY]
     now = 0.01 + Timing().load_timeout_s
-    engine.receive(2, [], now)  # It is there.
+    engine.receive(2, [], now)  # The owner is responsive.
     engine.tick(now)
     [message] = engine.take_effects().sends[2]
     assert type(message) is Proposals
 
 
 @pytest.mark.parametrize(("other", "kind"), [(3, Relays), (1, Proposals)])
-def test_a_key_that_was_taken_since_is_looked_for_at_who_took_it(engine: PaxosEngine, other: int, kind: type) -> None:
+def test_a_hint_follows_the_latest_promise(engine: PaxosEngine, other: int, kind: type) -> None:
     """Unless that is this node itself, in a ballot that it has given up."""
     answered_relay(engine, KEY)
     ballot = ballots.make_ballot(9, other)
@@ -164,9 +164,7 @@ def test_a_key_that_was_taken_since_is_looked_for_at_who_took_it(engine: PaxosEn
         assert message.items[0].ballot == ballot
 
 
-def test_so_many_hints_are_kept_and_the_oldest_is_given_up(
-    engine: PaxosEngine, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hints_are_bounded_and_the_oldest_is_evicted(engine: PaxosEngine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(relaying, "_HINTS_MAX", 3)
     answered_relay(engine, *KEYS[:5])
     kinds = [type(asked(engine, key, 0.001)) for key in KEYS[:5]]
@@ -174,10 +172,10 @@ def test_so_many_hints_are_kept_and_the_oldest_is_given_up(
 
 
 @pytest.mark.parametrize(("size", "kind"), [(1, Proposals), (1 << 20, Relays)])
-def test_a_key_is_taken_from_a_slow_holder_unless_more_waits_than_could_be_relayed_again(
+def test_a_slow_owner_is_replaced_unless_the_queue_is_too_large_to_forward(
     engine: PaxosEngine, size: int, kind: type
 ) -> None:
-    """Large values make a relay slow by themselves. Preempted with them all in doubt, their origin starved."""
+    """A coordinator preempted with that much in doubt would starve."""
     engine.context.round_trip_s = 0.001
     answered_relay(engine, KEY)
     relays = asked(engine, KEY, 0.001)

@@ -1,4 +1,4 @@
-"""Keys that their homes begin without asking."""
+"""A key's home node skips phase 1 for the first write."""
 
 import random
 
@@ -29,7 +29,7 @@ def get(key: bytes) -> Operation:
 
 
 def names(node: int) -> list[bytes]:
-    """Keys that have their home there."""
+    """Return keys whose home is the node."""
     return [key for key in (b"k%d" % number for number in range(100)) if PLACEMENT.home(key) == node]
 
 
@@ -45,18 +45,18 @@ def fresh(key: bytes) -> KeyState:
     return KeyState(key, PLACEMENT.replicas(key), Record(key))
 
 
-def test_every_node_is_home_to_some_keys_and_says_the_same() -> None:
+def test_all_nodes_agree_on_homes_and_each_has_some_keys() -> None:
     others = FullReplication((3, 1, 2))
     assert all(len(names(node)) > 20 for node in (1, 2, 3))
     assert all(others.home(key) == PLACEMENT.home(key) for key in names(2))
 
 
-def test_only_what_was_never_used_is_begun() -> None:
+def test_only_unused_keys_get_an_initial_ballot() -> None:
     may_begin = Cluster().engine(1).proposer._can_skip_prepare
     key = names(1)[0]
     assert may_begin(fresh(key))
     assert not may_begin(fresh(names(2)[0]))
-    assert not may_begin(KeyState(key, PLACEMENT.replicas(key), None))  # Nobody knows.
+    assert not may_begin(KeyState(key, PLACEMENT.replicas(key), None))  # The record is not loaded.
     promised, lost, heard = fresh(key), fresh(key), fresh(key)
     assert promised.record is not None
     promised.record.promised = 1 << 8 | 2
@@ -72,10 +72,10 @@ def test_a_disk_that_has_not_answered_for_a_while_is_not_waited_for(initial: Ini
     assert not initial.can_skip_prepare(GROUP)
 
 
-def test_a_disk_that_is_slow_in_the_mean_is_not_waited_for(initial: InitialBallots) -> None:
-    """Alone, each Accept would find a disk that owes nothing, and wait for it."""
+def test_a_disk_with_high_average_latency_is_not_waited_for(initial: InitialBallots) -> None:
+    """A sequential client never sees a backlog, so the backlog check is not enough."""
     initial.record_commit_latency(initial._context.now - 0.05)
-    assert initial.can_skip_prepare(GROUP)  # Once is no mean.
+    assert initial.can_skip_prepare(GROUP)  # One slow commit barely moves the average.
     initial.record_commit_latency(initial._context.now - 0.05)
     assert not initial.can_skip_prepare(GROUP)
     context = initial._context
@@ -86,8 +86,8 @@ def test_a_disk_that_is_slow_in_the_mean_is_not_waited_for(initial: InitialBallo
     assert initial.can_skip_prepare(GROUP)
 
 
-def test_where_every_majority_needs_the_own_disk_its_speed_does_not_matter(initial: InitialBallots) -> None:
-    """Asking the others first would need it twice."""
+def test_disk_speed_is_ignored_when_the_quorum_needs_the_local_vote(initial: InitialBallots) -> None:
+    """Phase 1 would add a second local commit."""
     initial._context.up.discard(3)
     for _ in range(10):
         initial.record_commit_latency(initial._context.now - 0.05)
@@ -97,21 +97,21 @@ def test_where_every_majority_needs_the_own_disk_its_speed_does_not_matter(initi
     assert not initial.can_skip_prepare(GROUP)  # It hangs.
 
 
-def test_below_a_floor_nothing_is_begun(initial: InitialBallots) -> None:
+def test_a_floor_disables_initial_ballots(initial: InitialBallots) -> None:
     initial.floor = 5 << 28
     assert not initial.can_skip_prepare(GROUP)
 
 
-def test_where_nodes_were_replaced_nothing_is_begun(initial: InitialBallots) -> None:
-    """Keys had other homes, who may have begun them; and who has just joined does not have all that others know."""
+def test_a_membership_change_disables_initial_ballots(initial: InitialBallots) -> None:
+    """A previous home may have used its initial ballot, and a joining node lacks records."""
     context = initial._context
     for context.founding, context.joining in ((False, False), (True, True), (False, True)):
         assert not initial.can_skip_prepare(GROUP)
 
 
 @pytest.mark.parametrize("nodes", [2, 3, 5])
-def test_without_a_majority_nothing_is_exposed(nodes: int) -> None:
-    """On the own disk alone it would be unknown what becomes of it; and it came to light when the others were back."""
+def test_without_a_quorum_the_initial_ballot_is_not_used(nodes: int) -> None:
+    """A write on the local disk alone would have an unknown outcome."""
     cluster = Cluster(nodes, watched=True)
     key = next(
         key
@@ -133,7 +133,7 @@ def test_without_a_majority_nothing_is_exposed(nodes: int) -> None:
     assert cluster.run(2, get(key)).value is None
 
 
-def test_a_key_is_begun_in_one_round_trip_and_held_from_then_on() -> None:
+def test_a_first_write_takes_one_round_trip_and_keeps_ownership() -> None:
     cluster = Cluster(watched=True)
     key = names(1)[0]
     for value in (b"1", b"2"):
@@ -145,15 +145,15 @@ def test_a_key_is_begun_in_one_round_trip_and_held_from_then_on() -> None:
     assert cluster.run(3, get(key)).value == b"2"
 
 
-def test_a_lone_node_begins_its_keys() -> None:
+def test_a_single_node_uses_initial_ballots() -> None:
     cluster = Cluster(1, watched=True)
     assert cluster.run(1, put(b"k", b"1")).status == operations.OK
     assert cluster.engine(1).status()["engine"]["initial_ballots"] == 1
     assert cluster.run(1, get(b"k")).value == b"1"
 
 
-def test_what_comes_while_the_own_disk_has_not_answered_waits_for_the_first_step() -> None:
-    """As a batch of its own it would wait for a commit of its own, and take the key along when that is late."""
+def test_later_writes_wait_for_the_first_local_commit() -> None:
+    """A second batch would need its own commit, and would lose the ballot if that were late."""
     cluster = Cluster(watched=True)
     key = names(1)[0]
     first, second = put(key, b"1"), put(key, b"2")
@@ -172,7 +172,7 @@ def test_what_comes_while_the_own_disk_has_not_answered_waits_for_the_first_step
     assert cluster.run(2, get(key)).value == b"2"
 
 
-def test_a_key_that_was_lost_before_the_own_disk_answered_is_not_sent() -> None:
+def test_a_key_preempted_before_the_local_commit_is_not_sent() -> None:
     """Node 2 prepares it, and this node promises: the Accept is overtaken, and would only be refused."""
     cluster = Cluster(watched=True)
     key = names(1)[0]
@@ -193,8 +193,7 @@ def test_a_key_that_was_lost_before_the_own_disk_answered_is_not_sent() -> None:
 @pytest.mark.parametrize("before", [1, 3])
 @pytest.mark.parametrize("after", [1, 3])
 def test_a_home_whose_disk_has_lost_a_key_finds_out(before: int, after: int) -> None:
-    """It began the key anew, and the others, who had a later step of the very ballot, acknowledged what they dropped;
-    or took it, if it had more steps than theirs."""
+    """Otherwise it would reuse its initial ballot, and acknowledged writes would be lost."""
     key = names(1)[0]
     cluster = Cluster()
     for number in range(before):

@@ -1,4 +1,4 @@
-"""What replicas missed, which they get again within bounds (protocol.md section 9), and the Accepts that it goes by."""
+"""Hinted handoff and the write-backs that it uses (protocol.md section 9)."""
 
 import random
 from dataclasses import dataclass, field
@@ -23,7 +23,7 @@ def put(key: bytes, value: bytes = b"v") -> Operation:
 
 
 def missed(count: int, value: bytes = b"v", capacity: Capacity | None = None) -> Cluster:
-    """A cluster whose node 3 was down while so many keys were written through node 1."""
+    """A cluster whose node 3 missed writes made through node 1."""
     cluster = Cluster(capacity=capacity)
     cluster.crash(3)
     puts = [put(b"%03d" % number, value) for number in range(count)]
@@ -38,7 +38,7 @@ def repairs(cluster: Cluster) -> list[int]:
     return [len(packet.message.accept_keys) for packet in cluster.of(1, 3, Proposals)]  # type: ignore[union-attr]
 
 
-def test_so_many_keys_are_remembered_of_a_replica_and_reads_find_the_others() -> None:
+def test_hints_are_bounded_and_reads_repair_the_rest() -> None:
     cluster = missed(10, capacity=Capacity(repairs=4))
     status = cluster.engine(1).handoff.status()
     assert (status["behind"], status["repairs_dropped"]) == ({"3": 4}, 6)
@@ -50,8 +50,8 @@ def test_so_many_keys_are_remembered_of_a_replica_and_reads_find_the_others() ->
         assert cluster.run(3, Operation(operations.GET, b"%03d" % number)).value == b"v"
 
 
-def test_a_coordinator_gets_what_its_own_acceptor_has_missed() -> None:
-    """What it wrote through the others while its disk hung, nobody knew it to lack until the next audit."""
+def test_a_coordinator_repairs_its_own_acceptor() -> None:
+    """It misses its own writes while its disk hangs."""
     cluster = Cluster(capacity=Capacity(backlog_bytes=1))
     keys = [b"%d" % number for number in range(5)]
     for key in keys:
@@ -67,15 +67,15 @@ def test_a_coordinator_gets_what_its_own_acceptor_has_missed() -> None:
     assert cluster.engine(1).acceptor.read(keys) == cluster.engine(2).acceptor.read(keys)
 
 
-def test_a_key_that_a_replica_missed_again_is_not_forgotten() -> None:
-    """Nor counted as if it were, once there is room for no other."""
+def test_a_repeated_hint_is_kept() -> None:
+    """It is not counted as dropped when the hint set is full."""
     cluster = missed(4, capacity=Capacity(repairs=4))
     cluster.run(1, put(b"003", b"again"))
     status = cluster.engine(1).handoff.status()
     assert (status["behind"], status["repairs_dropped"]) == ({"3": 4}, 0)
 
 
-def test_a_slice_has_so_many_keys_and_the_next_waits_for_its_answer() -> None:
+def test_repair_batches_are_bounded_in_keys_and_sent_one_at_a_time() -> None:
     cluster = missed(1200)
     cluster.restart(3)
     cluster.tick(TIMING.tick_s)
@@ -85,7 +85,7 @@ def test_a_slice_has_so_many_keys_and_the_next_waits_for_its_answer() -> None:
     cluster.exchange(1, 3)
     cluster.tick(TIMING.tick_s)
     assert repairs(cluster) == [512]
-    # An answer that never comes is not waited for longer than that, and what it was about goes again.
+    # An unanswered batch times out and is sent again.
     cluster.packets.clear()
     cluster.tick(TIMING.repair_delay_s)
     assert repairs(cluster) == [512]
@@ -93,7 +93,7 @@ def test_a_slice_has_so_many_keys_and_the_next_waits_for_its_answer() -> None:
     assert len(cluster.engine(3).records.resident) == 1200
 
 
-def test_a_slice_has_so_many_bytes() -> None:
+def test_repair_batches_are_bounded_in_bytes() -> None:
     cluster = missed(7, bytes(100_000))
     cluster.restart(3)
     cluster.tick(TIMING.tick_s)
@@ -104,7 +104,7 @@ def test_a_slice_has_so_many_bytes() -> None:
 
 
 def test_a_replica_that_was_lost_meanwhile_gets_its_next_slice_as_soon_as_it_is_back() -> None:
-    """Nothing comes back any more of what it was sent."""
+    """Replies from before the disconnect will not arrive."""
     cluster = missed(800)
     cluster.restart(3)
     cluster.tick(TIMING.tick_s)
@@ -140,7 +140,7 @@ def sent(write_back: WriteBack, node: int, *keys: bytes, waiter: Waiter, registe
     return write_back._context.sends.pop(node)  # type: ignore[return-value]
 
 
-def test_who_waits_hears_of_each_key_once_and_from_the_replica_that_was_asked(write_back: WriteBack) -> None:
+def test_a_waiter_is_notified_once_per_key_and_only_by_the_addressed_replica(write_back: WriteBack) -> None:
     waiter = Waiter()
     [message] = sent(write_back, 2, b"a", b"b", waiter=waiter)
     answer = Accepted(message.number, (Refusal(b"b", 9, False),))
@@ -152,8 +152,8 @@ def test_who_waits_hears_of_each_key_once_and_from_the_replica_that_was_asked(wr
     assert not write_back.waiting
 
 
-def test_what_is_never_answered_is_forgotten_and_nothing_sooner(write_back: WriteBack) -> None:
-    """A peer may be up and answer nothing, for as long as it likes."""
+def test_unanswered_write_backs_are_kept_until_their_timeout(write_back: WriteBack) -> None:
+    """A connected peer may never reply."""
     waiter = Waiter()
     [first] = sent(write_back, 2, b"first", waiter=waiter)
     write_back._context.advance(1.5)
@@ -170,7 +170,7 @@ def test_what_is_never_answered_is_forgotten_and_nothing_sooner(write_back: Writ
     assert not write_back.waiting
 
 
-def test_of_a_peer_that_was_lost_nothing_is_waited_for(write_back: WriteBack) -> None:
+def test_write_backs_to_a_lost_peer_are_dropped(write_back: WriteBack) -> None:
     waiter = Waiter()
     [lost], [other] = sent(write_back, 2, b"a", waiter=waiter), sent(write_back, 3, b"a", waiter=waiter)
     write_back.peer_lost(2)
@@ -179,7 +179,7 @@ def test_of_a_peer_that_was_lost_nothing_is_waited_for(write_back: WriteBack) ->
     assert waiter.heard == [("accepted", 3, b"a")]
 
 
-def test_accepts_for_one_replica_are_cut_so_that_each_batch_fits_a_frame(write_back: WriteBack) -> None:
+def test_accepts_for_one_replica_are_split_so_that_each_batch_fits_a_frame(write_back: WriteBack) -> None:
     keys = [b"%d" % number for number in range(5)]
     messages = sent(write_back, 2, *keys, waiter=Waiter(), register=bytes(300_000))
     assert [list(message.accept_keys) for message in messages] == [keys[:2], keys[2:4], keys[4:]]

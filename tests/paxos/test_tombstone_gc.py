@@ -1,4 +1,4 @@
-"""Tombstones are forgotten when every replica has them, and only then (docs/protocol.md, section 6)."""
+"""Tombstones are collected only once every replica has them (protocol.md section 6)."""
 
 from collections.abc import Callable
 
@@ -41,7 +41,7 @@ GONE = version(3, 1, 2)
 
 @pytest.fixture
 def acceptor() -> Acceptor:
-    """The key is deleted, and that is on the disk."""
+    """An acceptor with a durable tombstone."""
     records = Records(1 << 20)
     records.complete = True
     records.get(KEY)
@@ -78,8 +78,8 @@ def _promise(acceptor: Acceptor) -> None:
 
 
 @pytest.mark.parametrize("change", [_be_busy, _accept(b"new", 3), _accept(None, 3), _promise])
-def test_what_has_moved_on_is_kept(acceptor: Acceptor, change: Callable[[Acceptor], None]) -> None:
-    """An operation may be under way on it, or somebody builds on it."""
+def test_a_tombstone_with_later_activity_is_kept(acceptor: Acceptor, change: Callable[[Acceptor], None]) -> None:
+    """An operation in progress may depend on it."""
     change(acceptor)
     before = record_of(acceptor).to_blob()
     assert acceptor.lacking([KEY], [GONE]) == [0]
@@ -93,7 +93,7 @@ def test_a_value_is_no_tombstone_whatever_a_peer_says(acceptor: Acceptor) -> Non
     assert acceptor.forget([KEY], [version(3, 1, 3)]) == []
 
 
-def test_what_is_not_on_the_disk_yet_is_not_said_to_be_there() -> None:
+def test_an_uncommitted_tombstone_is_not_confirmed() -> None:
     records = Records(1 << 20)
     records.complete = True
     records.get(KEY)
@@ -106,7 +106,7 @@ def test_what_is_not_on_the_disk_yet_is_not_said_to_be_there() -> None:
     assert acceptor.lacking([KEY], [GONE]) == []
 
 
-def test_who_says_yes_does_not_hold_the_key_any_more(acceptor: Acceptor) -> None:
+def test_confirming_a_tombstone_gives_up_ownership(acceptor: Acceptor) -> None:
     """Its next Accept would come to acceptors that have dropped the key, and be in doubt."""
     record_of(acceptor).held = True
     assert acceptor.lacking([KEY], [GONE]) == []
@@ -119,7 +119,7 @@ def test_drop_and_floor_are_one_change(acceptor: Acceptor) -> None:
     assert (record_of(acceptor).is_void, acceptor.floor) == (True, GONE)
     assert not record_of(acceptor).held
     assert acceptor.records.bytes == record_of(acceptor).cached_bytes
-    # Until that is on the disk, readers are told of the tombstone, and nobody that it is gone.
+    # Until the commit, readers still see the tombstone and the drop is not confirmed.
     assert acceptor.read([KEY])[0] == [GONE]
     assert acceptor.lacking([KEY], [GONE]) == [0]
     assert acceptor.floor_at(acceptor.durable) == 0
@@ -138,8 +138,8 @@ def test_under_a_higher_floor_a_drop_counts_when_it_is_on_the_disk_too(acceptor:
     assert acceptor.lacking([KEY], [GONE]) == []
 
 
-def test_who_never_had_the_key_may_go_along_above_its_floor_alone(acceptor: Acceptor) -> None:
-    """Without a floor it would take a late copy of what was there before the tombstone."""
+def test_a_replica_without_the_key_confirms_only_if_its_floor_covers_it(acceptor: Acceptor) -> None:
+    """Otherwise it would accept a delayed copy of the deleted value."""
     acceptor.records.get(b"other")
     assert acceptor.lacking([b"other"], [GONE]) == [0]
     acceptor.forget([KEY], [GONE])
@@ -148,8 +148,8 @@ def test_who_never_had_the_key_may_go_along_above_its_floor_alone(acceptor: Acce
     assert acceptor.lacking([b"other", b"other"], [GONE, GONE + 1]) == [1]
 
 
-def test_no_floor_makes_up_for_something_older(acceptor: Acceptor) -> None:
-    """That would come back when the others have forgotten what came after it."""
+def test_a_replica_with_an_older_value_does_not_confirm_despite_its_floor(acceptor: Acceptor) -> None:
+    """That value would reappear once the others drop the tombstone."""
     for key in (b"old", b"promised"):
         acceptor.records.get(key)
     acceptor.accept([b"old"], [version(2, 2, 1)], [made(b"old")])
@@ -160,11 +160,11 @@ def test_no_floor_makes_up_for_something_older(acceptor: Acceptor) -> None:
 
 
 def test_a_checkpoint_keeps_the_tombstone_until_its_drop_is_on_the_disk(acceptor: Acceptor) -> None:
-    """A crash takes drop and floor together. Without either, and without the tombstone, old values could come back."""
+    """A crash loses both drop and floor. Without the tombstone, old values could then reappear."""
     tombstone = record_of(acceptor).to_blob()
     acceptor.forget([KEY], [GONE])
     acceptor.end_iteration()
-    # Nor is what has come of the key since written in its place.
+    # A later record for the key is not written either.
     acceptor.prepare([KEY], [ballots.make_ballot(9, 1)], [0])
     acceptor.end_iteration()
     acceptor.committed(acceptor.sequence - 3)
@@ -173,7 +173,7 @@ def test_a_checkpoint_keeps_the_tombstone_until_its_drop_is_on_the_disk(acceptor
     assert acceptor.saved(KEY, None) is None
 
 
-def test_replay_drops_what_it_took_for_new() -> None:
+def test_replay_drops_a_stale_record_that_it_recreated() -> None:
     """The key was written, deleted and forgotten, and a checkpoint has removed its record already. The journal begins
     with a late copy of the first write, in a row that had something else to say."""
     records = Records(1 << 20)
@@ -183,7 +183,7 @@ def test_replay_drops_what_it_took_for_new() -> None:
     acceptor.accept([KEY], [version(3, 1, 1)], [made(b"old")])
     acceptor.replay_forget([KEY], [GONE])
     assert (record_of(acceptor).is_void, acceptor.floor) == (True, GONE)
-    # What a checkpoint has written of the key's next life stays, be it a promise alone.
+    # A newer checkpointed record stays, even if it is only a promise.
     acceptor.prepare([KEY], [ballots.make_ballot(4, 2)], [0])
     acceptor.replay_forget([KEY], [GONE])
     assert record_of(acceptor).promised == ballots.make_ballot(4, 2)
@@ -211,7 +211,7 @@ def ask(cluster: Cluster, node: int, kind: int, argument: bytes | int | None = N
 
 
 def forget(cluster: Cluster, key: bytes = KEY, node: int = 1) -> None:
-    """The key's home, or who wrote the tombstone, finds it, if it has one, and begins."""
+    """Start collection at the key's home or writer, if it has the tombstone."""
     engine = cluster.engine(node)
     record = engine.records.resident[key]
     if not record.is_void:
@@ -225,14 +225,14 @@ def is_drop(packet: Packet) -> bool:
 
 
 def agree(cluster: Cluster) -> list[Packet]:
-    """All replicas say that they have the tombstone. Answers the messages that tell them to drop it."""
+    """Let all replicas confirm the tombstone, and return the drop requests."""
     while not (drops := [packet for packet in cluster.packets if is_drop(packet)]):
         cluster.deliver(cluster.packets[0])
     return drops
 
 
 def arrive(cluster: Cluster) -> None:
-    """Everything gets to where it is sent, and to the disks, in no time."""
+    """Deliver and commit everything without advancing time."""
     while cluster.packets or any([cluster.commit(node) for node in (1, 2, 3)]):
         if cluster.packets:
             cluster.deliver(cluster.packets[0])
@@ -246,7 +246,7 @@ def is_void(cluster: Cluster) -> list[bool]:
     return [is_void_at(cluster, node) for node in (1, 2, 3)]
 
 
-def test_all_replicas_forget_and_the_key_can_be_begun_again(cluster: Cluster) -> None:
+def test_a_collected_key_can_be_written_again(cluster: Cluster) -> None:
     forget(cluster)
     cluster.settle()
     assert is_void(cluster) == [True] * 3
@@ -268,31 +268,31 @@ def test_a_node_that_is_down_delays_it_and_nothing_else(cluster: Cluster) -> Non
     assert is_void(cluster) == [True] * 3
 
 
-def test_a_node_that_dies_between_question_and_drop_leaves_a_tombstone_that_is_found_again(cluster: Cluster) -> None:
+def test_collection_is_retried_after_a_crash_between_confirmation_and_drop(cluster: Cluster) -> None:
     forget(cluster)
     cluster.deliver(cluster.packets[0])
     cluster.deliver(cluster.packets[0])
     for packet in list(cluster.packets):
         cluster.deliver(packet)
-    # Both have said yes, and are told to drop it. Node 2 does; node 3 never hears of it.
+    # Both peers confirm. Node 2 drops the tombstone; node 3 never gets the request.
     [to_drop] = [p for p in cluster.packets if p.target == 2 and isinstance(p.message, Forgets) and p.message.sure]
     cluster.deliver(to_drop)
     cluster.crash(3)
     cluster.packets.clear()
     cluster.settle()
     assert not cluster.engine(1).records.resident[KEY].is_void, "its home keeps it until all the others have dropped it"
-    # Whoever asks meanwhile finds it absent, and can write it.
+    # Meanwhile the key reads as absent and can be written.
     assert ask(cluster, 2, operations.GET).value is None
     cluster.restart(3)
     cluster.settle()
-    for _ in range(2):  # Once for what the read has proposed again.
+    for _ in range(2):  # One round is for the tombstone that the read proposed again.
         forget(cluster)
         cluster.settle()
     assert is_void(cluster) == [True] * 3
 
 
 def test_the_home_is_the_last_to_drop_it(cluster: Cluster) -> None:
-    """Who had not heard of it would keep it for ever."""
+    """Otherwise a replica that missed the request would keep it forever."""
     forget(cluster)
     drops = agree(cluster)
     for drop in drops:
@@ -306,7 +306,7 @@ def test_the_home_is_the_last_to_drop_it(cluster: Cluster) -> None:
 
 
 def test_a_home_that_dies_before_its_own_drop_ends_it_in_a_later_sweep(cluster: Cluster) -> None:
-    """Who has dropped the tombstone already was taken for one who keeps it, and so its home kept it for ever."""
+    """A replica that has already dropped the tombstone must not count as an objection."""
     forget(cluster)
     agree(cluster)
     for packet in list(cluster.packets):
@@ -324,9 +324,8 @@ def test_a_home_that_dies_before_its_own_drop_ends_it_in_a_later_sweep(cluster: 
     assert is_void(cluster) == [True] * 3
 
 
-def test_who_relays_by_habit_gets_a_result(cluster: Cluster) -> None:
-    """Two nodes use a key at a time, and one relays to the other. Then it is deleted, and all agree to forget it. What
-    is relayed once more, to who holds it no longer, would have no result if it were forgotten at once."""
+def test_a_write_forwarded_by_a_stale_hint_gets_a_result(cluster: Cluster) -> None:
+    """Without the grace period, a write forwarded to the former owner would fall below the horizon."""
     cluster = Cluster(capacity=Capacity(tombstones=1))
     ask(cluster, 1, operations.PUT, b"1")
     cluster.submit(1, Operation(operations.INCR, KEY, 1, deadline=1e6))
@@ -344,7 +343,7 @@ def test_who_relays_by_habit_gets_a_result(cluster: Cluster) -> None:
 
 
 def test_a_round_of_which_nothing_is_left_ends_at_once(cluster: Cluster) -> None:
-    """The others have promised the key to node 2 since they said yes, so nobody drops it, nor is asked to."""
+    """The peers have promised the key to node 2 since confirming, so nothing is dropped."""
     forget(cluster)
     agree(cluster)
     to_drop, cluster.packets[:] = list(cluster.packets), []
@@ -355,9 +354,8 @@ def test_a_round_of_which_nothing_is_left_ends_at_once(cluster: Cluster) -> None
     assert not cluster.engine(1).tombstone_gc.is_busy
 
 
-def test_a_read_does_not_take_what_is_forgotten_for_what_never_was(cluster: Cluster) -> None:
-    """A get answered a value whose deletion had been acknowledged before it began. Its own acceptor lacked the
-    tombstone still, the next one had forgotten it, and the last one had it: "a later step of that value's ballot"."""
+def test_a_read_does_not_mistake_a_collected_key_for_an_unwritten_one(cluster: Cluster) -> None:
+    """The local acceptor has the deleted value, the second has collected the tombstone and the third still has it."""
     ask(cluster, 1, operations.PUT, b"old")
     delete = Operation(operations.DELETE, KEY, deadline=1e6)
     cluster.submit(1, delete)
@@ -379,9 +377,8 @@ def test_a_read_does_not_take_what_is_forgotten_for_what_never_was(cluster: Clus
     assert cluster.result(get) == Result(operations.OK, None, 0)
 
 
-def test_only_its_home_has_a_tombstone_dropped(cluster: Cluster) -> None:
-    """Its author did, too. When both did at once, and node 3 died before it heard of either, they dropped it on each
-    other's word, and nobody was left to see to node 3's."""
+def test_only_the_home_orders_a_drop(cluster: Cluster) -> None:
+    """Two collectors could both drop their copies and leave a crashed node's copy behind."""
     ask(cluster, 2, operations.INCR, 1)
     ask(cluster, 2, operations.DELETE)
     for node in (1, 2):
@@ -398,8 +395,8 @@ def test_only_its_home_has_a_tombstone_dropped(cluster: Cluster) -> None:
     assert is_void(cluster) == [True] * 3
 
 
-def test_the_author_sees_to_it_that_the_home_has_it(cluster: Cluster) -> None:
-    """It was down when the key was deleted, and nobody remembers that."""
+def test_the_writer_makes_sure_that_the_home_has_the_tombstone(cluster: Cluster) -> None:
+    """The home was down during the delete, and no hint remains."""
     ask(cluster, 2, operations.INCR, 1)
     cluster.crash(1)
     ask(cluster, 2, operations.DELETE)
@@ -416,7 +413,6 @@ def test_the_author_sees_to_it_that_the_home_has_it(cluster: Cluster) -> None:
 
 
 def test_tombstones_that_are_proposed_again_take_no_room_from_clients() -> None:
-    """After a node had missed many deletions, the others refused their clients as too many."""
     cluster = Cluster(capacity=Capacity(tombstones=1, operations=4))
     keys = [key for key in (b"k%d" % number for number in range(40)) if PLACEMENT.home(key) == 1]
     engine = cluster.engine(1)
@@ -433,8 +429,8 @@ def test_tombstones_that_are_proposed_again_take_no_room_from_clients() -> None:
     assert ask(cluster, 1, operations.PUT, b"new", b"other").status == operations.OK
 
 
-def test_a_tombstone_is_not_proposed_again_while_a_chain_without_its_record_is_under_way(cluster: Cluster) -> None:
-    """Where commits took longer than sweeps, each step was found lacking and led to the next, for ever."""
+def test_a_tombstone_is_not_proposed_again_while_its_key_is_active_without_a_record(cluster: Cluster) -> None:
+    """With commits slower than sweeps, each proposal would trigger the next."""
     engine = cluster.engine(1)
     cluster.submit(2, Operation(operations.PUT, KEY, b"promised, and never proposed"))
     cluster.deliver(cluster.of(2, 3)[0])
@@ -449,8 +445,8 @@ def test_a_tombstone_is_not_proposed_again_while_a_chain_without_its_record_is_u
     assert not state.waiting
 
 
-def test_a_key_whose_rounds_are_used_up_is_not_forgotten(cluster: Cluster) -> None:
-    """The floor, and with it every new key of the cluster, began where it had ended, and could not be written."""
+def test_a_key_whose_rounds_are_used_up_is_not_collected(cluster: Cluster) -> None:
+    """Every new key would start above that floor, with no rounds left."""
     cluster.engine(2).proposer.history._round_min = ballots.ROUND_MAX - 1
     ask(cluster, 2, operations.INCR, 1)
     ask(cluster, 2, operations.DELETE)
@@ -461,7 +457,7 @@ def test_a_key_whose_rounds_are_used_up_is_not_forgotten(cluster: Cluster) -> No
 
 
 def test_a_few_tombstones_are_not_worth_a_floor() -> None:
-    """From the first floor on every new key has to be asked for, at two round trips."""
+    """After the first floor, every new key needs two round trips."""
     cluster = Cluster(capacity=Capacity(tombstones=2))
     ask(cluster, 1, operations.PUT, b"old")
     ask(cluster, 1, operations.DELETE)
@@ -470,8 +466,8 @@ def test_a_few_tombstones_are_not_worth_a_floor() -> None:
     assert is_void(cluster) == [False] * 3
 
 
-def test_an_idle_cluster_forgets_what_was_deleted() -> None:
-    """Sweeps see what checkpoints have saved, and nobody made any: deleted keys stayed until others were written."""
+def test_an_idle_cluster_collects_its_tombstones() -> None:
+    """Sweeps see only checkpointed records, so collection must request a checkpoint."""
     cluster = Cluster(capacity=Capacity(tombstones=3), sweeps=True)
     for number in range(9):
         ask(cluster, 1, operations.PUT, b"v", b"%d" % number)
@@ -503,21 +499,21 @@ def test_a_checkpoint_removes_the_record_and_saves_the_floor(cluster: Cluster) -
 
 
 def test_a_tombstone_that_a_checkpoint_wrote_back_leaves_with_another_one(cluster: Cluster) -> None:
-    """It began between the drop and its commit, so it did not count as a reason for the next."""
+    """The first checkpoint starts between the drop and its commit."""
     forget(cluster)
     [drop] = [packet for packet in agree(cluster) if packet.target == 2]
     cluster.deliver(drop)
     cluster.checkpoint(2)
     assert KEY in cluster.nodes[2].disk.records
     cluster.settle()
-    cluster.engine(2).tick(cluster.now + 11)  # As its sweep would have it do.
+    cluster.engine(2).tick(cluster.now + 11)  # As the sweep would.
     assert cluster.engine(2).wants_checkpoint
     cluster.checkpoint(2)
     assert KEY not in cluster.nodes[2].disk.records
 
 
 def test_the_saved_floor_is_that_of_the_journals_oldest_row(cluster: Cluster) -> None:
-    """B12. Replay would refuse what was acknowledged before the floor rose."""
+    """With a later floor, replay would refuse acknowledged votes (B12)."""
     for node in (3, 2, 3, 2, 3, 1):
         ask(cluster, node, operations.PUT, b"v", OTHER)
     ask(cluster, 1, operations.DELETE, None, OTHER)
@@ -525,7 +521,7 @@ def test_the_saved_floor_is_that_of_the_journals_oldest_row(cluster: Cluster) ->
     cluster.settle()
     low = cluster.engine(2).acceptor.floor
     cluster.step_checkpoint(2)
-    # While it is under way a key is begun right above that floor, and then the floor rises beyond it.
+    # During the checkpoint a key is created just above that floor, and then the floor passes it.
     ask(cluster, 3, operations.PUT, b"kept", b"late")
     forget(cluster, OTHER)
     cluster.settle()

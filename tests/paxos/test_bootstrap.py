@@ -1,4 +1,4 @@
-"""A node that takes another's place, and what it answers until it has what that one had; protocol.md section 7."""
+"""How a replacement node behaves until it has caught up (protocol.md section 7)."""
 
 import random
 from collections.abc import Iterable
@@ -42,7 +42,7 @@ def register(value: bytes | None) -> bytes:
 
 
 class Newcomer:
-    """Node 4 in the place of node 3, its disk in the hands of the test."""
+    """Node 4, replacing node 3. The test controls its disk."""
 
     def __init__(self) -> None:
         self.rows: list[list[Message]] = []
@@ -62,7 +62,7 @@ class Newcomer:
         self.begin()
 
     def turn(self, commits: bool = True) -> dict[int, list[Message]]:
-        """What is sent in this turn, and once its row is on disk."""
+        """Return the messages sent in this iteration and after its commit."""
         effects = self.engine.take_effects()
         sent = effects.sends
         if effects.journal and commits:
@@ -73,7 +73,7 @@ class Newcomer:
         return sent
 
     def hear(self, peer: int, *messages: Message, commits: bool = True) -> list[Message]:
-        """What this peer is answered."""
+        """Deliver messages from a peer and return the replies."""
         self.engine.receive(peer, messages, 0.0)
         return self.turn(commits).get(peer, [])
 
@@ -93,7 +93,7 @@ def copied(start: bytes, rows: Iterable[tuple[bytes, int, int, bytes]], followin
     return Copied(1, start, keys, promised, versions, values, following, 0)
 
 
-def test_it_accepts_only_copied_keys_and_answers_no_question(newcomer: Newcomer) -> None:
+def test_a_joining_node_accepts_only_copied_keys_and_answers_no_prepare_or_read(newcomer: Newcomer) -> None:
     assert {peer: [type(message) for message in sent] for peer, sent in newcomer.asked.items()} == {
         1: [Copies],
         2: [Copies],
@@ -115,7 +115,7 @@ def test_it_accepts_only_copied_keys_and_answers_no_question(newcomer: Newcomer)
         assert newcomer.hear(1, question) == []
 
 
-def test_it_votes_when_it_has_what_a_majority_had(newcomer: Newcomer) -> None:
+def test_a_joining_node_votes_after_copying_from_a_quorum(newcomer: Newcomer) -> None:
     """Node 3 had promised `b` to node 1, at a round that node 1 has forgotten, and accepted `a`. The others know."""
     promised = ballots.make_ballot(9, 1)
     new = version(4, 1)
@@ -137,7 +137,7 @@ def test_it_votes_when_it_has_what_a_majority_had(newcomer: Newcomer) -> None:
         Refusal(b"a", ballots.make_ballot(7, 2), False),
         Refusal(b"b", promised, False),
     )
-    # It may be asked to vote before it has started again, and after.
+    # Check both before and after a restart.
     newcomer.restart(joining=False)
     assert newcomer.asked == {}
     [versions] = newcomer.hear(1, Reads(1, (b"a", b"b")))
@@ -146,15 +146,15 @@ def test_it_votes_when_it_has_what_a_majority_had(newcomer: Newcomer) -> None:
 
 
 def test_a_page_that_was_not_asked_for_is_dropped(newcomer: Newcomer) -> None:
-    """It was asked for by a former incarnation, in whose numbers this one counts as well."""
+    """A previous incarnation may have used the same request number."""
     row = (b"x", ballots.make_ballot(1, 1), version(1, 1), register(b"v"))
     assert newcomer.hear(1, copied(b"m", [row])) == []
     newcomer.hear(2, copied(b"", [row]))
     assert not newcomer.engine.caught_up
 
 
-def test_a_key_that_others_have_promised_is_not_held_any_more(newcomer: Newcomer) -> None:
-    """Its next step would be one of the ballot that was promised, which is somebody else's."""
+def test_a_copied_promise_ends_ownership(newcomer: Newcomer) -> None:
+    """Otherwise the next step would use another node's ballot."""
     newcomer.hear(1, Proposals(1, (b"k",), (ballots.make_ballot(5, 4),), (0,), (), (), ()))
     record = newcomer.engine.records.resident[b"k"]
     record.held = True
@@ -163,8 +163,8 @@ def test_a_key_that_others_have_promised_is_not_held_any_more(newcomer: Newcomer
     assert not record.held
 
 
-def test_it_takes_the_floors_over_and_keeps_them(newcomer: Newcomer) -> None:
-    """What the others have forgotten, it would take back from whoever still has a copy on its way."""
+def test_floors_are_copied_and_persisted(newcomer: Newcomer) -> None:
+    """Otherwise a delayed Accept could restore a collected key."""
     floor = version(5, 1)
     newcomer.hear(1, Copied(1, b"", (), (), (), (), b"m", floor))
     newcomer.hear(2, Copied(1, b"", (), (), (), (), None, 0))
@@ -176,7 +176,7 @@ def test_it_takes_the_floors_over_and_keeps_them(newcomer: Newcomer) -> None:
         newcomer.restart(joining=False)
 
 
-def test_what_it_copied_is_swept_though_it_was_never_saved(newcomer: Newcomer) -> None:
+def test_copied_keys_are_swept_before_any_checkpoint(newcomer: Newcomer) -> None:
     """Deleted keys and those that expire, as if it had accepted them."""
     expiring = registers.Register()
     expiring.value, expiring.expires_at = b"v", 1
@@ -186,7 +186,7 @@ def test_what_it_copied_is_swept_though_it_was_never_saved(newcomer: Newcomer) -
     assert newcomer.engine.acceptor.tombstones == 1
 
 
-def test_its_clients_are_served_by_the_others(newcomer: Newcomer) -> None:
+def test_a_joining_node_serves_clients_through_its_peers(newcomer: Newcomer) -> None:
     newcomer.engine.submit([Operation(operations.GET, b"k", deadline=5.0)], 0.0)
     sent = newcomer.turn()
     at = version(5, 1)
@@ -203,7 +203,7 @@ def test_its_clients_are_served_by_the_others(newcomer: Newcomer) -> None:
     assert result.value == b"v"
 
 
-def test_members_hand_out_what_they_promised_and_what_they_saved() -> None:
+def test_pages_include_promises_and_evicted_records() -> None:
     """One key is in memory, one was saved and has left it, and of one only a promise is known."""
     member = PaxosEngine(1, 1, MEMBERS, random.Random(0), stored=0, cache_bytes=0)
     member.recover([])
@@ -228,8 +228,8 @@ def test_members_hand_out_what_they_promised_and_what_they_saved() -> None:
     assert page.promised == (ballots.ballot_of(at), promised, ballots.ballot_of(at))
 
 
-def test_members_hand_out_no_vote_that_is_not_on_their_disk() -> None:
-    """A crash could take it, and a home would put something else under the version that the newcomer has."""
+def test_pages_exclude_uncommitted_votes() -> None:
+    """After a crash, the home could propose a different register under the copied version."""
     member = PaxosEngine(1, 1, MEMBERS, random.Random(0), stored=0)
     member.recover([])
     member.peer_up(4, 1, 0.0)

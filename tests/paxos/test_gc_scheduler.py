@@ -1,4 +1,4 @@
-"""Keys that come and go leave nothing behind, however many they are. Time is virtual."""
+"""Short-lived keys leave no records behind. Time is virtual."""
 
 from itertools import pairwise
 
@@ -17,7 +17,7 @@ STEP_S = 0.02
 
 
 def step(cluster: Cluster) -> None:
-    """Time passes, on the wall clocks too."""
+    """Advance both monotonic and wall clocks."""
     for number in cluster.up:
         cluster.engine(number).wall(round((cluster.now + STEP_S) * 1000))
     cluster.tick(STEP_S)
@@ -45,13 +45,13 @@ def counted(cluster: Cluster, name: str) -> list[int]:
 
 
 def begun(capacity: Capacity | None = None) -> Cluster:
-    """Whose first sweep has found nothing, so that the next is a minute away."""
+    """A cluster whose first sweep found nothing, so the next is a minute away."""
     cluster = Cluster(sweeps=True, capacity=capacity or Capacity(tombstones=1))
     wait(cluster, 0.1)
     return cluster
 
 
-def test_a_tombstone_goes_of_which_its_home_knows_nothing_and_whose_author_was_replaced() -> None:
+def test_a_tombstone_unknown_to_its_home_is_collected_after_its_writer_is_replaced() -> None:
     cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1))
     key = next(key for key in (b"a", b"b", b"c", b"d") if cluster.engine(1).context.placement.home(key) == 1)
     ballot = ballots.make_ballot(1, 9)
@@ -66,14 +66,13 @@ def test_a_tombstone_goes_of_which_its_home_knows_nothing_and_whose_author_was_r
 
 
 def test_writers_do_not_outrun_expiry() -> None:
-    """25,000 keys a second; some 700 were reclaimed."""
     cluster = begun()
     for first in range(0, 12_000, 500):
         write(cluster, range(first, first + 500), ttl_s=0.05)
     assert counted(cluster, "swept_keys")[0] > 9000
 
 
-def test_what_expires_all_at_once_leaves_in_small_waves() -> None:
+def test_mass_expiry_is_processed_in_small_waves() -> None:
     cluster = begun()
     write(cluster, range(1000), ttl_s=1.0)
     swept = [0]
@@ -93,7 +92,7 @@ def test_only_the_last_write_of_a_key_counts(ttl_s: float | None, swept: list[in
     assert counted(cluster, "swept_keys") == swept
 
 
-def test_what_comes_and_goes_between_two_checkpoints_is_in_neither() -> None:
+def test_a_key_created_and_collected_between_checkpoints_is_never_stored() -> None:
     cluster = begun()
     write(cluster, range(100), ttl_s=0.1)
     wait(cluster, 7.0)
@@ -101,7 +100,7 @@ def test_what_comes_and_goes_between_two_checkpoints_is_in_neither() -> None:
     assert [cluster.engine(number).records.begin_checkpoint() for number in cluster.up] == [0] * 3
 
 
-def test_rounds_of_forgetting_do_not_wait_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_collection_rounds_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each takes a second."""
     monkeypatch.setattr("paxoskv.paxos.maintain.tombstone_gc._KEYS_MAX", 10)
     cluster = begun()
@@ -111,7 +110,7 @@ def test_rounds_of_forgetting_do_not_wait_for_each_other(monkeypatch: pytest.Mon
     assert counted(cluster, "forgotten_tombstones") == [300] * 3
 
 
-def test_a_lock_that_is_taken_again_and_again_stays_held() -> None:
+def test_a_frequently_rewritten_lock_keeps_its_owner() -> None:
     cluster = begun()
     for _ in range(10):
         write(cluster, range(1))
@@ -120,7 +119,7 @@ def test_a_lock_that_is_taken_again_and_again_stays_held() -> None:
     assert counted(cluster, "prepares")[0] <= 1
 
 
-def test_what_no_agenda_has_room_for_is_swept_without_pauses() -> None:
+def test_keys_that_overflow_the_timer_wheel_are_swept_without_pauses() -> None:
     cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=1, timer_wheel_bytes=0))
     write(cluster, range(3000), ttl_s=0.1)
     while not counted(cluster, "swept_keys")[0]:
@@ -147,7 +146,7 @@ def test_tombstones_wait_for_a_node_that_is_down() -> None:
 def started_with_promises(
     count: int, promisers: tuple[int, ...], cache_bytes: int = 1 << 28, tombstones: int = 1, **bounds: int
 ) -> Cluster:
-    """These nodes have so many records that hold nothing else."""
+    """Start a cluster in which these nodes have promise-only records."""
     cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=tombstones, **bounds), cache_bytes=cache_bytes)
     promise = Record(b"")
     promise.promised = ballots.make_ballot(1, 1)
@@ -168,14 +167,14 @@ def minutes_later(cluster: Cluster) -> Cluster:
 
 @pytest.mark.parametrize("promisers", [(1, 2, 3), (1,), (2, 3), (3,)])
 @pytest.mark.parametrize("cache_bytes", [1 << 28, 2000])
-def test_a_promise_that_came_to_nothing_goes_too(promisers: tuple[int, ...], cache_bytes: int) -> None:
-    """Each write of a new key that ended between its two rounds left a record for ever."""
+def test_an_orphaned_promise_is_collected(promisers: tuple[int, ...], cache_bytes: int) -> None:
+    """A first write that stops after phase 1 leaves one."""
     cluster = minutes_later(started_with_promises(100, promisers, cache_bytes))
     assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
     assert counted(cluster, "forgotten_tombstones") == [100] * 3, "what is gone is not taken again"
 
 
-def test_a_key_that_was_written_since_its_promise_was_found_is_left_alone_though_it_has_left_memory() -> None:
+def test_a_key_that_was_written_since_its_promise_was_found_is_left_alone_though_it_was_evicted() -> None:
     cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=0), cache_bytes=2000)
     write(cluster, range(50))
     cluster.checkpoint(1)
@@ -189,12 +188,11 @@ def test_a_key_that_was_written_since_its_promise_was_found_is_left_alone_though
 
 
 def test_a_few_promises_are_not_worth_a_floor() -> None:
-    """With it a store that never deletes would lose its first writes of one round trip, after one short outage."""
+    """One short outage must not disable initial ballots in a store that never deletes."""
     assert counted(minutes_later(started_with_promises(30, (1, 2, 3))), "proposed_steps") == [0] * 3
 
 
-def test_a_few_promises_more_than_that_takes_all_go() -> None:
-    """Those beyond the bound became tombstones, too few to be forgotten, and the others stayed."""
+def test_crossing_the_threshold_collects_all_orphaned_promises() -> None:
     cluster = minutes_later(started_with_promises(4 * 64 + 1, (1, 2, 3), tombstones=4))
     assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
 
@@ -206,7 +204,7 @@ def test_no_wave_waits_for_records_that_storage_was_too_busy_to_be_asked_for() -
     assert set(minutes_later(cluster).nodes[1].disk.records) == {FLOOR_KEY}
 
 
-def test_no_promise_is_taken_while_a_replica_is_away_that_would_have_to_forget_it() -> None:
+def test_orphaned_promises_wait_for_an_unreachable_replica() -> None:
     cluster = started_with_promises(100, (1, 2))
     cluster.crash(3)
     assert counted(minutes_later(cluster), "proposed_steps") == [0, 0]
@@ -222,7 +220,6 @@ def test_a_promise_is_left_to_its_write_for_a_while(promiser: int, rest_s: float
 
 
 def test_promises_go_though_their_records_take_long_to_read() -> None:
-    """Each wave forgot what the one before had asked for."""
     cluster = started_with_promises(400, (1,), cache_bytes=2000, tombstones=0)
     for key in cluster.nodes[1].disk.records:
         cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
@@ -234,7 +231,7 @@ def test_promises_go_though_their_records_take_long_to_read() -> None:
     assert counted(cluster, "proposed_steps")[0] >= 400
 
 
-def test_no_more_promises_are_taken_while_those_before_them_are_not_through() -> None:
+def test_a_wave_of_orphaned_promises_waits_for_the_previous_one() -> None:
     cluster = started_with_promises(1000, (1,), tombstones=0)
     for key in cluster.nodes[1].disk.records:
         cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
@@ -246,7 +243,7 @@ def test_no_more_promises_are_taken_while_those_before_them_are_not_through() ->
     assert set(minutes_later(cluster).nodes[1].disk.records) == {FLOOR_KEY}
 
 
-def test_a_node_whose_disk_hangs_takes_no_promise(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stalled_node_does_not_clean_up_promises(monkeypatch: pytest.MonkeyPatch) -> None:
     """The others would accept the tombstone, and its own promise would stay to be found again."""
     cluster = started_with_promises(10, (1,), tombstones=0, backlog_bytes=1000)
     wait(cluster, 1)
@@ -260,7 +257,7 @@ def test_a_node_whose_disk_hangs_takes_no_promise(monkeypatch: pytest.MonkeyPatc
     assert not {b"%05d" % key for key in range(10)} & set(minutes_later(cluster).nodes[1].disk.records)
 
 
-def test_forgotten_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_collected_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("records.cache", "paxos.engine"):
         monkeypatch.setattr(f"paxoskv.{module}.BLANK_MAX", 10)
     cluster = begun()
@@ -272,7 +269,7 @@ def test_forgotten_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -
     assert (len(records.resident), records.complete) == (5 + 10, True)
 
 
-def test_nor_do_writers_outrun_what_has_left_memory() -> None:
+def test_writers_do_not_outrun_the_expiry_of_evicted_keys() -> None:
     cluster = begun()
     write(cluster, range(2000), ttl_s=1.0)
     records = cluster.engine(1).records
@@ -297,7 +294,7 @@ def test_a_wave_takes_no_room_from_clients() -> None:
     assert (counted(cluster, "swept_keys")[0], counted(cluster, "overloaded")[0]) == (50, 0)
 
 
-def test_what_was_deleted_before_its_time_is_not_looked_for() -> None:
+def test_a_key_deleted_before_its_expiry_is_not_read_again() -> None:
     cluster = begun()
     write(cluster, range(10), ttl_s=10.0)
     delete(cluster, range(10))
@@ -307,7 +304,7 @@ def test_what_was_deleted_before_its_time_is_not_looked_for() -> None:
     assert counted(cluster, "swept_keys") == [0, 0, 0]
 
 
-def test_tombstones_are_not_proposed_again_and_again_to_a_disk_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tombstones_are_not_proposed_repeatedly_to_a_disk_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = begun()
     write(cluster, range(30))
     commit = cluster.commit
@@ -321,7 +318,7 @@ def test_tombstones_are_not_proposed_again_and_again_to_a_disk_that_hangs(monkey
     assert counted(cluster, "forgotten_tombstones") == [30] * 3
 
 
-def test_what_a_checkpoint_has_written_does_not_come_back() -> None:
+def test_a_checkpointed_key_does_not_reappear() -> None:
     cluster = begun()
     write(cluster, range(10))
     cluster.checkpoint(2)
