@@ -8,8 +8,9 @@ then compiles a regular expression that matches such a map whole. Whatever does 
 All repetition is possessive: otherwise the regex engine keeps a backtracking record for every character of a string.
 """
 
+import operator
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from paxoskv.check.formats.source import DEPTH_MAX, Cursor
@@ -23,7 +24,7 @@ _TOKEN: Final = re.compile(
     | (?P<flat>\[[-\w:., ]*+\])
     | (?P<open>\#?[{{(]|\[)
     | (?P<character>\\(?:newline|space|tab|return|backspace|formfeed|u[0-9a-fA-F]{{4}}|.))
-    | (?P<opaque>\#{_STRING}|\#<(?:[^<>\n]++|<[^<>\n]*+>)*+>)
+    | (?P<opaque>\#{_STRING}|\#object\[\[++[\w.$;]++\ 0x\w++\ {_STRING}\]|\#<(?:[^<>\n]++|<[^<>\n]*+>)*+>)
     | (?P<discard>\#_|\^)
     | (?P<namespace>\#:{_WORD}++)
     | (?P<tag>\#[A-Za-z]{_WORD}*+|\#=)
@@ -43,7 +44,8 @@ _FIELDS_MAX: Final = 1000
 
 # What a layout accepts as a value: an atom, a string without escapes, or vectors of these up to three deep.
 _SCALAR: Final = r'[-\w:.]{1,100}+(?![-\w:.])|"[^"\\\n]*+"'
-_SIMPLE: Final = rf"{_SCALAR}|\[(?:{_SCALAR}| |\[(?:{_SCALAR}| |\[(?:{_SCALAR}| )*+\])*+\])*+\]"
+_NESTED: Final = rf"\[(?:{_SCALAR}| |\[(?:{_SCALAR}| |\[(?:{_SCALAR}| )*+\])*+\])*+\]"
+_SIMPLE: Final = rf'(?>[-\w:.]{{1,100}}|\[[-\w:. ]{{0,{_DIGITS_MAX}}}+\]|"[^"\\\n]*+"|{_NESTED})'
 _SIMPLE_TOKEN: Final = re.compile(r'[\[\]]|"[^"]*+"|[^\[\] "]++')
 _LAYOUTS_MAX: Final = 8
 _CACHED_VALUES_MAX: Final = 65_536
@@ -83,9 +85,9 @@ def read_maps(blocks: Iterable[str], fields: Sequence[str]) -> Iterator[tuple[An
     while following := cursor.peek(_BLANK):
         start = cursor.position
         for layout in layouts.values():
-            match, groups, text = layout.pattern.match, layout.groups, cursor.text
+            match, groups, decoders, text = layout.pattern.match, layout.groups, layout.decoders, cursor.text
             while found := match(text, cursor.position):
-                yield cursor.line(), *map(decode, found.group(*groups))
+                yield cursor.line(), *map(operator.call, decoders, found.group(*groups))
                 cursor.position = found.end()
         if cursor.position != start:
             continue
@@ -102,7 +104,7 @@ def read_maps(blocks: Iterable[str], fields: Sequence[str]) -> Iterator[tuple[An
         yield line, *map(value.get, fields)
         keys = tuple(value)
         if len(layouts) < _LAYOUTS_MAX and keys not in layouts and all(type(key) is Keyword for key in keys):
-            layouts[keys] = _Layout(keys, fields)
+            layouts[keys] = _Layout(keys, fields, decode)
     if opening:
         raise Unreadable(opening_line, f'"{opening}" is never closed')
 
@@ -110,8 +112,10 @@ def read_maps(blocks: Iterable[str], fields: Sequence[str]) -> Iterator[tuple[An
 class _Layout:
     """Matches a map that has simple values for exactly these keys, in this order."""
 
-    def __init__(self, keys: Sequence[str], fields: Sequence[str]) -> None:
-        pairs = ",? ".join(f":{re.escape(key)} ({_SIMPLE})" for key in keys)
+    def __init__(self, keys: Sequence[str], fields: Sequence[str], decode: Callable[[str], Any]) -> None:
+        # Times rarely repeat, so they bypass the cache in `decode`.
+        self.decoders = [int if field == "time" and field in keys else decode for field in fields]
+        pairs = ",? ".join(":time ([0-9]{1,30})" if key == "time" else f":{re.escape(key)} ({_SIMPLE})" for key in keys)
         self.pattern = re.compile(rf"(?:#[A-Za-z][\w.]*+ ?)?\{{{pairs}\}}[\s,]*+()", re.ASCII)
         # The last group is always empty and stands for a missing field.
         self.groups = [1 + (keys.index(field) if field in keys else len(keys)) for field in fields]
@@ -123,8 +127,6 @@ class _SimpleValues(dict[str, Any]):
     def __missing__(self, text: str) -> Any:
         value: Any
         if text.isdigit():
-            if len(text) > 6:
-                return int(text)  # Most likely a time, which will not occur again.
             value = int(text)
         elif not text:
             value = None
@@ -139,6 +141,8 @@ class _SimpleValues(dict[str, Any]):
 
     def _decode_vector(self, text: str) -> Any:
         inner = text[1:-1]
+        if len(inner) < 32 and inner.replace(" ", "").isdigit():  # Long lists share their elements instead.
+            return tuple(map(int, inner.split()))
         if "[" not in inner and '"' not in inner:
             return tuple(map(self.__getitem__, inner.split()))
         stack: list[list[Any]] = [[]]

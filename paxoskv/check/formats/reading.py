@@ -4,15 +4,16 @@ import itertools
 import re
 from collections import Counter
 from collections.abc import Iterator
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 from paxoskv.check.formats import jsonl
-from paxoskv.check.formats.jepsen import entries, key_value
+from paxoskv.check.formats.jepsen import entries, generic, key_value
 from paxoskv.check.formats.jepsen.calls import Recording, pair_entries
 from paxoskv.check.formats.jepsen.workloads import KINDS_BY_MODEL
 from paxoskv.check.formats.source import Progress, read_blocks
 from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import KINDS, ROWS_MAX, History, Value
+from paxoskv.check.model import Model, ModelHistory
 
 FORMATS: Final = ("auto", "jsonl", "jepsen-edn", "jepsen-json", "jepsen-log")
 MODELS: Final = ("auto", *KINDS_BY_MODEL)
@@ -57,6 +58,21 @@ def read(
         recording = _read_jepsen(format, blocks)
         key_value.add_calls(recording, history, model, initial)
         history.faults, history.time_unit, history.ignored = recording.faults, recording.time_unit, recording.ignored
+    if not len(history):
+        raise Unreadable(0, _EMPTY)
+    return history
+
+
+def read_for_model(
+    source: BinaryIO, model: Model[Any], *, format: str = "auto", progress: Progress | None = None
+) -> ModelHistory:
+    """Read a Jepsen history, in EDN, JSON or a log, as operations of `model`. Raises Unreadable or ModelError."""
+    format, blocks = _open(source, format, progress)
+    if format == "jsonl":
+        raise Unreadable(
+            1, 'this model needs Jepsen entries ("process", "type", "f", "value"), not key-value JSON Lines'
+        )
+    history = generic.to_history(_read_jepsen(format, blocks), model)
     if not len(history):
         raise Unreadable(0, _EMPTY)
     return history

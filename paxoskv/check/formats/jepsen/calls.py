@@ -34,6 +34,19 @@ class Call(msgspec.Struct, gc=False):
     result: Any = None
     version: int | None = None
 
+    def has_pairs(self) -> bool:
+        """Whether the argument, and the result if there is one, could be [key value]."""
+        return is_pair(self.argument) and (self.outcome != OK or self.result is None or is_pair(self.result))
+
+    def written_value(self) -> Any:
+        """The completion's value if it has one, as in Knossos; otherwise the invocation's."""
+        return self.result if self.outcome == OK and self.result is not None else self.argument
+
+    def added_element(self) -> Any:
+        """Like `written_value`, but a completion of another type, such as the whole list, is not the element."""
+        value = self.written_value()
+        return value if self.argument is None or type(value) is type(self.argument) else self.argument
+
 
 @dataclass(slots=True)
 class Recording:
@@ -56,7 +69,7 @@ class Recording:
         """Unwrap values of the form [key value], as jepsen.independent writes them."""
         for call in calls:
             call.key, call.argument = call.argument
-            if call.outcome == OK:
+            if call.outcome == OK and call.result is not None:
                 key, call.result = call.result
                 if key != call.key:
                     raise _key_mismatch(call, key, self.lines)

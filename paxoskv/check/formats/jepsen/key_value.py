@@ -7,6 +7,7 @@ that appending an element is appending bytes. If strings are appended to strings
 import math
 import re
 from collections import defaultdict
+from collections.abc import Callable
 from typing import Any, Final
 
 from paxoskv.check.formats import edn
@@ -38,9 +39,9 @@ _BATCH_CALLS: Final = 50_000
 def add_calls(recording: Recording, history: History, model: str, initial: Value) -> None:
     """Move the calls of `recording` into `history`. `initial` is every key's initial value, in EDN."""
     workloads.unwrap(recording)
-    converter = _Converter(recording, model)
+    converter = _Converter(recording, model, workloads.find_kinds(recording, model, initial is not None))
     calls = recording.calls
-    encode_key = _encode_string if {type(call.key) for call in calls} <= {str, type(None)} else _encode_value
+    encode_key = key_encoder(calls)
     # Calls are released in batches, so that a large history is never in memory twice.
     while calls:
         rows: defaultdict[bytes, list[Row]] = defaultdict(list)
@@ -58,6 +59,11 @@ def add_calls(recording: Recording, history: History, model: str, initial: Value
     history.notation = converter.notation
 
 
+def key_encoder(calls: list[Call]) -> Callable[[Any], Value]:
+    """Keys are plain text if all are strings. Otherwise they are EDN, which keeps 1 and "1" apart."""
+    return _encode_string if {type(call.key) for call in calls} <= {str, type(None)} else _encode_value
+
+
 def to_edn(value: bytes, notation: str) -> str:
     """The EDN text that is read as `value` in a history with this notation."""
     text = value.decode()
@@ -69,10 +75,9 @@ def to_edn(value: bytes, notation: str) -> str:
 class _Converter:
     """Converts calls to rows, with the conventions that the history as a whole follows."""
 
-    def __init__(self, recording: Recording, model: str) -> None:
+    def __init__(self, recording: Recording, model: str, kinds: set[int]) -> None:
         self._recording = recording
         calls = recording.calls
-        kinds = workloads.find_kinds(recording, model)
         self._unwritten: Value = None
         if APPEND in kinds and _appends_strings(calls):
             self.notation, self._encode, self._unwritten = "edn-string", _encode_string, b""
@@ -102,7 +107,7 @@ class _Converter:
         if kind == GET:
             result = self._encode_state(call.result) if outcome == OK else None
         elif kind in (PUT, DELETE):
-            argument = self._encode_state(_written_value(call) if kind == PUT else None)
+            argument = self._encode_state(call.written_value() if kind == PUT else None)
             kind = DELETE if argument is None else PUT
         elif kind == CAS:
             condition, argument = self._convert_cas(call)
@@ -126,7 +131,7 @@ class _Converter:
         return self._unwritten if encoded is None else encoded
 
     def _convert_cas(self, call: Call) -> tuple[Value, bytes]:
-        value = _written_value(call)
+        value = call.written_value()
         if value is not False and not is_pair(value) and is_pair(call.argument):
             self._recording.ignored[":cas results that are not [old new]"] += 1
             value = call.argument
@@ -138,7 +143,7 @@ class _Converter:
         if call.function in self._returning_totals:
             amount, total = call.argument, call.result if call.outcome == OK else None
         else:
-            amount, total = _written_value(call), None
+            amount, total = call.written_value(), None
         for value in (amount, total):
             if value is not None and type(value) is not int:
                 raise self._invalid(call, value, "an integer")
@@ -146,7 +151,7 @@ class _Converter:
         return -amount if call.function in DECREMENTS else amount, total
 
     def _convert_append(self, call: Call) -> bytes:
-        value = _appended_value(call)
+        value = call.added_element()
         if call.outcome == OK and call.result is not None and value is not call.result:
             self._recording.ignored[":append results that are not the appended value"] += 1
         text: str = value if self.notation == "edn-string" else edn.show(value) + " "
@@ -155,17 +160,6 @@ class _Converter:
     def _invalid(self, call: Call, value: Any, expected: str) -> Unreadable:
         entry = call.invoked if value == call.argument else call.completed
         return self._recording.error(entry, f"the :value of :{call.function} is {edn.show(value)}, expected {expected}")
-
-
-def _written_value(call: Call) -> Any:
-    """The completion's value if it has one, as in Knossos; otherwise the invocation's."""
-    return call.result if call.outcome == OK and call.result is not None else call.argument
-
-
-def _appended_value(call: Call) -> Any:
-    """Like `_written_value`, except that a completion of another type, such as the whole list, is not the element."""
-    value = _written_value(call)
-    return value if call.argument is None or type(value) is type(call.argument) else call.argument
 
 
 def _returns_total(call: Call) -> bool:
@@ -177,7 +171,7 @@ def _returns_total(call: Call) -> bool:
 
 def _appends_strings(calls: list[Call]) -> bool:
     """Whether appends extend a string rather than add elements to a list."""
-    return all(type(_appended_value(call)) is str for call in calls if call.function == "append") and not any(
+    return all(type(call.added_element()) is str for call in calls if call.function == "append") and not any(
         isinstance(call.result, tuple) for call in calls if call.outcome == OK
     )
 

@@ -26,7 +26,7 @@ _NO_MODEL: Final = "which no built-in model checks; define one and pass --model 
 _OTHER_WORKLOADS: Final = {
     **dict.fromkeys(("acquire", "release"), "a mutex workload; use --model mutex"),
     **dict.fromkeys(("enqueue", "dequeue", "drain"), "a queue workload; use --model queue"),
-    **dict.fromkeys(("remove", "contains"), "a set workload; use --model set"),
+    "remove": "a set workload; use --model set",
     **dict.fromkeys(("send", "poll", "assign", "subscribe"), f"a Kafka workload, {_NO_MODEL}"),
     "transfer": f"a bank workload, {_NO_MODEL}",
     "generate": f"a unique-ID workload, {_NO_MODEL}",
@@ -40,6 +40,10 @@ def unwrap(recording: Recording) -> None:
     for call in calls:
         if call.function == "txn":
             _unwrap_transaction(recording, call)
+        elif call.function == "read" and _is_transactional_read(call.argument):
+            raise recording.error(
+                call.invoked, f"this read is a transaction, as in the long-fork workload, {_NO_MODEL}"
+            )
     # The per-key files of jepsen.independent have versions but no keys.
     if not _split_versions(recording):
         keyless = [call for call in calls if call.key is None]
@@ -48,7 +52,7 @@ def unwrap(recording: Recording) -> None:
         _split_versions(recording)
 
 
-def find_kinds(recording: Recording, model: str) -> set[int]:
+def find_kinds(recording: Recording, model: str, has_initial: bool) -> set[int]:
     """The operation kinds of an unwrapped history. Raises Unreadable unless they fit the key-value `model`."""
     calls = recording.calls
     first_calls = sorted({call.function: call for call in reversed(calls)}.values(), key=lambda call: call.invoked)
@@ -73,6 +77,14 @@ def find_kinds(recording: Recording, model: str) -> set[int]:
                 shown = edn.show(call.result)[:60]
                 raise recording.error(
                     call.completed, f":{call.function} returns {shown}, as in a set workload; use --model set"
+                )
+    if kinds == {GET} and model == "auto" and not has_initial:
+        for call in calls:
+            if call.outcome == OK and isinstance(call.result, dict):
+                raise recording.error(
+                    call.completed,
+                    f"reads return maps and nothing writes, as in a bank workload, {_NO_MODEL}, "
+                    "or pass --model register if the maps are register values",
                 )
     return kinds
 
@@ -104,6 +116,12 @@ def _only_step(recording: Recording, entry: int, value: Any) -> Any:
     )
 
 
+def _is_transactional_read(value: Any) -> bool:
+    if type(value) is not tuple or not value or type(value[-1]) is not tuple:
+        return False
+    return any(step[0] in ("r", "read") and step[2] is None for step in _steps(value))
+
+
 def _steps(value: Any) -> tuple[Any, ...]:
     """The [f key value] steps of a transaction, which may be wrapped in a key. Empty if it is not a transaction."""
     if is_pair(value) and not isinstance(value[0], tuple):
@@ -118,7 +136,7 @@ def _is_wrapped(function: str, value: Any) -> bool:
 
 
 def _has_wrapped_values(call: Call) -> bool:
-    return _is_wrapped(call.function, call.argument) and (call.outcome != OK or is_pair(call.result))
+    return call.has_pairs() and (call.function != "cas" or is_pair(call.argument[1]))
 
 
 def _is_versioned(function: str, value: Any) -> bool:

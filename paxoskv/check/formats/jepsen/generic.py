@@ -1,0 +1,52 @@
+"""Converts Jepsen calls to the operations of a `Model`, with plain, hashable Python values."""
+
+from typing import Any
+
+from paxoskv.check.formats.jepsen.calls import Recording
+from paxoskv.check.formats.jepsen.key_value import key_encoder
+from paxoskv.check.history import OK, OUTCOMES, UNKNOWN
+from paxoskv.check.model import Model, ModelHistory, ModelOperation
+from paxoskv.check.models import BUILT_IN
+
+
+def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
+    """Raises Unreadable if the model rejects an operation."""
+    calls, times = recording.calls, recording.times
+    # A user's model gets values as recorded, because only it knows what a pair or a completion means.
+    built_in = type(model) in BUILT_IN.values()
+    if built_in and all(
+        call.key is None and call.has_pairs() and type(call.argument[0]) is not tuple for call in calls
+    ):
+        recording.split_keys(calls)
+    encode_key = key_encoder(calls)
+    history = ModelHistory(model, faults=recording.faults)
+    history.time_unit, history.ignored = recording.time_unit, recording.ignored
+    for call in calls:
+        takes_element = built_in and call.function in ("add", "remove", "enqueue")
+        try:
+            operation = ModelOperation(
+                number=recording.numbers[call.invoked],
+                client=call.client,
+                kind=_to_plain(call.function),
+                start=times[call.invoked],
+                finish=None if call.outcome == UNKNOWN else times[call.completed],
+                outcome=OUTCOMES[call.outcome],
+                argument=_to_plain(call.added_element() if takes_element else call.argument),
+                result=_to_plain(call.result) if call.outcome == OK else None,
+                key=encode_key(call.key) or b"",
+            )
+            history.add(operation)
+        except ValueError as error:
+            raise recording.error(call.invoked, str(error)) from None
+    return history
+
+
+def _to_plain(value: Any) -> Any:
+    """Convert keywords and symbols to strings, and maps to frozensets of (key, value) pairs."""
+    if isinstance(value, str):
+        return value.encode().decode()  # Also rejects input that was not UTF-8.
+    if isinstance(value, dict):
+        return frozenset(map(_to_plain, value.items()))
+    if isinstance(value, tuple | frozenset):
+        return type(value)(map(_to_plain, value))
+    return value

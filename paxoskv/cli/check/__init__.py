@@ -1,0 +1,140 @@
+"""`paxoskv check`: decide whether recorded histories are linearizable."""
+
+import contextlib
+import json
+from collections import Counter
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from paxoskv.check.checker import BUDGET
+from paxoskv.check.formats import FORMATS, MODELS
+from paxoskv.check.formats.unreadable import printable
+from paxoskv.check.model import ModelError
+from paxoskv.check.models import BUILT_IN, load_model
+from paxoskv.cli import Number, check_not_input, json_option, to_write
+from paxoskv.cli.check.batch import check_files
+from paxoskv.cli.check.outcome import ERROR, ILLEGAL, LINEARIZABLE, UNDECIDED
+from paxoskv.cli.check.run import Options, check_file
+
+_MODEL_NAMES: Final = ", ".join([*MODELS, *BUILT_IN]) + " or module:Class"
+_OUTPUT_FILE: Final = click.Path(dir_okay=False, path_type=Path)
+
+
+def _validate_model(context: click.Context, parameter: click.Parameter, name: str) -> str:
+    if ":" in name:
+        try:
+            load_model(name)
+        except ModelError as error:
+            raise click.BadParameter(str(error)) from None
+    elif name not in (*MODELS, *BUILT_IN):
+        raise click.BadParameter(f"{name!r} is not one of {_MODEL_NAMES}")
+    return name
+
+
+@click.command(short_help="Check recorded histories for linearizability.")
+@click.argument(
+    "files", metavar="FILE...", nargs=-1, required=True, type=click.Path(exists=True, dir_okay=False, allow_dash=True)
+)
+@click.option("--format", type=click.Choice(FORMATS), default="auto", show_default=True, help="Input format.")
+@click.option(
+    "--model",
+    metavar="MODEL",
+    default="auto",
+    show_default=True,
+    callback=_validate_model,
+    help=f"One of {_MODEL_NAMES}. auto accepts every key-value operation.",
+)
+@click.option("--initial", metavar="VALUE", help="Initial value of every key; in EDN for a Jepsen history.")
+@click.option(
+    "--budget",
+    type=click.IntRange(1),
+    default=BUDGET,
+    show_default=True,
+    help="Maximum search states per key. Each takes about 2 KB.",
+)
+@click.option(
+    "--timeout",
+    type=Number(0, min_open=True),
+    metavar="SECONDS",
+    help="Time limit per file, including reading. After it the verdict is undecided.",
+)
+@click.option(
+    "--jobs",
+    type=click.IntRange(1),
+    default=1,
+    show_default=True,
+    help="Number of processes. They share the files, or the keys of a single file.",
+)
+@click.option("--exhaustive", is_flag=True, help="Keep searching hard keys after another key has shown a violation.")
+@click.option("--html", type=_OUTPUT_FILE, callback=to_write, help="Write a self-contained HTML report.")
+@click.option(
+    "--linearization", type=_OUTPUT_FILE, callback=to_write, help="Write the order found for each linearizable key."
+)
+@json_option("Print one JSON object per file.")
+def check(files: tuple[str, ...], as_json: bool, **given: Any) -> None:
+    """Check whether the history in each FILE is linearizable. Each file is checked on its own; - is standard input.
+
+    Reads paxoskv's JSON Lines and Jepsen histories as EDN, JSON, history.txt or jepsen.log
+    (docs/reference/history-format.md). Explains each violation and lists the operations that prove it.
+
+    \b
+    Exit codes (for several files, the first that applies):
+        1  not linearizable
+        2  unreadable history, faulty model, or --html cannot be written
+        3  undecided: out of time, budget or memory, or no call was answered
+        0  linearizable
+
+    \b
+    Examples:
+        paxoskv check history.jsonl --html report.html
+        paxoskv check --jobs 4 --timeout 60 store/*/*/history.edn
+        paxoskv check --model mutex jepsen.log
+        zcat history.jsonl.gz | paxoskv check -
+    """
+    options = Options(**given)
+    _validate_usage(files, options)
+    if len(files) > 1:
+        raise SystemExit(_check_many(files, options, as_json))
+    outcome = check_file(files[0], options)
+    for diagnostic in outcome.diagnostics:
+        click.echo(diagnostic, err=True)
+    if as_json:
+        click.echo(json.dumps(outcome.fields))
+    elif "error" not in outcome.fields:
+        outcome.print_details()
+    raise SystemExit(outcome.exit_code)
+
+
+def _validate_usage(files: tuple[str, ...], options: Options) -> None:
+    for name, path in (("--html", options.html), ("--linearization", options.linearization)):
+        if path is not None and len(files) > 1:
+            raise click.UsageError(f"{name} needs a single FILE")
+        check_not_input(path, files[0], name)
+    if options.html and options.linearization and options.html.absolute() == options.linearization.absolute():
+        raise click.UsageError("--html and --linearization must be different files")
+    if files.count("-") > 1:
+        raise click.UsageError("standard input can be read only once")
+    if options.initial is not None and options.model not in MODELS:
+        raise click.UsageError(f"--initial does not apply to --model {options.model}, which has its own initial state")
+
+
+def _check_many(files: tuple[str, ...], options: Options, as_json: bool) -> int:
+    counts: Counter[int] = Counter()
+    with contextlib.closing(check_files(files, options)) as outcomes:
+        for number, (file, outcome) in enumerate(zip(files, outcomes, strict=True), 1):
+            counts[outcome.exit_code] += 1
+            if as_json:
+                click.echo(json.dumps(outcome.fields))
+                continue
+            click.echo(f"[{number}/{len(files)}] {printable(file)}: {outcome.headline}")
+            warnings = [f"warning: {warning}" for warning in outcome.fields.get("warnings", ())]
+            for line in filter(None, [*outcome.findings, *outcome.notes, *warnings]):
+                click.echo(f"    {line}")
+    if not as_json:
+        click.echo(
+            f"{len(files):,} files: {counts[LINEARIZABLE]:,} linearizable, {counts[ILLEGAL]:,} not linearizable, "
+            f"{counts[UNDECIDED]:,} undecided, {counts[ERROR]:,} with errors"
+        )
+    return next((code for code in (ILLEGAL, ERROR, UNDECIDED) if counts[code]), LINEARIZABLE)

@@ -1,0 +1,140 @@
+"""Reads and checks one file, and writes the reports that were asked for."""
+
+import contextlib
+import math
+import os
+import sys
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from paxoskv.check import History, KeyVerdict, Result, check, write_html
+from paxoskv.check.formats import MODELS, Unreadable, read, read_for_model
+from paxoskv.check.initial_value import suggest_initial
+from paxoskv.check.linearization import write_order
+from paxoskv.check.model import ModelError, ModelHistory
+from paxoskv.check.models import load_model
+from paxoskv.cli.check.outcome import ERROR, Outcome
+from paxoskv.cli.check.progress import ShowProgress, progress_bar
+
+_SUGGESTION_S: Final = 5.0
+"""How much longer than the check itself the verification of an --initial suggestion may take."""
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The command's options."""
+
+    format: str
+    model: str
+    initial: str | None
+    budget: int
+    timeout: float | None
+    jobs: int
+    exhaustive: bool
+    html: Path | None
+    linearization: Path | None
+    progress: bool = True
+
+
+class _ReadTimeout(Exception):
+    """The time limit passed before the history was read."""
+
+
+def check_file(file: str, options: Options) -> Outcome:
+    """Check one file. Bad input and exhausted resources are outcomes, not exceptions."""
+    try:
+        with progress_bar(options.progress) as show:
+            return _FileCheck(file, options, show).run()
+    except Unreadable as error:
+        return Outcome.error(file, "unreadable", str(error))
+    except ModelError as error:
+        return Outcome.error(file, "model-error", str(error))
+    except _ReadTimeout:
+        return Outcome.undecided(file, "timed out while reading; raise --timeout", timed_out=True)
+    except MemoryError:
+        pass  # The traceback keeps the history alive until this handler ends.
+    return Outcome.undecided(file, "out of memory; split the history by key or allow more memory")
+
+
+class _FileCheck:
+    def __init__(self, file: str, options: Options, show: ShowProgress) -> None:
+        self._file = file
+        self._options = options
+        self._show = show
+        self._began = time.perf_counter()
+
+    def run(self) -> Outcome:
+        options = self._options
+        history = self._read()
+        read_s = time.perf_counter() - self._began
+        result = self._check(history)
+        outcome = Outcome.from_result(self._file, history, result, read_s)
+        if isinstance(history, History) and options.initial is None:
+            timeout = min(self._remaining_s(), result.seconds + _SUGGESTION_S)
+            with contextlib.suppress(MemoryError):  # A suggestion must not cost the verdict.
+                if (value := suggest_initial(history, result, budget=options.budget, timeout=timeout)) is not None:
+                    outcome.add_suggestion(value)
+        if options.html is not None:
+            try:
+                write_html(options.html, history, result, source="" if self._file == "-" else self._file)
+                outcome.fields["report"] = str(options.html)
+            except (OSError, MemoryError) as error:
+                reason = error.strerror if isinstance(error, OSError) else "out of memory"
+                outcome.diagnostics.append(f"the report cannot be written to {options.html}: {reason}")
+                outcome.exit_code = outcome.exit_code or ERROR
+        return outcome
+
+    def _remaining_s(self) -> float:
+        return max(0.0, self._began + (self._options.timeout or math.inf) - time.perf_counter())
+
+    def _read(self) -> History | ModelHistory:
+        options = self._options
+        size = None if self._file == "-" else os.path.getsize(self._file) or None
+        done = 0
+
+        def on_bytes(count: int) -> None:
+            nonlocal done
+            if not self._remaining_s():
+                raise _ReadTimeout
+            done += count
+            self._show("reading", done, size)
+
+        with contextlib.nullcontext(sys.stdin.buffer) if self._file == "-" else open(self._file, "rb") as source:
+            if options.model not in MODELS:
+                return read_for_model(source, load_model(options.model), format=options.format, progress=on_bytes)
+            initial = None if options.initial is None else os.fsencode(options.initial)
+            return read(source, format=options.format, model=options.model, initial=initial, progress=on_bytes)
+
+    def _check(self, history: History | ModelHistory) -> Result:
+        options = self._options
+        total = len(history.keys)
+        keys = states = 0
+
+        def on_states(count: int) -> None:
+            nonlocal states
+            states += count
+            self._show(f"checking: {keys:,} of {total:,} keys, {states:,} states", keys, total)
+
+        def on_key(verdict: KeyVerdict) -> None:
+            nonlocal keys
+            keys += 1
+            on_states(0)
+            if orders is not None:
+                write_order(orders, history, verdict)
+                verdict.order = None
+
+        on_states(0)
+        path = options.linearization
+        with contextlib.nullcontext() if path is None else path.open("w", encoding="utf-8") as orders:
+            return check(
+                history,
+                budget=options.budget,
+                orders=orders is not None,
+                on_key=on_key,
+                tick=on_states,
+                timeout=None if options.timeout is None else self._remaining_s(),
+                jobs=options.jobs,
+                exhaustive=options.exhaustive,
+            )

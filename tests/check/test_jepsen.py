@@ -1,0 +1,199 @@
+"""Jepsen histories as real tools write them, including inputs that could hide a violation."""
+
+import io
+import json
+import tracemalloc
+
+import pytest
+
+from paxoskv.check import History, Unreadable, check, read
+from paxoskv.check.formats import edn, read_for_model, source
+from paxoskv.check.models import load_model
+
+
+def call(function: str, argument: object = "nil", result: object = None, process: object = 0, extra: str = "") -> str:
+    """An invocation and its successful completion, which repeats the argument unless `result` is given."""
+    values = {"invoke": argument, "ok": argument if result is None else result}
+    return "".join(
+        f"{{:process {process}, :type :{kind}, :f :{function}, :value {value}{extra}}}\n"
+        for kind, value in values.items()
+    )
+
+
+def load(text: str) -> History:
+    return read(io.BytesIO(text.encode(errors="surrogateescape")))
+
+
+def verdict(text: str) -> str:
+    return check(load(text)).verdict.value
+
+
+def log(prefix: str, value: int = 7, separator: str = "\t") -> str:
+    lines = ["0 :invoke :write 7", "0 :ok :write 7", ":final :invoke :read nil", f":final :ok :read {value}"]
+    return "".join(prefix + line.replace(" ", separator) + "\n" for line in lines)
+
+
+LOGGER = "INFO [2026-01-01 10:00:00,000] jepsen worker 0 - jepsen.print "
+
+
+@pytest.mark.parametrize("process", [":final", '"c1"', "[1 2]", "1.5"])
+def test_a_named_process_is_a_client(process: str) -> None:
+    assert verdict(call("write", 1) + call("read", result=2, process=process)) == "illegal"
+
+
+@pytest.mark.parametrize(
+    ("calls", "right", "wrong"),
+    [
+        (call("write", 1, 2), 2, 1),
+        (call("write", "nil", 2), 2, "nil"),
+        (call("write", 1, "nil"), 1, "nil"),
+        (call("cas", "[nil 1]", "[nil 2]"), 2, 1),
+        (call("cas", "nil", "[nil 2]"), 2, "nil"),
+        (call("append", 1, 2), "[2]", "[1]"),
+        (call("append", "nil", '"a"'), '"a"', '""'),
+        (call("add", "nil", 5), 5, 1),
+    ],
+)
+def test_the_completion_gives_the_value(calls: str, right: object, wrong: object) -> None:
+    assert verdict(calls + call("read", result=right)) == "ok"
+    assert verdict(calls + call("read", result=wrong)) == "illegal"
+
+
+@pytest.mark.parametrize(("function", "amount", "step"), [("incr", "nil", 1), ("decr", "nil", -1), ("add", 5, 5)])
+def test_increment_results_are_checked(function: str, amount: object, step: int) -> None:
+    for totals, expected in (((1, 2, 3), "ok"), ((1, 2, 2), "illegal"), ((1, 1, 3), "illegal")):
+        assert verdict("".join(call(function, amount, total * step) for total in totals)) == expected
+
+
+@pytest.mark.parametrize("base", [0, 1_800_000_000_000_000_000])
+@pytest.mark.parametrize(("offset", "expected"), [(1, "illegal"), (0, "illegal"), (-1, "ok")])
+def test_exact_time_then_file_order_decides(base: int, offset: int, expected: str) -> None:
+    write = call("write", 1, extra=f", :time {base}")
+    assert verdict(write + call("read", process=1, extra=f", :time {base + offset}")) == expected
+
+
+def test_a_client_entry_without_a_time_is_refused_among_timed_ones() -> None:
+    with pytest.raises(Unreadable, match="line 3: the entry has no :time"):
+        load(call("write", 1, extra=", :time 5") + call("read"))
+
+
+def test_ignored_entries_are_counted_by_reason() -> None:
+    text = call("cas", "[nil 1]", "true") + call("start", process=":nemesis") + "{:process 9 :type :info :f :read}"
+    assert load(text).ignored == {
+        "nemesis entries": 2,
+        ":info entries without an invocation": 1,
+        ":cas results that are not [old new]": 1,
+    }
+
+
+@pytest.mark.parametrize(
+    ("text", "name"),
+    [
+        (call("read", result="{0 5, 1 5}") + call("transfer", "{:from 0, :to 1, :amount 2}"), "bank"),
+        (call("read", result="{0 5, 1 5}"), "bank"),
+        (call("txn", "[[:r 1 nil] [:r 2 nil]]") + call("txn", "[[:append 1 2]]"), "Elle's list-append"),
+        (call("txn", "[[:w 1 2] [:r 1 nil]]"), "Elle's rw-register"),
+        (call("txn", "[3 [[:write 1 2]]]"), "--model multi-register"),
+        (call("read", "[[:r 1 nil] [:r 2 nil]]") + call("write", "[[:w 1 1]]"), "long-fork"),
+        (call("acquire"), "--model mutex"),
+        (call("enqueue", 1), "--model queue"),
+        (call("add", 1) + call("read", result="[1]"), "--model set"),
+        (call("poll"), "Kafka"),
+    ],
+    ids=lambda value: value[:20],
+)
+def test_other_workloads_are_refused_by_name(text: str, name: str) -> None:
+    with pytest.raises(Unreadable, match=name):
+        load(text)
+
+
+@pytest.mark.parametrize("prefix", ["", LOGGER, "INFO  jepsen.util - ", "\x1b[32mINFO\t[w] jepsen.print:\x1b[0m "])
+@pytest.mark.parametrize("separator", ["\t", "   "])
+def test_a_whole_log_is_read(prefix: str, separator: str) -> None:
+    setup = "INFO  db - installing \udcfc\n" * 5000
+    errors = f'{prefix}5 :invoke :write 9\n{prefix}5 :info :write 9 jepsen.util said: 10.0.0.1] "x\n'
+    analysis = "INFO  jepsen.core - Analyzing...\n" + log(prefix, 0)
+    for value, expected in ((7, "ok"), (8, "illegal")):
+        history = load(setup + log(prefix, value, separator) + errors + analysis)
+        assert (len(history), check(history).verdict.value) == (3, expected)
+        assert list(history.ignored.values()) == [5001, 4]
+
+
+def test_operations_quoted_in_another_log_message_do_not_end_the_history() -> None:
+    assert len(load(log(LOGGER) + "WARN  so far:\n" + log("") + log(LOGGER))) == 4
+
+
+def test_a_log_of_two_runs_is_refused() -> None:
+    run = "INFO jepsen.core Running test:\n" + log(LOGGER) + "INFO jepsen.core Analyzing...\n"
+    with pytest.raises(Unreadable, match="line 8: the log contains a second test run"):
+        load(run * 2)
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        *("1/3", "0x1f", "1.5M", "##NaN", "#'a/b", r'#"\d+\""', "#:a{:b 1}", "#<Atom@1f: <2>>", "^{:a 1} x"),
+        *("{:a 1, ...}", "#=(f 1)", r"\(", r'"\ud800"', '"\udcff"', '#error {\n :cause "x\ny"\n :at [a$b <init>]}'),
+        '#object["[B" 0x5e "[B@5e"]',
+        '#object[[Ljava.lang.String; 0x5e "[Ljava.lang.String;@5e"]',
+    ],
+    ids=ascii,
+)
+def test_unchecked_fields_may_hold_any_printed_form(form: str) -> None:
+    assert verdict(call("write", 1, extra=f", :error {form}") + call("read", result=1)) == "ok"
+
+
+@pytest.mark.parametrize(
+    ("written", "seen"), [("#:a{:k 1}", "#:b{:k 1}"), ("1/3", "1/4"), ("1", "true"), (":a", '"a"')]
+)
+def test_different_values_stay_different(written: str, seen: str) -> None:
+    assert verdict(call("write", written) + call("read", result=seen)) == "illegal"
+
+
+@pytest.mark.parametrize("indent", [None, 2])
+def test_a_json_array_is_read_across_blocks(indent: int | None, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(source, "_BLOCK_BYTES", 50)
+    entries = [
+        {"value": [key, 1], "process": 0, "type": kind, "f": "write"} for key in range(800) for kind in ("invoke", "ok")
+    ]
+    history = load(json.dumps([{"process": "nemesis", "type": "info", "f": "kill"}, *entries], indent=indent))
+    assert (len(history.keys), len(history.faults)) == (800, 1)
+
+
+@pytest.mark.parametrize(("element", "expected"), [(6, "ok"), (5, "illegal")])
+def test_built_in_models_get_independent_keys_and_completion_values(element: int, expected: str) -> None:
+    text = call("enqueue", "[1 4]") + call("enqueue", "[2 5]", "[2 6]") + call("dequeue", "[2 nil]", f"[2 {element}]")
+    history = read_for_model(io.BytesIO(text.encode()), load_model("queue"))
+    assert (history.keys, check(history).verdict.value) == ([b"1", b"2"], expected)
+
+
+@pytest.mark.parametrize("start", ['{"kind": "', '{:value "', "0 :invoke :write "])
+def test_a_long_line_is_refused_without_reading_it_all(start: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(source, "LINE_BYTES_MAX", 1 << 20)
+    stream = io.BytesIO(b"\n" + start.encode() + b"x" * (10 << 20))
+    with pytest.raises(Unreadable, match="line 2: the line is longer than the limit of 1 MiB"):
+        read(stream)
+    assert stream.read(1)
+
+
+@pytest.mark.parametrize("template", ["{:value %s}", '{"type": "ok", "f": "read", "value": %s}', "0 :ok :read %s\n"])
+@pytest.mark.parametrize("depth", [102, 100_000])
+def test_deep_nesting_is_refused(template: str, depth: int) -> None:
+    with pytest.raises(Unreadable, match="line 1: nesting is deeper than the limit of 100"):
+        load(template % ("[" * depth + "]" * depth))
+
+
+def test_a_missing_brace_does_not_consume_the_file() -> None:
+    with pytest.raises(Unreadable, match="line 1: the entry has more than 1000 fields"):
+        load("{:process 0\n" + call("read") * 2000)
+
+
+def test_a_long_string_takes_memory_in_proportion_to_its_length() -> None:
+    text = '"' + "x" * 1_000_000 + '"'
+    tracemalloc.start()
+    try:
+        [value] = edn.parse(text)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 4 * len(value)

@@ -1,0 +1,131 @@
+"""Each target takes arbitrary bytes and raises if a parser crashes or disagrees with itself."""
+
+import contextlib
+import io
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+from paxoskv.check import Unreadable, check, read, write
+from paxoskv.check.formats import edn
+from paxoskv.check.formats.jepsen.entries import FIELDS
+from paxoskv.core.errors import ProtocolError
+from paxoskv.redis.parser import Parser, RespError
+from paxoskv.wire import client, framing, paxos, peer, raft
+
+CHECK_TESTS = Path(__file__).parents[1] / "check"
+
+
+def fuzz_history(data: bytes) -> None:
+    """A history is either refused in printable text, or can be checked and survives conversion to JSON Lines."""
+    try:
+        history = read(io.BytesIO(data))
+    except Unreadable as error:
+        refusal = str(error)
+    else:
+        converted = io.StringIO()
+        write(history, converted)
+        again = read(io.BytesIO(converted.getvalue().encode()))
+        assert len(again) == len(history)
+        assert {check(each, budget=200).verdict.value for each in (history, again)} != {"ok", "illegal"}
+        return
+    assert refusal.isprintable()
+
+
+def fuzz_edn(data: bytes) -> None:
+    """The streaming reader, with its compiled layouts, agrees with the general parser wherever blocks end."""
+    text = data.decode(errors="surrogateescape") + "\n"
+    whole = _read_maps([text])
+    assert _read_maps(io.StringIO(text, newline="\n")) == whole
+    try:
+        values = list(edn.parse(text))
+    except Unreadable as error:
+        too_deep = "nesting" in error.message  # Only `parse` counts the enclosing vector as a level.
+        assert whole is None or too_deep
+        return
+    if whole is not None:
+        maps = [each for value in values for each in (value if isinstance(value, tuple) else [value])]
+        assert [shown for _, shown in whole] == [edn.show(tuple(map(each.get, FIELDS))) for each in maps]
+
+
+def _read_maps(blocks: Iterable[str]) -> list[tuple[int, str]] | None:
+    try:
+        return [(entry[0], edn.show(entry[1:])) for entry in edn.read_maps(blocks, FIELDS)]
+    except Unreadable:
+        return None
+
+
+def fuzz_resp(data: bytes) -> None:
+    """Commands and errors do not depend on how the stream is split, or on the parser's fast path."""
+    whole = _parse_resp(1024, [data])
+    assert all(whole[0]), "an empty command"
+    assert _parse_resp(1024, _split(data)) == whole
+    # A limit below 1024 turns the fast path off.
+    if b"$1024" not in data:
+        assert _parse_resp(1023, [data]) == whole
+
+
+def _parse_resp(argument_bytes_max: int, pieces: list[bytes]) -> tuple[list[list[bytes]], str]:
+    parser = Parser(argument_bytes_max, 100_000)
+    commands: list[list[bytes]] = []
+    try:
+        for piece in pieces:
+            commands += parser.feed(piece)
+            while parser.has_more:
+                commands += parser.feed(b"")
+    except RespError as error:
+        return commands + error.commands, str(error)
+    return commands, ""
+
+
+def fuzz_frames(data: bytes) -> None:
+    """Framing does not depend on how the stream is split, and decoders raise only ProtocolError."""
+    bodies = _parse_frames([data])
+    assert _parse_frames(_split(data)) == bodies
+    decoders = (client.parse_requests, client.parse_answers, peer.parse_frame, paxos.CODEC.decode, raft.CODEC.decode)
+    for body in bodies or [data]:
+        for decode in decoders:
+            with contextlib.suppress(ProtocolError):
+                decode(body)
+        for parse in (client.parse_node_hello, client.parse_page, peer.parse_hello):
+            with contextlib.suppress(ProtocolError):
+                parse(framing.unpack(body))
+
+
+def _parse_frames(pieces: list[bytes]) -> list[bytes] | None:
+    buffer = framing.FrameBuffer(4096)
+    try:
+        return [body for piece in pieces for body in buffer.feed(piece)]
+    except ProtocolError:
+        return None
+
+
+def _split(data: bytes) -> list[bytes]:
+    size = 1 + sum(data) % 23
+    return [data[start : start + size] for start in range(0, len(data), size)]
+
+
+def _file_heads(pattern: str) -> list[bytes]:
+    paths = [path for folder in ("histories", "reader_cases") for path in sorted((CHECK_TESTS / folder).glob(pattern))]
+    return [b"".join(path.read_bytes().splitlines(keepends=True)[:8]) for path in paths]
+
+
+class Target(NamedTuple):
+    run: Callable[[bytes], None]
+    seeds: list[bytes]
+
+
+_CLOJURE_FORMS = (
+    rb'[#a.Op{:value [1/2 1.5e3 2N ##Inf \a "\u00e9\n" #"x" #{1} #:a{:b (1)} #_ 2 ^:m x #<A b>]} ; c' + b"\n]"
+)
+_FRAMES = [
+    client.pack_hello(),
+    client.pack_requests([client.Request(1, 1, b"key", b"value", None, 1000)]),
+    *[framing.encode((tag, *[field] * count)) for tag in range(32) for field in (1, []) for count in range(1, 6)],
+]
+TARGETS = {
+    "histories": Target(fuzz_history, _file_heads("*")),
+    "edn": Target(fuzz_edn, [_CLOJURE_FORMS, *_file_heads("*.edn")]),
+    "resp": Target(fuzz_resp, [b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n" * 2, b"SET k \"a\\x41\" 'b'\r\nPING\n"]),
+    "frames": Target(fuzz_frames, _FRAMES),
+}
