@@ -16,7 +16,7 @@ from paxoskv.check.history import History
 from paxoskv.check.verdict import Verdict
 from paxoskv.cli import main
 
-DOCS = Path(__file__).parents[2] / "docs" / "history-format.md"
+DOCS = Path(__file__).parents[2] / "docs" / "reference" / "history-format.md"
 
 GOOD = {
     "EDN, a map on each line": """

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from paxoskv.check.formats.source import TIME_MAX
-from paxoskv.check.formats.unreadable import Unreadable, printable
+from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import (
     APPEND,
     CAS,
@@ -38,6 +38,7 @@ from paxoskv.check.history import (
     Row,
     Value,
 )
+from paxoskv.check.sentences import printable
 
 _TWICE: Final = '"%s" is given both as text and as "%s_base64"; which is it?'
 _WITHOUT_VALUE: Final = {GET: ', what it returned is its "result"', DELETE: "", INCR: ', what it adds is "by"'}

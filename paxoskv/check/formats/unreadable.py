@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from paxoskv.check.sentences import printable
+
 _MESSAGE_CHARACTERS_MAX: Final = 400
 
 
@@ -17,8 +19,3 @@ class Unreadable(Exception):
         super().__init__(f"line {line}: {message}" if line else message)
         self.line = line
         self.message = message
-
-
-def printable(text: str) -> str:
-    """Escape control characters and unpaired surrogates."""
-    return text if text.isprintable() else "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)

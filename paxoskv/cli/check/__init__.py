@@ -10,9 +10,9 @@ import click
 
 from paxoskv.check.checker import BUDGET
 from paxoskv.check.formats import FORMATS, MODELS
-from paxoskv.check.formats.unreadable import printable
 from paxoskv.check.model import ModelError
 from paxoskv.check.models import BUILT_IN, load_model
+from paxoskv.check.sentences import printable
 from paxoskv.cli import Number, check_not_input, json_option, to_write
 from paxoskv.cli.check.batch import check_files
 from paxoskv.cli.check.outcome import ERROR, ILLEGAL, LINEARIZABLE, UNDECIDED

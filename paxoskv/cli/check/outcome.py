@@ -9,9 +9,8 @@ import click
 
 from paxoskv.check import History, KeyVerdict, Result, Verdict, Way
 from paxoskv.check.formats import line_of_operation
-from paxoskv.check.formats.unreadable import printable
 from paxoskv.check.model import ModelHistory
-from paxoskv.check.sentences import describe, quote
+from paxoskv.check.sentences import describe, printable, quote
 from paxoskv.cli import make_console
 
 LINEARIZABLE: Final = 0

@@ -15,8 +15,9 @@ from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.entries import Entry
 from paxoskv.check.formats.jepsen.nemesis import find_faults
 from paxoskv.check.formats.source import TIME_MAX
-from paxoskv.check.formats.unreadable import Unreadable, printable
+from paxoskv.check.formats.unreadable import Unreadable
 from paxoskv.check.history import FAILED, OK, UNKNOWN, Fault
+from paxoskv.check.sentences import printable
 
 _OUTCOMES: Final = {"ok": OK, "fail": FAILED, "info": UNKNOWN}
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 from typing import Any
 
 from paxoskv.check.formats import edn
-from paxoskv.check.formats.unreadable import printable
 from paxoskv.check.history import Fault
+from paxoskv.check.sentences import printable
 
 
 def find_faults(entries: Iterable[tuple[float, str, Any]]) -> list[Fault]:
