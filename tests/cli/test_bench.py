@@ -151,7 +151,7 @@ def test_a_signal_to_all_its_processes_ends_it_in_order(environment: dict[str, s
     assert "defect" not in errors
 
 
-def test_nobody_makes_load_for_a_bench_that_is_gone(environment: dict[str, str]) -> None:
+def test_workers_exit_with_their_parent(environment: dict[str, str]) -> None:
     command = [*PROGRAM, "bench", "--duration", "600", "--clients", "4", "--processes", "2", "--no-load"]
     with (
         threaded_nodes(1) as nodes,
@@ -219,7 +219,7 @@ def test_odd_options_work_or_are_refused(paxoskv: Call, options: list[str], code
 
 
 @pytest.mark.parametrize("processes", ["1", "2"])
-def test_what_cannot_begin_is_one_sentence(paxoskv: Call, processes: str) -> None:
+def test_a_setup_failure_is_one_line(paxoskv: Call, processes: str) -> None:
     result = paxoskv(*SHORT, "--processes", processes, "--endpoints", "127.0.0.1:1", "--json")
     assert result.exit_code == 3
     assert result.stderr == "not-reached: 127.0.0.1:1: Connection refused\n"

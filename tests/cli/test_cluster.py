@@ -68,7 +68,7 @@ def running(*arguments: str, **environment: str) -> Iterator[Running]:
             stream.close()
 
 
-def test_it_says_who_is_ready_and_the_line_to_paste_next_works(tmp_path: Path) -> None:
+def test_it_reports_ready_nodes_and_a_working_next_command(tmp_path: Path) -> None:
     folder, base = tmp_path / "data", free_base_port(3)
     with running("--nodes", "3", "--dir", str(folder), "--base-port", str(base)) as cluster:
         for number in (1, 2, 3):
@@ -107,7 +107,7 @@ def test_a_signal_without_a_name_ends_one_node_and_not_all(tmp_path: Path) -> No
         assert cluster.end()[0] == 0
 
 
-def test_it_stops_though_nobody_reads_what_it_says(tmp_path: Path) -> None:
+def test_it_stops_when_its_output_is_blocked(tmp_path: Path) -> None:
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
     with suppress(BlockingIOError):
@@ -177,7 +177,7 @@ def test_the_command_that_brings_a_node_back_does_not_follow_a_link_away_from_it
         assert str(path) in shlex.split(cluster.line())
 
 
-def test_where_no_majority_is_left_nobody_is_told_that_the_others_go_on(tmp_path: Path) -> None:
+def test_loss_of_the_majority_is_reported(tmp_path: Path) -> None:
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         pids = [int(cluster.until(f"node {number} ready").rsplit(" ", 1)[1]) for number in (1, 2)]
         cluster.until("all 3 nodes ready")
@@ -189,7 +189,7 @@ def test_where_no_majority_is_left_nobody_is_told_that_the_others_go_on(tmp_path
         assert "nothing is read or written until a majority runs, and 1 of 3 answers" in cluster.line()
 
 
-def test_a_node_that_somebody_else_has_started_again_counts(tmp_path: Path) -> None:
+def test_an_externally_restarted_node_counts_as_running(tmp_path: Path) -> None:
     """With the very command that was printed; two of three ran, and it said that nothing is read or written."""
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         pids = [int(cluster.until(f"node {number} ready").rsplit(" ", 1)[1]) for number in (1, 2)]
@@ -242,7 +242,7 @@ def refusal(*arguments: str) -> str:
     return sentence
 
 
-def test_what_cannot_be_started_is_one_sentence(tmp_path: Path) -> None:
+def test_a_startup_failure_is_one_line(tmp_path: Path) -> None:
     base = free_base_port(3)
     folder = str(tmp_path / "data")
     with socket.socket() as occupant:

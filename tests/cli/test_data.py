@@ -79,7 +79,7 @@ def test_conditions_on_versions(paxoskv: Call) -> None:
 
 
 @pytest.mark.parametrize("command", ["get", "delete"])
-def test_what_is_absent_is_said_on_standard_error_and_exits_with_1(paxoskv: Call, command: str) -> None:
+def test_an_absent_key_is_reported_on_stderr_and_exits_with_1(paxoskv: Call, command: str) -> None:
     result = paxoskv(command, "nowhere")
     assert (result.exit_code, result.stdout, result.stderr) == (NOT_THERE, "", "nowhere is absent\n")
     assert paxoskv(command, "-", stdin=b"nowhere").stderr == "nowhere is absent\n"
@@ -169,7 +169,7 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("what", REQUESTS)
-def test_a_bad_request_exits_with_2_and_is_one_sentence(paxoskv: Call, what: str) -> None:
+def test_a_bad_request_exits_with_2_and_one_line(paxoskv: Call, what: str) -> None:
     arguments, complaint = REQUESTS[what]
     result = paxoskv(*arguments)
     assert (result.exit_code, result.stdout) == (BAD_USAGE, "")
@@ -190,7 +190,7 @@ def test_a_bad_request_exits_with_2_and_is_one_sentence(paxoskv: Call, what: str
     ],
     ids=["an empty key", "a long key", "a long value", "input that may have no end"],
 )
-def test_what_is_out_of_limits_is_a_definite_error(paxoskv: Call, key: str, value_bytes: int, complaint: str) -> None:
+def test_exceeding_a_limit_is_a_definite_error(paxoskv: Call, key: str, value_bytes: int, complaint: str) -> None:
     result = paxoskv("put", key, "-", "--json", stdin=bytes(value_bytes))
     assert (result.exit_code, result.stderr) == (DEFINITE, f"out-of-limits: {complaint}\n")
     assert printed(result.stdout)["definite"] is True
@@ -277,7 +277,7 @@ def test_values_from_standard_input_are_any_bytes(environment: dict[str, str]) -
     assert program("get", "binary", env=environment).stdout == b"done"
 
 
-def test_json_has_base64_for_what_is_no_text(paxoskv: Call) -> None:
+def test_json_uses_base64_for_binary_data(paxoskv: Call) -> None:
     paxoskv("put", "b64", "-", stdin=b"\xff\x00")
     assert printed(paxoskv("get", "b64", "--json").stdout)["value_base64"] == "/wA="
     assert "value" not in printed(paxoskv("get", "b64", "--json").stdout)
@@ -300,7 +300,7 @@ def test_values_that_begin_with_a_dash(paxoskv: Call, value: str) -> None:
 
 
 @pytest.mark.parametrize("value", ["-hi", "- buy the milk", "-Zx9hQ"])
-def test_a_value_with_a_dash_and_an_h_is_no_cry_for_help(paxoskv: Call, value: str) -> None:
+def test_a_value_containing_dash_h_does_not_print_help(paxoskv: Call, value: str) -> None:
     """The help was printed, nothing was written, and the exit code was 0."""
     assert "Usage:" in paxoskv("put", "-h").stdout
     assert paxoskv("put", "dash", value).exit_code == DONE
@@ -320,7 +320,7 @@ def test_a_person_at_a_terminal_gets_a_newline_and_a_program_does_not(environmen
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
-def test_a_reader_that_has_seen_enough_is_no_absent_key(environment: dict[str, str], unbuffered: str) -> None:
+def test_a_broken_pipe_is_not_reported_as_an_absent_key(environment: dict[str, str], unbuffered: str) -> None:
     program("put", "long", "-", env=environment, stdin=random.Random(1).randbytes(1024 * 1024))
     variables = environment | {"PYTHONUNBUFFERED": unbuffered}
     with started(
@@ -338,9 +338,7 @@ def test_a_reader_that_has_seen_enough_is_no_absent_key(environment: dict[str, s
 @pytest.mark.parametrize(
     "arguments", [["put", "k", "v"], ["get", "k"], ["swap", "k", "v"], ["get", "k", "--json"], ["scan"]], ids=" ".join
 )
-def test_an_output_that_is_full_is_no_defect_and_no_absent_key(
-    environment: dict[str, str], arguments: list[str]
-) -> None:
+def test_a_full_output_device_is_an_io_error(environment: dict[str, str], arguments: list[str]) -> None:
     subprocess.run([*PROGRAM, "put", "k", "v"], env=environment, check=True, capture_output=True)
     with open("/dev/full", "w") as full:
         done = subprocess.run(

@@ -44,7 +44,7 @@ def test_a_node_is_killed_under_load_and_nothing_is_lost(tmp_path: Path) -> None
     assert b"holds a cluster already; give the demo a folder of its own" in again.stderr
 
 
-def test_what_does_not_start_leaves_no_folder_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_start_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_base_port(1)
     with LocalClusterOn(base, tmp_path / "occupant"):
@@ -161,7 +161,7 @@ def test_whatever_is_wrong_is_said_wherever_it_is() -> None:
     ]
 
 
-async def test_what_is_read_back_is_judged_with_the_rest(cluster: LocalCluster) -> None:
+async def test_final_reads_are_part_of_the_history(cluster: LocalCluster) -> None:
     """A write that was acknowledged, and that no node has."""
 
     async def pretend(kv: paxoskv.Client, ledger: Ledger) -> None:

@@ -54,7 +54,7 @@ def test_every_option_says_what_it_does(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", CALLED)
-def test_no_option_is_bounded_by_what_is_none(name: str) -> None:
+def test_help_shows_no_range_for_unbounded_options(name: str) -> None:
     """--from and --to of film were, in their help: x<=None."""
     assert "None" not in help_of(*name.split())
 
@@ -86,7 +86,7 @@ def test_a_command_on_keys_does_not_load_the_server_nor_the_tables() -> None:
     assert subprocess.check_output([sys.executable, "-c", script], text=True) == "[]\n"
 
 
-def test_what_is_to_be_pasted_can_be_run(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_suggested_commands_can_be_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["/site-packages/paxoskv/__main__.py"])
     line = how_to_call("--version")
     assert subprocess.check_output(line, shell=True, text=True).startswith("paxoskv, version ")

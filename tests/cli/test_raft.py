@@ -51,7 +51,7 @@ def test_a_node_that_there_is_not_is_bad_usage_at_once(paxoskv: Call) -> None:
     assert "there is no node 9; node " in result.stderr
 
 
-def test_a_leader_that_is_none_of_the_endpoints_is_named_at_once(paxoskv: Call, cluster: LocalCluster) -> None:
+def test_a_leader_outside_the_endpoints_is_reported_at_once(paxoskv: Call, cluster: LocalCluster) -> None:
     assert paxoskv("raft", "transfer", "--to", "2", "--timeout", "30").exit_code == 0
     leads(paxoskv, 2)
     result = paxoskv("raft", "transfer", "--to", "3", "--timeout", "60", "--endpoints", cluster.endpoints[0])
@@ -86,7 +86,7 @@ def test_a_node_that_hangs_holds_up_no_handover(paxoskv: Call, cluster: LocalClu
         cluster.signal(3, signal.SIGCONT)
 
 
-def test_status_shows_role_term_leader_and_how_far_everybody_is(paxoskv: Call) -> None:
+def test_status_shows_role_term_leader_and_progress(paxoskv: Call) -> None:
     assert paxoskv("raft", "transfer", "--to", "2", "--timeout", "30").exit_code == 0
     leads(paxoskv, 2)
     assert paxoskv("put", "k", "v").exit_code == 0
@@ -143,7 +143,7 @@ def test_bench_writes_through_the_leader_as_the_client_library_does_and_reads_th
     assert set(anywhere["coordinators"]) == set(cluster.endpoints)
 
 
-def test_in_paxos_mode_nobody_leads(tmp_path: Path) -> None:
+def test_paxos_mode_has_no_leader(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 1) as other:
         call = CliRunner().invoke(main, ["raft", "transfer", "--to", "1", "--endpoints", other.endpoints[0]])
     assert call.exit_code == 2

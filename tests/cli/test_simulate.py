@@ -40,20 +40,20 @@ def test_all_is_well() -> None:
         ("0:1000000000000", "names more than 1,000,000,000 seeds"),
     ],
 )
-def test_seeds_that_are_none_are_refused(seeds: str, sentence: str) -> None:
+def test_invalid_seeds_are_refused(seeds: str, sentence: str) -> None:
     result = simulate("--seeds", seeds)
     assert result.exit_code == 2
     assert sentence in " ".join(result.stderr.split())
 
 
 @pytest.mark.parametrize("change", ["nodes=0", "operations=-1", "loss=2", "loss=nan", "turn_s=-1", "turn_s=inf"])
-def test_changes_that_make_no_universe_are_refused(change: str) -> None:
+def test_invalid_changes_are_refused(change: str) -> None:
     result = simulate("--seeds", "1", "--change", change)
     assert result.exit_code == 2
     assert f"'{change}' makes no universe" in result.stderr
 
 
-def test_changes_that_make_no_universe_of_a_seed_are_refused_whichever_it_is() -> None:
+def test_changes_invalid_for_any_seed_are_refused() -> None:
     result = simulate("--seeds", "0:1000", "--ops", "5", "--jobs", "1", "--change", "faults=4")
     assert result.exit_code == 2
     assert "faults='4': seed " in result.stderr
@@ -109,7 +109,7 @@ def figures_are_told(process: "subprocess.Popen[str]", terminal: int) -> bytes:
 
 
 @pytest.mark.parametrize("jobs", ["1", pytest.param("2", marks=pytest.mark.skipif(not LINUX, reason="reads /proc"))])
-def test_ctrl_c_gives_the_figures_of_what_was_done(jobs: str) -> None:
+def test_ctrl_c_reports_completed_runs(jobs: str) -> None:
     """Also of a range that would take days: universes are drawn when their turn comes."""
     ours, theirs = pty.openpty()
     with started(

@@ -69,7 +69,7 @@ def test_a_key_lives_as_long_as_it_was_told(cluster: LocalCluster) -> None:
 @pytest.mark.parametrize(
     "setter", [["put", "l", "v"], ["cas", "l", "v", "v"], ["swap", "l", "v"]], ids=lambda each: each[0]
 )
-def test_what_sets_a_value_can_give_it_a_time_to_live_and_keep_it(cluster: LocalCluster, setter: list[str]) -> None:
+def test_writes_can_set_or_keep_a_ttl(cluster: LocalCluster, setter: list[str]) -> None:
     call(cluster, "put", "l", "v")
     assert call(cluster, *setter, "--ttl", "1h").exit_code == 0
     assert call(cluster, *setter, "--keep-ttl").exit_code == 0
@@ -212,7 +212,7 @@ async def test_a_page_has_no_more_keys_than_are_asked_for(cluster: LocalCluster)
         connection.close()
 
 
-async def test_a_limited_scan_gets_past_what_was_deleted(cluster: LocalCluster) -> None:
+async def test_a_limited_scan_skips_tombstones(cluster: LocalCluster) -> None:
     async with paxoskv.connect(cluster.endpoints) as kv:
         names = [f"d/{number:03}" for number in range(120)]
         for name in names:
@@ -223,7 +223,7 @@ async def test_a_limited_scan_gets_past_what_was_deleted(cluster: LocalCluster) 
 
 
 @pytest.mark.parametrize("kind", ["garbage", "empty", "of another range", "damaged"])
-async def test_a_cursor_that_is_none_of_this_scan_is_a_bad_request(cluster: LocalCluster, kind: str) -> None:
+async def test_a_cursor_of_another_scan_is_a_bad_request(cluster: LocalCluster, kind: str) -> None:
     host, _, port = cluster.endpoints[0].rpartition(":")
     connection = await Connection.open(host, int(port), 5.0, lambda lost, reason: None)
     async with paxoskv.connect(cluster.endpoints) as kv:

@@ -152,7 +152,7 @@ def test_after_close_calls_are_refused_and_closing_again_does_nothing(threaded: 
     assert threading.active_count() == before
 
 
-def test_close_ends_the_calls_of_other_threads_with_what_is_known_of_them(threaded: ThreadedNodes) -> None:
+def test_close_fails_calls_of_other_threads_with_the_right_outcome(threaded: ThreadedNodes) -> None:
     """None of them may wait for ever for a loop that runs no more."""
     threaded.do(switch("hang", True))
     kv = connect(threaded)
@@ -322,7 +322,7 @@ def test_a_signal_handler_may_close_the_client_in_the_middle_of_a_call(
         signal.signal(signal.SIGUSR1, former)
 
 
-def test_a_finalizer_in_the_client_s_own_thread_is_told_and_everybody_else_goes_on(threaded: ThreadedNodes) -> None:
+def test_a_finalizer_on_the_client_thread_fails_without_deadlock(threaded: ThreadedNodes) -> None:
     with connect(threaded) as kv:
         said: list[BaseException] = []
 

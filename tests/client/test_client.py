@@ -100,7 +100,7 @@ async def test_one_node_is_enough_to_connect(pair: Pair) -> None:
         "::x:1",
     ],
 )
-def test_what_is_no_endpoint_is_refused_with_an_example(endpoints: str) -> None:
+def test_an_invalid_endpoint_is_refused_with_an_example(endpoints: str) -> None:
     with pytest.raises(paxoskv.BadRequest, match=r"such as 127\.0\.0\.1:7401"):
         paxoskv.connect(endpoints)
 
@@ -161,7 +161,7 @@ async def test_when_the_node_for_writes_is_gone_or_refuses_another_one_takes_the
         assert len(first.seen) == 2
 
 
-async def test_a_stranger_is_no_place_for_writes_and_a_preference_comes_first(pair: Pair) -> None:
+async def test_an_unknown_leader_is_ignored_and_prefer_takes_priority(pair: Pair) -> None:
     first, second = pair
     first.leader_hint = second.leader_hint = 9
     async with paxoskv.connect([first.address, second.address]) as kv:
@@ -175,7 +175,7 @@ async def test_a_stranger_is_no_place_for_writes_and_a_preference_comes_first(pa
 
 
 @pytest.mark.parametrize("prefer", [2, -1, "elsewhere:7401"])
-async def test_preferring_a_stranger_is_refused(pair: Pair, prefer: int | str) -> None:
+async def test_preferring_an_unknown_endpoint_is_refused(pair: Pair, prefer: int | str) -> None:
     with pytest.raises(paxoskv.BadRequest, match="endpoints"):
         paxoskv.connect([node.address for node in pair], prefer=prefer)
 
@@ -211,7 +211,7 @@ async def test_a_node_that_comes_back_as_one_of_another_cluster_is_left_out_and_
     assert "belongs to cluster 'another'" in statuses[0]["error"]
 
 
-async def test_a_stranger_at_the_address_of_a_node_that_is_down_harms_nobody(pair: Pair) -> None:
+async def test_a_foreign_node_at_a_reused_address_is_skipped(pair: Pair) -> None:
     """Addresses are given to others, and the client was of no use any more, for good."""
     first, second = pair
     async with both(pair) as kv:
@@ -260,7 +260,7 @@ async def test_a_client_belongs_to_the_event_loop_in_which_it_was_first_used(nod
 
 
 @pytest.mark.parametrize("seconds", [0, -1, float("nan"), "1"])
-async def test_a_timeout_that_is_none_is_refused(node: FakeNode, seconds: float) -> None:
+async def test_an_invalid_timeout_is_refused(node: FakeNode, seconds: float) -> None:
     with pytest.raises(paxoskv.BadRequest, match="timeout"):
         paxoskv.connect(node.address, timeout=seconds)
     async with paxoskv.connect(node.address) as kv:
@@ -295,9 +295,7 @@ SETTERS: dict[str, Callable[..., Awaitable[object]]] = {
 
 
 @pytest.mark.parametrize("name", SETTERS)
-async def test_what_sets_a_value_forgets_its_time_to_live_unless_it_is_told_otherwise(
-    node: FakeNode, name: str
-) -> None:
+async def test_writes_clear_the_ttl_by_default(node: FakeNode, name: str) -> None:
     """A session that was changed by cas lived for ever, and there was no way to say that it should not."""
     setter = SETTERS[name]
     async with paxoskv.connect(node.address) as kv:
@@ -326,7 +324,7 @@ async def test_a_counter_can_get_its_time_to_live_as_it_is_counted(node: FakeNod
         assert 4000 < (await kv.ttl("n") or 0) <= 5000
 
 
-async def test_a_lease_is_prolonged_by_its_version_and_nobody_elses_is(node: FakeNode) -> None:
+async def test_only_the_holder_can_renew_a_lease(node: FakeNode) -> None:
     """Without a condition, who came too late prolonged the lock of the next one."""
     async with paxoskv.connect(node.address) as kv:
         ours = await kv.put("lock", "us", ttl=30, if_version=0)
@@ -374,7 +372,7 @@ async def test_keys_and_values_are_bytes_whatever_holds_them(node: FakeNode) -> 
     assert set(node.store) == {b"", b"\xc3\xa9"}
 
 
-async def test_what_a_node_would_refuse_is_not_sent(node: FakeNode) -> None:
+async def test_invalid_requests_are_not_sent(node: FakeNode) -> None:
     nonsense: Any = 7
     async with paxoskv.connect(node.address) as kv:
         calls: list[tuple[Awaitable[object], str]] = [
@@ -458,9 +456,7 @@ async def test_all_clients_go_through_the_same_node_for_a_key_in_whatever_order_
 
 @pytest.mark.parametrize("error", [cls for cls in errors.all_errors() if cls.retryable and cls.status])
 @pytest.mark.parametrize("write", WRITES)
-async def test_what_one_node_refuses_for_now_another_one_does(
-    pair: Pair, write: str, error: type[paxoskv.PaxosKVError]
-) -> None:
+async def test_a_retryable_refusal_fails_over(pair: Pair, write: str, error: type[paxoskv.PaxosKVError]) -> None:
     first, second = pair
     first.refuse_with = error.status
     async with both(pair) as kv:
@@ -469,7 +465,7 @@ async def test_what_one_node_refuses_for_now_another_one_does(
     assert (len(first.seen), len(second.seen)) == (1, 1)
 
 
-async def test_what_all_nodes_refuse_is_tried_again_until_one_does_not(pair: Pair) -> None:
+async def test_a_refused_request_is_retried_until_accepted(pair: Pair) -> None:
     first, second = pair
     first.refuse_with = second.refuse_with = errors.Overloaded.status
     async with both(pair) as kv:
@@ -481,7 +477,7 @@ async def test_what_all_nodes_refuse_is_tried_again_until_one_does_not(pair: Pai
         assert (await call).value == 1
 
 
-async def test_what_all_nodes_refuse_until_the_end_is_the_refusal_and_did_not_happen(pair: Pair) -> None:
+async def test_a_request_refused_until_its_deadline_fails_definitely(pair: Pair) -> None:
     for node in pair:
         node.refuse_with = errors.Overloaded.status
     async with both(pair, 0.3) as kv:
@@ -548,7 +544,7 @@ async def test_what_was_refused_is_begun_again_otherwise(
     assert len(pair[1].seen) == 1
 
 
-async def test_what_is_wrong_with_the_request_is_not_retried(pair: Pair) -> None:
+async def test_a_bad_request_is_not_retried(pair: Pair) -> None:
     pair[0].refuse_with = errors.BadRequest.status
     async with both(pair) as kv:
         await ready(kv, 2)
@@ -573,7 +569,7 @@ async def test_calls_go_to_another_node_while_one_is_down_and_come_back(pair: Pa
 
 
 @pytest.mark.parametrize(("count", "rest"), [(1, "calls wait for it"), (2, "using the other nodes meanwhile")])
-async def test_a_node_that_cannot_be_reached_is_logged_with_what_becomes_of_calls(
+async def test_an_unreachable_node_is_logged_with_the_effect_on_calls(
     pair: Pair, caplog: pytest.LogCaptureFixture, count: int, rest: str
 ) -> None:
     """With a single endpoint there are no others."""
@@ -682,7 +678,7 @@ async def test_a_read_is_asked_of_another_node_whatever_became_of_it(
     assert (len(first.seen), len(second.seen)) == (1, 1)
 
 
-async def test_a_read_that_nobody_answers_is_unavailable_and_not_unknown(pair: Pair) -> None:
+async def test_an_unanswered_read_raises_unavailable(pair: Pair) -> None:
     async with both(pair, 0.3) as kv:
         await ready(kv, 2)
         for node in pair:
@@ -832,7 +828,7 @@ async def first_page(kv: paxoskv.Client) -> object:
 
 
 @pytest.mark.parametrize("call", [*WRITES.values(), lambda kv: kv.get("k"), first_page], ids=[*WRITES, "get", "scan"])
-async def test_what_was_answered_while_this_process_was_stopped_is_known(
+async def test_replies_received_during_suspension_beat_the_timeout(
     node: FakeNode, clock: Clock, monkeypatch: pytest.MonkeyPatch, call: Call
 ) -> None:
     """All that was under way was of unknown outcome, though the answers lay in the socket."""
@@ -869,7 +865,7 @@ async def test_a_node_that_spoke_while_this_process_was_stopped_keeps_its_connec
         await following
 
 
-async def test_what_expires_before_it_is_written_is_not_sent(node: FakeNode, clock: Clock) -> None:
+async def test_a_request_that_expires_in_the_queue_is_not_sent(node: FakeNode, clock: Clock) -> None:
     """Something else had kept this loop busy. All took effect, and all were of unknown outcome."""
     async with paxoskv.connect(node.address) as kv:
         calls = [asyncio.create_task(kv.put("k", "v", timeout=1)) for _ in range(20)]
@@ -883,7 +879,7 @@ async def test_what_expires_before_it_is_written_is_not_sent(node: FakeNode, clo
     assert len(node.seen) == 1
 
 
-async def test_an_answer_that_comes_too_late_is_given_to_nobody_else(node: FakeNode) -> None:
+async def test_a_late_reply_is_not_delivered_to_another_call(node: FakeNode) -> None:
     async with paxoskv.connect(node.address) as kv:
         await kv.put("other", "right")
         node.hold = True
@@ -924,9 +920,7 @@ async def test_a_node_that_stays_silent_gets_a_new_connection(pair: Pair, monkey
         await first.until(lambda: first.accepted == 2)
 
 
-async def test_who_only_asks_for_the_status_gets_a_new_connection_too(
-    node: FakeNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_status_calls_also_trigger_reconnection(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """A monitor called a node down for minutes after it was back at another address."""
     monkeypatch.setattr(link_module, "_SILENCE_S_MAX", 0.05)
     async with paxoskv.connect(node.address) as kv:
@@ -935,7 +929,7 @@ async def test_who_only_asks_for_the_status_gets_a_new_connection_too(
         await node.until(lambda: node.accepted == 2)
 
 
-async def test_no_write_is_sent_into_silence_though_there_is_no_other_node(node: FakeNode) -> None:
+async def test_no_write_is_sent_to_the_only_node_while_it_is_unresponsive(node: FakeNode) -> None:
     """While the client's own network was gone, the writes of ten seconds were all in doubt."""
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         node.hang = True
@@ -955,7 +949,7 @@ async def test_no_write_is_sent_into_silence_though_there_is_no_other_node(node:
 
 
 @pytest.mark.parametrize("refuses", [False, True], ids=["the only node", "the other refuses"])
-async def test_who_tries_again_and_again_with_little_time_hears_that_a_node_is_back(pair: Pair, refuses: bool) -> None:
+async def test_calls_with_short_timeouts_notice_a_recovered_node(pair: Pair, refuses: bool) -> None:
     """Each call failed without ever waiting, so nothing else ran any more, and the node was never heard."""
     first, second = pair
     second.refuse_with = errors.Unavailable.status
@@ -1114,7 +1108,7 @@ async def test_a_client_that_asks_nothing_hears_of_a_machine_that_is_gone(node: 
         assert connection._transport.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 
 
-async def test_a_node_that_does_not_read_holds_up_only_what_can_still_be_given_up(node: FakeNode) -> None:
+async def test_calls_blocked_by_backpressure_can_time_out(node: FakeNode) -> None:
     """What never left is a definite failure; what did is not."""
     outcomes = []
 
@@ -1253,7 +1247,7 @@ async def test_writes_that_wait_for_room_at_a_leader_follow_the_next_one(
         await asyncio.gather(*calls)
 
 
-async def test_a_scan_does_not_wait_twice_for_a_node_that_says_nothing(pair: Pair) -> None:
+async def test_a_scan_waits_only_once_for_an_unresponsive_node(pair: Pair) -> None:
     first, second = pair
     second.page_keys = 1
     async with paxoskv.connect([first.address, second.address], prefer=0, timeout=0.9) as kv:
@@ -1273,7 +1267,7 @@ async def test_keys_only_is_checked_here_where_it_harms_no_other_call(node: Fake
     assert not node.scans_seen
 
 
-async def test_a_view_that_was_released_is_no_key(node: FakeNode) -> None:
+async def test_a_released_memoryview_is_refused(node: FakeNode) -> None:
     view = memoryview(b"k")
     view.release()
     async with paxoskv.connect(node.address) as kv:
@@ -1288,7 +1282,7 @@ async def test_status_of_a_closed_client_is_refused_as_calls_are(node: FakeNode)
         await kv.status()
 
 
-async def test_a_link_outlives_what_nobody_expected(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_link_survives_unexpected_errors(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     """Names cannot be looked up while an interpreter ends; the link never tried again, and said nothing."""
 
     async def broken(*_: object) -> None:
@@ -1300,7 +1294,7 @@ async def test_a_link_outlives_what_nobody_expected(pair: Pair, monkeypatch: pyt
 
 
 @pytest.mark.parametrize(("lasts_s", "pauses_s"), [(10.0, (0.0, 0.05)), (0.1, (0.25, 0.5))])
-async def test_a_node_whose_connection_had_lasted_is_sought_at_once_and_one_that_comes_and_goes_is_not(
+async def test_reconnect_backoff_resets_only_after_a_stable_connection(
     node: FakeNode,
     clock: Clock,
     monkeypatch: pytest.MonkeyPatch,
@@ -1337,7 +1331,7 @@ async def test_a_node_whose_connection_had_lasted_is_sought_at_once_and_one_that
     await link.stopped()
 
 
-async def test_close_ends_calls_in_flight_with_what_is_known_of_them(
+async def test_close_fails_pending_calls_with_the_right_outcome(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 2)
@@ -1426,7 +1420,7 @@ async def test_status_has_one_entry_for_each_endpoint_in_their_order(pair: Pair)
     assert statuses[1] == {"address": second.address, "up": False, "error": f"{second.address}: no answer within 1 s"}
 
 
-async def test_status_needs_nobody_to_be_up(pair: Pair) -> None:
+async def test_status_works_with_all_nodes_down(pair: Pair) -> None:
     for node in pair:
         await node.stop()
     kv = both(pair)
@@ -1436,7 +1430,7 @@ async def test_status_needs_nobody_to_be_up(pair: Pair) -> None:
     assert statuses[0]["error"] == f"{pair[0].address}: Connection refused"
 
 
-async def test_a_status_that_is_no_status_does_not_hide_the_others(pair: Pair) -> None:
+async def test_a_malformed_status_does_not_hide_the_others(pair: Pair) -> None:
     pair[0].status_json = "{"
     async with both(pair) as kv:
         while True:

@@ -77,7 +77,7 @@ async def test_answers_find_their_operations_in_any_order(node: FakeNode) -> Non
     connection.close()
 
 
-async def test_what_was_sent_is_lost_when_the_connection_breaks_and_what_was_not_is_unsent(node: FakeNode) -> None:
+async def test_a_disconnect_distinguishes_lost_from_unsent_requests(node: FakeNode) -> None:
     node.hang = True
     connection = await connect(node)
     sent = submit(connection, operations.PUT, b"k", b"sent")
@@ -89,7 +89,7 @@ async def test_what_was_sent_is_lost_when_the_connection_breaks_and_what_was_not
     assert len(node.seen) == 1
 
 
-async def test_a_forgotten_operation_is_answered_to_nobody(node: FakeNode) -> None:
+async def test_an_abandoned_operation_gets_no_callback(node: FakeNode) -> None:
     connection = await connect(node)
     called = []
     identifier = connection.submit(operations.GET, b"k", None, None, 1000, lambda *answer: called.append(answer))
@@ -138,7 +138,7 @@ async def test_another_wire_version_is_refused_and_named(node: FakeNode) -> None
         await connect(node)
 
 
-async def test_what_is_no_paxoskv_node_is_not_taken_for_one(node: FakeNode) -> None:
+async def test_another_service_is_not_mistaken_for_a_node(node: FakeNode) -> None:
     node.instead_of_hello = b"HTTP/1.1 400 Bad Request\r\n\r\n"
     with pytest.raises(NotReached, match="client port of a paxoskv node"):
         await connect(node)
@@ -162,7 +162,7 @@ async def test_status_and_faults_are_answered(node: FakeNode) -> None:
 
 
 @pytest.mark.parametrize("nonsense", [7, "{", "[]", "null", b"\xff", None, ()])
-async def test_a_status_that_is_no_json_object_is_a_protocol_error(node: FakeNode, nonsense: object) -> None:
+async def test_a_status_must_be_a_json_object(node: FakeNode, nonsense: object) -> None:
     node.status_json = nonsense
     connection = await connect(node)
     with pytest.raises(ProtocolError, match="malformed STATUS"):

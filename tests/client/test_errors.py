@@ -15,7 +15,7 @@ def test_only_one_error_leaves_the_question_open() -> None:
     assert [cls for cls in errors.all_errors() if not cls.definite] == [paxoskv.OutcomeUnknown]
 
 
-def test_what_may_have_happened_is_never_worth_sending_again() -> None:
+def test_indefinite_errors_are_never_retryable() -> None:
     assert all(cls.definite for cls in errors.all_errors() if cls.retryable)
 
 

@@ -51,9 +51,7 @@ async def test_a_node_that_hangs_is_found_out_by_callers_with_deadlines_of_their
     await kv.close()
 
 
-async def test_reads_leave_a_node_that_says_nothing_long_before_their_time_is_up(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_reads_fail_over_well_before_their_deadline(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     kv = await connected(pair)
     for node in pair:
         await asyncio.gather(*[kv.put(f"k{number}", "v") for number in range(20)])
@@ -68,7 +66,7 @@ async def test_reads_leave_a_node_that_says_nothing_long_before_their_time_is_up
     await kv.close()
 
 
-async def test_a_scan_leaves_a_node_that_says_nothing_as_a_get_does(pair: Pair) -> None:
+async def test_a_scan_fails_over_from_an_unresponsive_node(pair: Pair) -> None:
     """It waited for a third of its timeout."""
     for node in pair:
         node.page_keys = 1
@@ -84,7 +82,7 @@ async def test_a_scan_leaves_a_node_that_says_nothing_as_a_get_does(pair: Pair) 
     assert [len(node.scans_seen) for node in pair] == [2, 2]
 
 
-async def test_a_read_takes_the_first_answer_and_asks_nobody_twice(pair: Pair) -> None:
+async def test_a_read_takes_the_first_reply_and_asks_each_node_once(pair: Pair) -> None:
     """Each attempt forgot the one before, so that where all were slow nobody's answer came in time."""
     kv = await connected(pair)
     await kv.put("k", "v")
@@ -101,7 +99,7 @@ async def test_a_read_takes_the_first_answer_and_asks_nobody_twice(pair: Pair) -
     await kv.close()
 
 
-async def test_a_read_goes_on_when_who_it_waited_for_is_gone_and_others_come_back(pair: Pair) -> None:
+async def test_a_read_fails_over_to_a_node_that_reconnects(pair: Pair) -> None:
     """It was given up at once, or waited to the end for a node that hung, though another one was there again."""
     kv = await connected(pair)
     await kv.put("k", "v")
@@ -170,7 +168,7 @@ def test_a_node_that_is_far_away_and_a_time_when_all_are_slow_mean_nothing(monke
     assert not any(node.should_avoid(False) for node in group.nodes)
 
 
-async def test_what_is_asked_of_a_connection_that_has_ended_meanwhile_goes_elsewhere(threaded: ThreadedNodes) -> None:
+async def test_a_request_on_a_closed_idle_connection_fails_over(threaded: ThreadedNodes) -> None:
     """This loop was busy, so that nobody had looked. It was sent, and nobody knew what had become of it."""
     async with paxoskv.connect(threaded.endpoints) as kv:
         for count in range(1, 6):
@@ -181,7 +179,7 @@ async def test_what_is_asked_of_a_connection_that_has_ended_meanwhile_goes_elsew
             assert (await kv.incr("n")).value == count
 
 
-async def test_a_client_that_nobody_has_any_more_closes_its_connections(pair: Pair) -> None:
+async def test_an_unreferenced_client_closes_its_connections(pair: Pair) -> None:
     kv = await connected(pair)
     with pytest.warns(ResourceWarning, match="never closed"):
         del kv

@@ -186,7 +186,7 @@ def test_far_nodes_are_not_waited_for() -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), [(ONE_MACHINE, THREE_MACHINES), (THREE_MACHINES, ONE_MACHINE)])
-def test_what_has_won_is_tried_again(before: Cluster, after: Cluster) -> None:
+def test_the_winning_policy_is_retested(before: Cluster, after: Cluster) -> None:
     async def play(model: Model) -> None:
         model.work(16)
         await model.watch(1.0 if before == THREE_MACHINES else 3.0)
@@ -197,7 +197,7 @@ def test_what_has_won_is_tried_again(before: Cluster, after: Cluster) -> None:
     assert (run(play, before).lingering_share > 0.2) is (after == ONE_MACHINE)
 
 
-def test_a_time_in_which_nothing_is_asked_is_no_round_trip() -> None:
+def test_idle_time_is_not_measured_as_latency() -> None:
     """Or lingering, which is the slower way here, would win against the period that has it."""
     trials, now, lingered = Trials(), 0.0, 0
     for round_trip in range(90):
@@ -229,7 +229,7 @@ def test_the_last_writes_of_a_job_leave_when_nothing_is_owed_any_more() -> None:
     assert 0 < max(run(play, ONE_MACHINE).lingered_s) < 0.8 * LINGER_S_MAX
 
 
-def test_jobs_too_short_to_be_measured_do_not_linger_for_what_a_long_one_has_won() -> None:
+def test_short_workloads_do_not_inherit_lingering() -> None:
     async def play(model: Model) -> None:
         workers = model.work(32)
         await model.watch(0.5)
@@ -265,7 +265,7 @@ def test_trials_that_jobs_end_in_become_rare_too() -> None:
     assert run(play, THREE_MACHINES).lingering_share < 0.03
 
 
-def test_what_has_lost_is_tried_again_though_no_job_is_that_long() -> None:
+def test_the_losing_policy_is_retried_across_short_workloads() -> None:
     async def play(model: Model) -> None:
         await jobs(model, 1, 700)
         model.batch_s, model.ways_s = ONE_MACHINE
@@ -296,7 +296,7 @@ def test_a_node_that_is_paused_holds_up_the_writes_for_others_once(seed: int) ->
     assert sum(seconds > LINGER_S_MAX / 2 for seconds in model.lingered_s) <= 3 * 8
 
 
-def test_a_machine_that_stalls_now_and_then_does_not_end_what_has_won() -> None:
+def test_occasional_stalls_do_not_disable_lingering() -> None:
     """As a virtual one does whose host is busy: each node in turn answers nothing for 25 ms."""
 
     async def play(model: Model) -> None:
@@ -322,7 +322,7 @@ def test_a_clear_gain_is_believed_sooner() -> None:
 
 
 @pytest.mark.parametrize(("kind", "timeout_ms"), [(GET, 5000), (PUT, 50)])
-def test_a_read_or_a_call_with_little_time_leaves_at_once_behind_what_lingered(kind: int, timeout_ms: int) -> None:
+def test_an_urgent_call_flushes_held_writes(kind: int, timeout_ms: int) -> None:
     async def play(model: Model) -> None:
         model.work(32)
         await model.until_writes_linger()
@@ -335,7 +335,7 @@ def test_a_read_or_a_call_with_little_time_leaves_at_once_behind_what_lingered(k
     run(play, ONE_MACHINE)
 
 
-def test_what_lingers_when_its_connection_breaks_certainly_did_not_happen() -> None:
+def test_held_writes_fail_definitely_on_disconnect() -> None:
     async def play(model: Model) -> None:
         workers = model.work(32)
         await model.until_writes_linger()

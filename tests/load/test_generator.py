@@ -78,7 +78,7 @@ async def test_every_operation_is_counted_once(nodes: list[FakeNode]) -> None:
     assert outcome.unknown == outcome.unknown_increments == 0
 
 
-async def test_what_the_warm_up_did_is_not_measured(nodes: list[FakeNode]) -> None:
+async def test_the_warm_up_is_not_measured(nodes: list[FakeNode]) -> None:
     clock = Clock()
     async with running(plan_for(nodes, warmup_s=0.1, op="incr"), clock) as generator:
         await until(lambda: bool(nodes[0].seen))
@@ -125,16 +125,12 @@ async def test_refusals_are_counted_by_class(nodes: list[FakeNode], cls: type[pa
         (operations.PUT, 99, paxoskv.OutcomeUnknown),
     ],
 )
-def test_a_failure_has_a_class_by_what_is_known_of_it(
-    kind: int, status: int, expected: type[paxoskv.PaxosKVError]
-) -> None:
+def test_failures_are_classified_by_outcome(kind: int, status: int, expected: type[paxoskv.PaxosKVError]) -> None:
     assert error_class(kind, status) is expected
 
 
 @pytest.mark.parametrize("read_ratio", [0.0, 1.0])
-async def test_what_a_broken_connection_swallowed_is_unknown_if_it_was_a_write(
-    nodes: list[FakeNode], read_ratio: float
-) -> None:
+async def test_a_write_on_a_broken_connection_has_an_unknown_outcome(nodes: list[FakeNode], read_ratio: float) -> None:
     async with running(plan_for(nodes, op="incr", read_ratio=read_ratio)) as generator:
         await until(lambda: seen(nodes) > 100)
         nodes[0].execute_then_cut = True
@@ -150,9 +146,7 @@ async def test_what_a_broken_connection_swallowed_is_unknown_if_it_was_a_write(
 
 
 @pytest.mark.parametrize("read_ratio", [0.0, 1.0])
-async def test_what_nobody_answers_in_time_is_given_up_and_the_load_goes_on(
-    nodes: list[FakeNode], read_ratio: float
-) -> None:
+async def test_the_load_continues_after_timeouts(nodes: list[FakeNode], read_ratio: float) -> None:
     async with running(plan_for(nodes, op="incr", timeout_s=0.3, read_ratio=read_ratio)) as generator:
         await until(lambda: seen(nodes) > 100)
         nodes[0].hang = True
@@ -322,7 +316,7 @@ async def test_a_client_that_still_waits_at_the_end_has_had_its_gap(nodes: list[
 
 
 @pytest.mark.parametrize("rate", [100, 10**12])
-async def test_an_open_loop_without_bound_says_what_it_could_not_send(
+async def test_an_overloaded_open_loop_counts_unsent_operations(
     nodes: list[FakeNode], monkeypatch: pytest.MonkeyPatch, rate: int
 ) -> None:
     """Each of them was counted by itself, and a rate that nobody can send kept the loop from ever ending."""
@@ -407,14 +401,14 @@ async def test_loading_that_fails_says_why(nodes: list[FakeNode]) -> None:
         await Generator(plan_for(nodes, load=True)).run()
 
 
-async def test_loading_that_nobody_answers_ends(nodes: list[FakeNode]) -> None:
+async def test_an_unanswered_preload_times_out(nodes: list[FakeNode]) -> None:
     for node in nodes:
         node.hang = True
     with pytest.raises(paxoskv.OutcomeUnknown, match="no answer in time"):
         await Generator(plan_for(nodes, load=True, timeout_s=0.05)).run()
 
 
-async def test_what_the_cluster_does_not_take_is_refused_before_it_is_sent(nodes: list[FakeNode]) -> None:
+async def test_oversized_requests_are_refused_before_sending(nodes: list[FakeNode]) -> None:
     with pytest.raises(paxoskv.BadRequest, match="values of 1048577 bytes; this cluster takes 1048576 at most"):
         await Generator(plan_for(nodes, value_size=1024 * 1024 + 1)).run()
     with pytest.raises(paxoskv.BadRequest, match="keys of 1026 bytes; this cluster takes 1024 at most"):
@@ -443,7 +437,7 @@ def test_processes_share_the_clients_and_their_outcomes_add_up(threaded: Threade
     assert outcome.operations >= shown[-1]
 
 
-def test_what_ends_one_process_ends_all_and_is_told() -> None:
+def test_a_worker_failure_stops_all_workers_and_is_reported() -> None:
     plan = Plan(["127.0.0.1:1"], clients=5, load=False)
     with pytest.raises(paxoskv.NotReached, match="Connection refused"):
         run(plan, 2, lambda operations: None)
@@ -584,7 +578,7 @@ async def test_a_scan_that_breaks_off_is_counted_once_and_has_changed_nothing(
     assert generator.outcome.operations == generator.outcome.scans
 
 
-async def test_a_scan_that_nobody_answers_is_given_up(nodes: list[FakeNode]) -> None:
+async def test_an_unanswered_scan_times_out(nodes: list[FakeNode]) -> None:
     plan = plan_for(nodes[:1], op="scan", read_ratio=1.0, timeout_s=0.05)
     async with running(plan) as generator:
         await until(lambda: generator.outcome.errors[paxoskv.Unavailable.code] >= 8)
@@ -622,7 +616,7 @@ def test_timelines_of_several_processes_add_up() -> None:
 
 
 @pytest.mark.parametrize("is_answered", [False, True])
-async def test_what_is_in_flight_at_the_end_has_its_error_or_latency(nodes: list[FakeNode], is_answered: bool) -> None:
+async def test_operations_in_flight_at_the_end_are_recorded(nodes: list[FakeNode], is_answered: bool) -> None:
     """A cluster that hung for the last seconds was measured as flawless."""
     clock = Clock()
     for node in nodes:

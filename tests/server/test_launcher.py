@@ -57,7 +57,7 @@ def test_two_folders_are_two_clusters(tmp_path: Path) -> None:
     assert prepare(tmp_path / "a", 1, 9000, None).cluster != prepare(tmp_path / "b", 1, 9000, None).cluster
 
 
-def test_a_folder_of_another_cluster_is_refused_with_the_way_out(tmp_path: Path) -> None:
+def test_a_directory_of_another_cluster_is_refused_with_a_remedy(tmp_path: Path) -> None:
     prepare(tmp_path, 3, 9000, None)
     assert "holds a cluster of 3 nodes, not 5; leave --nodes out, or give another --dir" in refusal(tmp_path, 5)
     assert "holds a cluster on base port 9000, not 9500; leave --base-port out" in refusal(tmp_path, 3, 9500)
@@ -79,7 +79,7 @@ def test_a_full_disk_leaves_nothing_in_the_way_of_the_next_attempt(tmp_path: Pat
         assert len(prepare(disk / "data", 3, 9000, None).nodes) == 3
 
 
-def test_a_folder_may_have_a_name_that_is_no_text(tmp_path: Path) -> None:
+def test_a_directory_name_need_not_be_utf8(tmp_path: Path) -> None:
     with_data(tmp_path / "b\udcffd", 1, 1)
 
 
@@ -136,7 +136,7 @@ def test_where_no_majority_is_left_nothing_is_replaced_or_begun_anew(
         launcher.replace(tmp_path, lost)
 
 
-def test_a_first_start_that_failed_is_in_nobodys_way(tmp_path: Path) -> None:
+def test_a_failed_first_start_can_be_retried(tmp_path: Path) -> None:
     found = with_data(tmp_path, 1)
     (tmp_path / "node-1.log").write_text("Error: there is no room\n")
     assert prepare(tmp_path, None, None, None) == found
@@ -167,7 +167,7 @@ def test_a_power_cut_while_a_node_is_replaced_leaves_the_old_configuration_or_th
     assert found[-1] == after
 
 
-def test_what_cannot_be_replaced_is_refused_before_anything_is_changed(tmp_path: Path) -> None:
+def test_an_impossible_replacement_changes_nothing(tmp_path: Path) -> None:
     found = with_data(tmp_path, 3, 1, 2)
     before = found.path.read_text()
 
