@@ -358,4 +358,4 @@ lease = Lease()
         [sys.executable, "-c", script, threaded.endpoints], capture_output=True, text=True, timeout=60, check=False
     )
     assert done.returncode == 0
-    assert "the interpreter is ending" in done.stderr
+    assert "the interpreter is exiting" in done.stderr
