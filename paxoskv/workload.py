@@ -1,6 +1,6 @@
-"""What clients ask for in tests of a cluster: operations drawn so that their effects can be told apart.
+"""Random workloads for the simulator and `paxoskv verify`.
 
-The simulator's clients and those of `paxoskv verify` draw from here.
+Written values are unique, so the checker can tell which write a read observed.
 """
 
 import random
@@ -10,7 +10,7 @@ from typing import Final
 from paxoskv.core import operations
 from paxoskv.core.operations import Argument
 
-# Kinds by weight, reads apart.
+# Relative weights of the write operations in each workload.
 MIXES: Final[dict[str, dict[int, int]]] = {
     "mixed": {
         operations.PUT: 3,
@@ -32,16 +32,18 @@ Request = tuple[int, bytes, Argument, Argument]
 
 
 def key_names(count: int) -> list[bytes]:
-    """The keys of a workload that has so many."""
+    """Return `count` key names."""
     return [b"%c" % (97 + index) if count <= 26 else b"key%d" % index for index in range(count)]
 
 
 class Workload:
-    """Draws requests. Every written value is written once; conditions name what was seen lately, or did not hold."""
+    """Generates requests. Conditions use recently observed values and versions, some of them stale."""
 
     def __init__(self, name: str, keys: int, reads: float, hot: float, rng: random.Random, prefix: bytes = b"") -> None:
-        """`name` is one of MIXES, `reads` the share of gets, `hot` the share that goes to the first key in any case;
-        the names of all keys begin with `prefix`.
+        """Create a workload whose write mix is `MIXES[name]` and whose keys start with `prefix`.
+
+        `reads` is the fraction of gets. `hot` is the fraction of requests sent to the first key instead of a random
+        one.
         """
         self.keys = [prefix + name for name in key_names(keys)]
         self._name = name
@@ -63,7 +65,7 @@ class Workload:
         }
 
     def draw(self) -> Request:
-        """The next request."""
+        """Generate the next request."""
         rng = self._rng
         key = self.keys[0] if rng.random() < self._hot else rng.choice(self.keys)
         if rng.random() < self._reads:
@@ -73,13 +75,13 @@ class Workload:
         return kind, key, argument, condition
 
     def write(self, key: bytes) -> Request:
-        """A write that takes effect whatever the key holds, and fits the others of this workload."""
+        """Generate an unconditional write that is compatible with this workload's other operations."""
         kind = {"counter": operations.INCR, "append": operations.APPEND}.get(self._name, operations.SWAP)
         argument, condition = self._draw[kind](key)
         return kind, key, argument, condition
 
     def saw(self, key: bytes, value: bytes | None, version: int) -> None:
-        """Somebody was answered this of a key."""
+        """Record an observed value and version for use in later conditions."""
         seen = self._seen[key]
         seen.append((value, version))
         if len(seen) > 8:
@@ -87,7 +89,7 @@ class Workload:
 
     def _value(self) -> bytes:
         self._written += 1
-        # Half of them are numbers, for increments to work on, far enough apart to stay different.
+        # Half the values are integers so that increments succeed. They are spaced apart to stay unique.
         return b"%d" % (self._written * 1000) if self._rng.random() < 0.5 else b"v%d" % self._written
 
     def _recent(self, key: bytes) -> tuple[bytes | None, int]:

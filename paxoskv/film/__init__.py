@@ -1,8 +1,8 @@
-"""Films: one HTML file that needs nothing else, in which a trace happens again, slowly.
+"""Renders traces as an animation (a film) in one self-contained HTML file.
 
-The page is page.html with the style sheet and the scripts of this folder put into it, and with one reel or two
-(`paxoskv.film.reel`), compressed. Nothing is fetched from anywhere, and the content security policy forbids that
-anything were, or that a script ran which is not ours: what clients wrote into keys and values is data in every sense.
+The file is page.html with this package's style sheet and scripts inlined, plus the compressed data of one or two traces
+(`paxoskv.film.reel`). Its content security policy blocks network requests and all other scripts, so keys and values
+cannot execute as code.
 """
 
 import base64
@@ -39,7 +39,7 @@ _SCRIPTS: Final = (
 
 
 def write_html(path: str | os.PathLike[str], reels: Sequence[Reel]) -> None:
-    """Write the film of one trace, or of two on one clock, to a file. Raises OSError."""
+    """Write an animation of one trace, or of two on a shared clock, to `path`. Raises OSError."""
     assert 0 < len(reels) <= REELS_MAX
     data = json.dumps([reel.to_json() for reel in reels], separators=(",", ":"), ensure_ascii=False)
     fills = document.parts(__name__, "page.css", _SCRIPTS) | {
@@ -52,6 +52,6 @@ def write_html(path: str | os.PathLike[str], reels: Sequence[Reel]) -> None:
 
 
 def title(reels: Sequence[Reel]) -> str:
-    """What the window says."""
+    """Return the page title."""
     names = [reel.begin.get("title") or f"A cluster in {reel.begin['mode']} mode" for reel in reels]
     return " and ".join(dict.fromkeys(names)).encode("utf-8", "replace").decode("utf-8")

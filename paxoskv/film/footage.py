@@ -1,4 +1,4 @@
-"""From trace files to reels: which files belong together, and what of them is wanted."""
+"""Loads trace files, groups them by cluster and converts them to animation data."""
 
 from collections.abc import Callable, Sequence
 from itertools import chain
@@ -16,14 +16,14 @@ def make_reels(
     events_max: int = EVENTS_MAX,
     progress: Callable[[int], object] = lambda count: None,
 ) -> list[Reel]:
-    """A reel for each trace, in the order of the files; those that live nodes of one cluster wrote make one together.
+    """Return one reel per trace, in file order. Traces from live nodes of the same cluster are merged.
 
-    Raises NotATrace.
+    Raises NotATrace if a file is invalid or no event passes the filter.
     """
     clusters: dict[Any, list[Path]] = {}
     for number, path in enumerate(paths):
         begin = next(reading.read(path))
-        # What was merged already, and what was simulated, is a film of its own.
+        # Simulated traces and already merged traces each cover a whole cluster.
         alone = begin["source"] != "live" or "node" not in begin
         clusters.setdefault(number if alone else (begin.get("cluster"), begin["mode"]), []).append(path)
     reels = []
@@ -41,7 +41,7 @@ def make_reels(
 
 
 def why_empty(cut: Cut) -> str:
-    """Of a film without events."""
+    """Explain why an animation has no events."""
     asked = chain(
         [] if cut.start is None else [f"--from {cut.start:g}"],
         [] if cut.end is None else [f"--to {cut.end:g}"],

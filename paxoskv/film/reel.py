@@ -1,9 +1,10 @@
-"""A trace made ready for the screen: cut to size, and told what no single event says.
+"""Converts a trace to animation data (a reel), filtering events and deriving state that spans several of them.
 
-- Answers name the key and the ballot that they are about; in a trace they only repeat their request's number.
-- A state is shown twice: when it is in memory, and when the row that holds it is on the disk.
-- `chosen`: a majority of disks holds what was accepted under one ballot.
-- A crash takes back what was only in memory.
+The conversion adds the following:
+- Replies get the key and ballot of their request. In the trace they carry only a batch number.
+- A state change appears twice: in memory, and again when its journal row is durable.
+- A `chosen` event marks a value that a majority has durably accepted under one ballot.
+- A crash rolls back state that was not durable.
 """
 
 import json
@@ -14,19 +15,19 @@ from typing import Any, Final
 from paxoskv.trace.reading import Event
 
 EVENTS_MAX: Final = 200_000
-"""Events of one film. A browser still plays and steps through them smoothly."""
+"""Default event limit per animation, low enough for smooth playback in a browser."""
 _TEXT_MAX: Final = 400
 _OF_MAX: Final = 6
-"""Keys of one acknowledgement that are named."""
+"""Maximum keys listed for one acknowledgement."""
 _MESSAGES_MAX: Final = 40
-"""Parts of one frame that are shown."""
+"""Maximum messages shown for one frame."""
 
 Message = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """What of a trace is wanted. Times are seconds of the trace."""
+    """A filter on a trace's time range, in trace seconds, and on its keys."""
 
     start: float | None = None
     end: float | None = None
@@ -35,7 +36,7 @@ class Cut:
 
 @dataclass(slots=True)
 class Reel:
-    """One film's data."""
+    """The animation data for one trace."""
 
     begin: Event
     times: list[float] = field(default_factory=list)
@@ -43,16 +44,16 @@ class Reel:
     events: list[list[Any]] = field(default_factory=list)
     """[name, field, ...]; the fields are listed in reel.js, which reads them."""
     messages: list[Message] = field(default_factory=list)
-    """What frames say, each different one once."""
+    """The distinct messages, which frames refer to by index."""
     keys: dict[str, int] = field(default_factory=dict)
     """How many events concern each key."""
     origin: float = 0.0
-    """Which of the trace's own seconds is the film's zero."""
+    """The trace time at which the animation starts."""
     left_out: str = ""
-    """A sentence about what is not in the film."""
+    """A notice about omitted events, if the trace was truncated."""
 
     def to_json(self) -> dict[str, Any]:
-        """What reel.js unpacks."""
+        """Return the JSON object that reel.js reads."""
         begin = self.begin
         return {
             "title": begin.get("title", ""),
@@ -71,7 +72,7 @@ class Reel:
 
 
 def make_reel(events: Iterable[Event], cut: Cut | None = None, events_max: int = EVENTS_MAX) -> Reel:
-    """The film of a trace. Where it has more than `events_max` events, the first ones; `left_out` says so."""
+    """Build a reel from a trace. Events beyond `events_max` are omitted and reported in `left_out`."""
     iterator = iter(events)
     begin = next(iterator)
     cut = cut or Cut()
@@ -82,7 +83,7 @@ def make_reel(events: Iterable[Event], cut: Cut | None = None, events_max: int =
     for event in iterator:
         total += 1
         last = max(last, float(event["t"]))
-        # What must not happen has its place in every film.
+        # Failures are always included.
         if len(reel.events) < events_max or event["e"] == "failure":
             packer.take(event)
             if event["e"] != "failure":
@@ -107,10 +108,10 @@ class _Packer:
         self._quorum = len(reel.begin["nodes"]) // 2 + 1
         self._now = 0.0
         self._silent = False
-        """Before the cut: state is followed, nothing is shown."""
+        """True before the selected time range, where state is tracked but no events are emitted."""
         self._known: dict[str, int] = {}
         self._asked: dict[tuple[int, str, int], list[Message]] = {}
-        """What the requests of a node under a batch number were about."""
+        """Requests by (sender, message family, batch number)."""
         self._frames: dict[int | str, int] = {}
         self._calls: set[int] = set()
         self._journaled: dict[int, int] = {}
@@ -118,7 +119,7 @@ class _Packer:
         self._states: dict[tuple[int, str | None], list[Any]] = {}
         self._durable: dict[tuple[int, str | None], list[Any]] = {}
         self._waiting: dict[int, dict[str | None, int]] = {}
-        """Of each node the keys whose state is not on its disk, and the row that holds it."""
+        """For each node, the keys whose state is not yet durable, with their journal sequence numbers."""
         self._values: dict[tuple[str, str], Any] = {}
         self._chosen: dict[str, tuple[int, int, int]] = {}
         self._handlers: dict[str, Callable[[Event], None]] = {
@@ -135,9 +136,9 @@ class _Packer:
         }
 
     def take(self, event: Event) -> None:
-        """One event."""
+        """Process the next event."""
         cut = self._cut
-        # Time does not go back, whatever a trace says.
+        # Keep time monotonic even if the trace's timestamps are not.
         self._now = max(self._now, float(event["t"]))
         if cut.end is not None and self._now > cut.end and event["e"] != "failure":
             return
@@ -158,11 +159,11 @@ class _Packer:
             self._put("fault" if event["e"] == "pause" else "heal", "pause", event["node"], None, None)
 
     def finish(self) -> None:
-        """There is no more."""
+        """Stop emitting events."""
         self._silent = True
 
     def _catch_up(self) -> None:
-        """Show what there was when the cut begins."""
+        """Emit the state at the start of the selected time range."""
         for (node, key), state in self._states.items():
             self._show_state(node, key, state, key not in self._waiting.get(node, {}))
 
@@ -220,7 +221,7 @@ class _Packer:
                 state = [event["promised"], event.get("accepted", "-"), value]
                 self._values[key, state[1]] = value
             else:
-                # What a log's entries made of a key was on a majority of disks before.
+                # Raft key state comes from committed entries, which are already durable.
                 state = ["-", str(event.get("version", "-")), _cut(event.get("value"))]
                 self._states[node, key] = state
                 self._on_disk(node, key)
@@ -245,7 +246,7 @@ class _Packer:
         self._put("state" if key is not None else "node", node, *([] if key is None else [key]), *state, int(durable))
 
     def _choose(self, key: str, accepted: str) -> None:
-        """A majority has accepted a step of one ballot: so it has the lowest of theirs, at least."""
+        """Emit `chosen` for the highest sequence number that a majority has durably reached under this ballot."""
         version = _version(accepted)
         if version is None:
             return
@@ -284,7 +285,7 @@ class _Packer:
             for key in keys:
                 self._count(key)
             said.append(self._intern(message))
-        # A frame is labelled by its first message, which should be the Accept and not what goes ahead of it.
+        # A frame is labelled by its first message, so put the Accept before any Evaluated.
         said.sort(key=lambda index: self._reel.messages[index]["kind"] == "Evaluated")
         if len(parts) > _MESSAGES_MAX:
             said.append(self._intern({"kind": "more", "count": len(parts) - _MESSAGES_MAX}))
@@ -303,7 +304,7 @@ class _Packer:
             self._put("drop", number, event["reason"])
 
     def _resolved(self, part: Message, source: int, target: int) -> Message:
-        """A message, its values cut, and an answer with what it answers."""
+        """Return the message with long values truncated and, for a reply, its request's key and ballot added."""
         message = {name: _cut(value) for name, value in part.items()}
         kind, batch = message["kind"], message.get("batch")
         if batch is None:
@@ -360,7 +361,7 @@ class _Packer:
             self._put("return", event["call"], *fields)
 
 
-# Whose numbers an answer repeats: those of proposals, reads, fetches and relays are apart.
+# Message families. Each has its own batch numbers, which match replies to requests.
 _ASKS: Final = {
     "Prepare": "proposals",
     "Accept": "proposals",
@@ -399,7 +400,7 @@ def _keys_of(message: Message) -> set[str]:
 
 
 def _version(text: str) -> tuple[int, int, int] | None:
-    """`3.1/2` as (3, 1, 2); None for anything else."""
+    """Parse `3.1/2` as (3, 1, 2). Returns None for any other format."""
     ballot, _, step = text.partition("/")
     round_, _, node = ballot.partition(".")
     try:
@@ -409,7 +410,7 @@ def _version(text: str) -> tuple[int, int, int] | None:
 
 
 def _cut(value: Any, length: int = _TEXT_MAX) -> Any:
-    """Text that is not longer than one wants to read."""
+    """Truncate a long string for display. Other values are returned unchanged."""
     if isinstance(value, str) and len(value) > length:
         return f"{value[:length]}... ({len(value):,} characters)"
     return value

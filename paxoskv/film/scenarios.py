@@ -1,4 +1,4 @@
-"""Five stories to see the protocol by, each of them played by the real engines."""
+"""Five scripted scenarios that demonstrate the protocols on the production engines."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -12,7 +12,7 @@ from paxoskv.trace.reading import Event
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """One story. Texts by mode, since the same events end differently in each."""
+    """A scripted scenario. `texts` has one explanation per mode, since the engines react differently."""
 
     name: str
     title: str
@@ -20,9 +20,9 @@ class Scenario:
     texts: dict[str, str]
     script: Callable[[Theatre], None]
     leader: int = 1
-    """Who leads at the beginning, where somebody does."""
+    """Raft: the initial leader."""
     seed: int = 1
-    """Where chance begins: it decides what a crash leaves of a row that was on its way to the disk."""
+    """Random seed, which determines for example whether an in-flight journal row survives a crash."""
 
 
 def _duel(theatre: Theatre) -> None:
@@ -35,7 +35,7 @@ def _takeover(theatre: Theatre) -> None:
     proposal = "Append" if theatre.is_led else "Accept"
 
     def second() -> None:
-        # Only node 2 gets to know of it: node 1 dies before it is on its own disk.
+        # Only node 2 gets the write: node 1 crashes before its own copy is durable.
         theatre.lose(1, 3, proposal)
         theatre.when("send", lambda: theatre.crash(1), source=1, target=3, says=proposal)
         theatre.ask(1, 1, operations.PUT, b"a", b"cocoa", then=lambda: theatre.at(0.6, read))
@@ -124,7 +124,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
                 "committed.",
             },
             _takeover,
-            # Its own row does not get onto its disk, and an election takes about as long as most do.
+            # With this seed, node 1 loses its journal row and the election takes a typical time.
             seed=12,
         ),
         Scenario(
@@ -172,7 +172,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
 
 
 def perform(name: str, mode: str) -> list[Event]:
-    """The trace of a scenario."""
+    """Run a scenario and return its trace."""
     scenario = SCENARIOS[name]
     lines: list[str] = []
     theatre = Theatre(mode, scenario.title, scenario.texts[mode], lines.append, scenario.leader, scenario.seed)

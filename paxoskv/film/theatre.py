@@ -1,7 +1,6 @@
-"""Runs a scenario: the real engines in the simulator's virtual time, with faults that strike on cue.
+"""Runs a scripted scenario on the production engines in virtual time.
 
-A scenario is a function that is given a Theatre and tells it who asks what when, and what goes wrong upon which event.
-Everything follows from the scenario, so it happens the same way every time.
+A scenario is a function that schedules client requests and faults, by time or on trace events. Runs are deterministic.
 """
 
 import random
@@ -24,7 +23,7 @@ from paxoskv.sim.trace import Trace
 from paxoskv.workload import Request
 
 MS: Final = 0.001
-"""Most things in a scenario take milliseconds."""
+"""One millisecond, in seconds."""
 
 _NODES: Final = 3
 _CLIENT_DELAY_S: Final = 0.1 * MS
@@ -32,22 +31,22 @@ _PATIENCE_S: Final = 1 * MS
 _ELECTION_S_MAX: Final = 5.0
 _SEEDS_MAX: Final = 200
 _QUIET_S: Final = 0.02
-# Whatever happens, a scenario is over then.
+# Maximum duration of a scenario.
 _END_S: Final = 10.0
 
 Fields = dict[str, Any]
 
 
 class Theatre:
-    """A cluster of three nodes, its clients, and what shall happen to them.
+    """A simulated three-node cluster with scripted clients and faults.
 
-    The curtain rises, and the trace begins, once the cluster is ready; in raft mode once the node `leader` leads.
+    The trace starts once the cluster is ready, which in Raft mode means that node `leader` has been elected.
     """
 
     def __init__(
         self, mode: str, title: str, text: str, write: Callable[[str], object], leader: int, seed: int
     ) -> None:
-        """The first seed from `seed` on with that leader decides what chance is left."""
+        """Build the cluster with the first seed, counting from `seed`, that elects `leader`."""
         for number in count(seed):
             assert number < seed + _SEEDS_MAX, f"some seed makes node {leader} the leader"
             self._build(_configuration(number, mode), write)
@@ -102,7 +101,7 @@ class Theatre:
         engine = engines[leader]
         return engine is not None and leads(engine)
 
-    # What a scenario says.
+    # Scripting interface.
 
     @property
     def is_led(self) -> bool:
@@ -110,7 +109,7 @@ class Theatre:
         return self._mode.leads is not None
 
     def at(self, milliseconds: float, action: Callable[[], object]) -> None:
-        """Do something so long from now."""
+        """Schedule `action` to run after a delay."""
         self._planned += 1
 
         def act() -> None:
@@ -129,7 +128,7 @@ class Theatre:
         patience_ms: float = 3000,
         then: Callable[[], object] = lambda: None,
     ) -> None:
-        """A client asks a node, and does something, `then`, when its call has ended."""
+        """Send a client request to a node and call `then` when it completes."""
         request: Request = (kind, key, argument, None)
         call = Call(client, node, request, self._timeline.now)
         self._waiting.append(call)
@@ -146,14 +145,14 @@ class Theatre:
         self._timeline.after(patience_ms * MS + _PATIENCE_S, lambda: self._complete(call, UNKNOWN))
 
     def when(self, event: str, action: Callable[[], object], times: int = 1, **fields: Any) -> None:
-        """Do something at once when such an event happens, for so many of them.
+        """Run `action` on each of the next `times` matching trace events.
 
-        `fields` are the event's; `says` is the kind of one of its frame's messages.
+        `fields` must equal the event's fields, except `says`, which matches the kind of any message in the frame.
         """
         self._cues.append(_Cue(event, fields, action, times))
 
     def lose(self, source: int, target: int, says: str, times: int = 1) -> None:
-        """Lose the next frames that say something of this kind on the way from one node to another."""
+        """Drop the next `times` frames from `source` to `target` that contain a message of kind `says`."""
         link = self._network.link(source, target)
 
         def strike() -> None:
@@ -166,15 +165,15 @@ class Theatre:
         self.when("send", strike, times, source=source, target=target, says=says)
 
     def crash(self, node: int) -> None:
-        """The node's process dies."""
+        """Crash a node."""
         self._timeline.after(0.0, self._replicas[node].keep_down)
 
     def restart(self, node: int) -> None:
-        """The node's process starts again, on its disk."""
+        """Restart a crashed node from its disk."""
         self._replicas[node].let_up()
 
     def cut_off(self, node: int) -> None:
-        """Cut all links of a node."""
+        """Partition a node from all its peers."""
         self._trace.fault(_partition(node), begins=True)
         for source, target in self._links_of(node):
             self._network.link(source.number, target.number).cuts += 1
@@ -192,13 +191,13 @@ class Theatre:
         return [pair for other in replica.peers.values() for pair in ((replica, other), (other, replica))]
 
     def play(self, quiet_ms: float = 3.0) -> None:
-        """Run until everybody has an answer and nothing is planned, and a little longer."""
+        """Run until all calls and scheduled actions have completed, then for another `quiet_ms`."""
         until = self._timeline.now + _END_S
         self._timeline.run(until, lambda: not self._waiting and not self._planned)
         assert not self._waiting, "everybody has an answer"
         self._timeline.run(self._timeline.now + quiet_ms * MS)
 
-    # What happens.
+    # Event handlers.
 
     def _saw(self, event: str, fields: Fields) -> None:
         for cue in [cue for cue in self._cues if cue.fits(event, fields)]:
@@ -237,7 +236,7 @@ class Theatre:
 
 
 class _Cue:
-    """Something to do upon an event."""
+    """An action triggered by a trace event."""
 
     def __init__(self, event: str, fields: Fields, action: Callable[[], object], times: int) -> None:
         self.times = times
@@ -247,7 +246,7 @@ class _Cue:
         self._fields = fields
 
     def fits(self, event: str, fields: Fields) -> bool:
-        """Whether this is such an event."""
+        """Whether the event matches this trigger."""
         return (
             event == self._event
             and all(fields.get(name) == value for name, value in self._fields.items())
@@ -256,7 +255,7 @@ class _Cue:
 
 
 class _Curtain(Trace):
-    """A trace that begins later than its universe, and tells somebody of its events."""
+    """A trace that omits the cluster's warm-up and reports each event to a callback."""
 
     def __init__(self, write: Callable[[str], object], saw: Callable[[str, Fields], None]) -> None:
         super().__init__(write)
@@ -266,15 +265,15 @@ class _Curtain(Trace):
         self._now = lambda: self._timeline.now - self._began
         self._said: dict[int | str, list[Fields]] = {}
         self._before: set[int | str] = set()
-        """Frames that left before the curtain rose."""
+        """Frames sent before recording started."""
 
     def prepare(self, timeline: Timeline, configuration: Configuration, mode: Any) -> None:
-        """What `begin` needs, kept for later."""
+        """Attach to a run without starting to record."""
         self._configuration = configuration
         self.follow(timeline, configuration, mode)
 
     def raise_curtain(self, title: str, text: str, engines: dict[int, Any]) -> None:
-        """Begin, with what there is now."""
+        """Start the trace with the current state of each node."""
         self._began = self._timeline.now
         self._shown = True
         self.forget()
@@ -302,7 +301,7 @@ def _partition(node: int) -> Fault:
 
 
 def _configuration(seed: int, mode: str) -> Configuration:
-    """A calm cluster on a quick network, in which nothing goes wrong by chance."""
+    """Return a configuration with a fast network and no random faults."""
     return replace(
         draw(seed, mode, nodes=_NODES, operations=1, faults=False),
         keys=1,

@@ -1,1 +1,1 @@
-"""Deterministic simulation: the engines that serve, run through hostile universes in virtual time."""
+"""Deterministic simulation: runs the production engines in virtual time under injected faults."""

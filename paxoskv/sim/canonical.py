@@ -1,6 +1,6 @@
-"""What distinguishes one explored state from another, and nothing else: the same bytes for states that behave the same.
+"""Canonical form of explored states: states that behave identically get the same digest.
 
-Here is what holds for any engine; `sim.paxos_canonical` and `sim.raft_canonical` know what each engine's parts mean.
+This module is engine-independent. `sim.paxos_canonical` and `sim.raft_canonical` handle each engine's fields.
 """
 
 import hashlib
@@ -18,17 +18,17 @@ from paxoskv.core.results import Result
 
 _ATOMS: Final = frozenset((int, bytes, bool, float, str, type(None)))
 
-# So many nodes are exchanged at the most, in six ways.
+# Symmetry reduction permutes at most three nodes, which gives six permutations.
 _FREE_MAX: Final = 3
 
 Naming = tuple[int, ...]
-"""By node, what it is called; 0, which is nobody, is called 0. Index it with a node."""
+"""A permutation of node ids, indexed by node id. 0 means "no node" and maps to itself."""
 
 
 def namings(nodes: int, fixed: Collection[int] = ()) -> tuple[Naming, ...]:
-    """The ways to exchange nodes 1 to `nodes` but those that are `fixed` for one another. The first changes nothing.
+    """Return permutations of nodes 1 to `nodes` that leave `fixed` in place, starting with the identity.
 
-    Not all of them where there are many: each costs as much as telling two states apart.
+    Their number is capped because every state is canonicalized once per permutation.
     """
     free = [number for number in range(1, nodes + 1) if number not in fixed][:_FREE_MAX]
     found = []
@@ -41,7 +41,7 @@ def namings(nodes: int, fixed: Collection[int] = ()) -> tuple[Naming, ...]:
 
 
 class Walk(ABC):
-    """From an engine through everything that it holds, each object once. Nodes go by the names that they are given."""
+    """Traverses an engine's object graph, visiting each object once and permuting node ids by `names`."""
 
     def __init__(self, names: Naming) -> None:
         self.names = names
@@ -49,27 +49,27 @@ class Walk(ABC):
 
     @abstractmethod
     def attributes(self, kind: type, value: Any) -> Iterable[Any]:
-        """What there is to say of an object, in an order that does not depend on the past."""
+        """Return an object's canonical attributes, in an order independent of how the state was reached."""
 
     @abstractmethod
     def mapping(self, value: dict[Any, Any]) -> Any:
-        """What there is to say of a dictionary."""
+        """Return the canonical form of a dictionary."""
 
     def by_node(self, value: dict[int, Any]) -> Any:
-        """A dictionary whose keys are nodes."""
+        """Return the canonical form of a dictionary keyed by node id."""
         names = self.names
         return tuple([(names[node], self.of(value[node])) for node in sorted(value, key=names.__getitem__)])
 
     def nodes(self, value: Iterable[int]) -> Any:
-        """A set of nodes."""
+        """Return the canonical form of a set of node ids."""
         return tuple(sorted([self.names[node] for node in value]))
 
     def bits(self, value: int) -> Any:
-        """A set of nodes, a bit for each."""
+        """Return the canonical form of a bitmask of node ids."""
         return self.nodes([node for node in range(len(self.names)) if value >> node & 1])
 
     def of(self, value: Any) -> Any:
-        """What there is to say of anything, as `digest` takes it."""
+        """Return the canonical form of any value, suitable for `digest`."""
         kind = type(value)
         if kind in _ATOMS:
             return value
@@ -91,13 +91,13 @@ class Walk(ABC):
 
 
 def attribute_names(kind: type, value: Any, ignored: frozenset[str]) -> list[str]:
-    """The attributes of a class of which `value` is one, but for some; sorted."""
+    """Return the sorted attribute names of `value`, an instance of `kind`, excluding `ignored`."""
     names = {name for parent in kind.__mro__ for name in getattr(parent, "__slots__", ())}
     return sorted((names or set(value.__dict__)) - ignored)
 
 
 def history(events: Iterable[tuple[int, Any]]) -> tuple[Any, ...]:
-    """Calls between two returns have no order among them, nor have returns between two calls."""
+    """Return the canonical form of a history. Order is irrelevant among adjacent calls and among adjacent returns."""
     runs: list[list[Any]] = []
     last: bool | None = None
     for number, result in events:
@@ -109,5 +109,5 @@ def history(events: Iterable[tuple[int, Any]]) -> tuple[Any, ...]:
 
 
 def digest(found: Any) -> bytes:
-    """Of tuples and atoms."""
+    """Hash a canonical form, which consists of nested tuples and scalars."""
     return hashlib.blake2b(marshal.dumps(found, 2), digest_size=16).digest()

@@ -1,7 +1,7 @@
-"""What a universe is like: drawn from its seed, or a smaller relative of what was drawn.
+"""Parameters and fault schedule of a simulation run, generated from a seed.
 
-Every part of a universe has a generator of its own, seeded by the seed and the part's name, so that a smaller
-configuration of the same seed changes as little as possible elsewhere.
+Each component has its own random generator, seeded with the run's seed and the component's name. Shrinking one
+parameter therefore disturbs the rest of the run as little as possible.
 """
 
 import random
@@ -27,14 +27,14 @@ DISK_FAILURE: Final = "disk-failure"
 CLOCK_JUMP: Final = "clock-jump"
 TRANSFER: Final = "transfer"
 REPLACE: Final = "replace"
-"""The node's disk is given up for lost, and a new node takes its place."""
+"""The node's disk is considered lost, and a new node replaces it."""
 
 LEADER: Final = 0
-"""In place of a node's number: whoever leads when the fault strikes."""
+"""Special value of `Fault.node`: the current leader when the fault is injected."""
 AT_ELECTION: Final = -1
-"""In place of an operation's: when somebody is elected next. Each election takes one such fault, in their order."""
+"""Special value of `Fault.operation`: the next election. Each election triggers one such fault, in order."""
 
-# How often each is drawn. Crashes between the effects of one turn, and quick restarts, are what finds the most.
+# Relative frequencies. Crashes between the effects of one engine iteration, and quick restarts, find the most bugs.
 _FAULT_WEIGHTS: Final = {
     CRASH: 4,
     CRASH_IN_TURN: 8,
@@ -53,24 +53,23 @@ _RAFT_FAULT_WEIGHTS: Final = {**_FAULT_WEIGHTS, TRANSFER: 3}
 
 
 def fault_kinds(mode: str) -> tuple[str, ...]:
-    """What can go wrong in a mode's universes."""
+    """Return the fault kinds that apply to `mode`."""
     return (*(_RAFT_FAULT_WEIGHTS if mode == "raft" else _FAULT_WEIGHTS), REPLACE)
 
 
-# However slow the network is: a cluster of which nothing comes finds nothing.
+# Cap on slow-disk latency: a cluster that makes no progress reveals no bugs.
 _SLOW_S_MAX: Final = 0.3
-# The leaderless engine counts what a change of a key costs beside its value, too.
+# The Paxos limit is larger because that engine charges a per-key overhead on top of the value.
 _LITTLE_BACKLOG_BYTES: Final = {"paxos": 8000, "raft": 1000}
 _SWARM_SHARE: Final = 0.4
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Something that goes wrong `delay_s` after the universe's operation number `operation` was issued.
+    """A fault injected `delay_s` after operation number `operation` is issued, and healed `lasts_s` later.
 
-    It lasts `lasts_s`: until a restart, a resumption, a healed link, a disk that works again. `peer` is the other end
-    of a link, where it has one; `amount` what the kind makes of it, from 0 to 1. `node` may be LEADER, `operation`
-    AT_ELECTION.
+    `peer` is the other end of a faulty link. `amount`, from 0 to 1, is a parameter whose meaning depends on `kind`.
+    `node` may be LEADER, and `operation` may be AT_ELECTION.
     """
 
     kind: str
@@ -84,23 +83,23 @@ class Fault:
 
 @dataclass(frozen=True, slots=True)
 class Wire:
-    """How the network treats frames when nothing is wrong with it."""
+    """Baseline network behaviour, before any injected fault."""
 
     delay_s_min: float
     delay_s_max: float
     straggle: float
-    """Probability of a delay that is `straggle_times` as long."""
+    """Probability that a frame's delay is multiplied by `straggle_times`."""
     straggle_times: float
     loss: float
     duplicate: float
     in_order: bool
     trickles: bool = False
-    """A frame that is late is a long one, of which its recipient gets parts all the while."""
+    """Model a delayed frame as a large one that arrives in parts throughout the delay."""
 
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """Everything that distinguishes one universe from another."""
+    """The complete input of one simulation run."""
 
     seed: int
     mode: str
@@ -110,19 +109,19 @@ class Configuration:
     keys: int
     workload: str
     reads: float
-    """Share of plain reads in the workload."""
+    """Fraction of operations that are reads."""
     hot: float
-    """Probability that an operation goes to the first key whatever else is drawn."""
+    """Probability that an operation targets the first key instead of a random one."""
     sticky: float
-    """Probability that a client stays with its node for the next operation."""
+    """Probability that a client sends its next operation to the same node."""
     expiring: float
-    """Share of the puts whose values expire."""
+    """Fraction of puts that set an expiry."""
     sweeps: bool
-    """Nodes look for what has expired and nobody reads, and for tombstones that nobody needs,"""
+    """Whether nodes run background sweeps for expired keys and collectable tombstones."""
     sweep_pace: float
-    """with pauses so many times as long as in a real node."""
+    """Multiplier applied to the production pauses between sweeps."""
     tombstones: int
-    """Leaderless: that a node finds before the first are forgotten."""
+    """Paxos: number of tombstones a node must find before it starts collecting them."""
     think_s: float
     timeout_s_min: float
     timeout_s_max: float
@@ -130,49 +129,49 @@ class Configuration:
     commit_s_min: float
     commit_s_max: float
     slow_s_max: float
-    """Some of what storage is asked takes up to so long, 0.0: as long as a commit."""
+    """Maximum latency of a slow storage request. 0.0 gives every request the commit latency."""
     turn_s: float
-    """Longest time between an arrival and the turn that handles it."""
+    """Maximum delay between an input and the engine iteration that handles it."""
     homes: bool
-    """Keys have homes, which begin them without asking."""
+    """Whether each key has a preferred coordinator, which skips phase 1 for the key's first write."""
     cache_bytes: int
     journal_bytes: int
-    """A checkpoint begins past this."""
+    """Journal size that triggers a checkpoint."""
     scanners: int
-    """Further clients, that scan all keys, over and over; a page is one of the operations."""
+    """Number of extra clients that repeatedly scan all keys. Each page counts as one operation."""
     page_bytes: int
-    """Of a page of a scan."""
+    """Size limit of a scan page."""
     in_flight: int
-    """Operations that a node takes at a time."""
+    """Maximum concurrent operations per node."""
     answer_bytes: int
-    """Of the values that a node answers in one turn; past it reads are refused."""
+    """Limit on value bytes returned in one engine iteration. Further reads are rejected."""
     backlog_bytes: int
-    """Of rows that wait for a node's disk; past it the node takes no more from others."""
+    """Limit on uncommitted journal bytes. Above it, the node accepts no more writes from peers."""
     parked_messages: int
-    """Of peers, that wait for a node's disk to read."""
+    """Maximum peer messages waiting for a disk read."""
     repairs: int
-    """Keys of each peer that a node remembers to be behind."""
+    """Maximum keys tracked per peer for hinted handoff."""
     unapplied_bytes: int
-    """Raft: of entries that are committed and wait for records."""
+    """Raft: size limit of committed entries waiting for their records to load."""
     lag: int
-    """Raft: entries that a node may be behind before it refuses its clients."""
+    """Raft: number of entries a node may lag before it rejects client requests."""
     drift: float
-    """Relative error of the nodes' clocks."""
+    """Maximum relative drift of a node's clock."""
     election_s: float
-    """Raft: how long a follower waits for a leader; the other times are in proportion."""
+    """Raft: election timeout. The other timeouts are proportional to it."""
     log_bytes: int
-    """Raft: what is kept in memory of the log; a follower that lacks more gets a snapshot."""
+    """Raft: size of the in-memory log. A follower that is further behind gets a snapshot."""
     append_bytes: int
-    """Raft: of entries in one message, and of records in one part of a snapshot."""
+    """Raft: size limit of one Append message or snapshot chunk."""
     window_messages: int
-    """Raft: on their way to one follower."""
+    """Raft: maximum messages in flight to one follower."""
     lease_reads: bool
-    """Raft: a leader that was heard by a majority lately reads by itself."""
+    """Raft: whether a leader with a valid lease serves reads locally."""
     faults: tuple[Fault, ...]
 
     @property
     def capacity(self) -> Capacity:
-        """Of every node's engine."""
+        """The resource limits of each node's engine."""
         return Capacity(
             operations=self.in_flight,
             answer_bytes=self.answer_bytes,
@@ -196,7 +195,7 @@ def draw(
     operations: int = OPERATIONS_DEFAULT,
     faults: bool = True,
 ) -> Configuration:
-    """The universe of a seed. `nodes` and `operations` overrule what would be drawn for them."""
+    """Generate the configuration for `seed`. `nodes`, if given, overrides the random cluster size."""
     rng = random.Random(f"{seed} configuration")
     drawn = rng.choice((3, 3, 3, 3, 3, 5, 5, 1, 2, 4))
     count = nodes or drawn
@@ -249,15 +248,15 @@ def draw(
         faults=(),
     )
     if configuration.workload == "register":
-        # Of what it is made of only puts can set an expiry, and nothing keeps one: so it is known of every version.
+        # In this workload only puts set an expiry and no operation preserves one, so each version's expiry is known.
         expiry = random.Random(f"{seed} expiry")
         expiring = expiry.choice((0.0, 0.3, 1.0))
         configuration = replace(configuration, expiring=expiring, sweeps=bool(expiring) and expiry.random() < 0.5)
     if mode == "raft":
         configuration = _draw_raft(seed, configuration)
     else:
-        # A key is begun once: where there are many, that goes on all the time. Where none has a home, all have to be
-        # asked for.
+        # An initial ballot is used once per key, so more keys exercise it more often. Without preferred coordinators,
+        # every key needs phase 1.
         begun = random.Random(f"{seed} homes")
         if begun.random() < 0.5:
             configuration = replace(configuration, homes=True, keys=begun.choice((configuration.keys, 12, 40)))
@@ -279,8 +278,10 @@ def draw(
 def draw_swarm(
     seed: int, mode: str = "paxos", nodes: int | None = None, operations: int = OPERATIONS_DEFAULT
 ) -> Configuration:
-    """Another universe of a seed, which has each of the traits that are rare in `draw` by about the toss of a coin, so
-    that they meet (Groce et al., 2012, "Swarm Testing")."""
+    """Generate a configuration in which features that are rare in `draw` often occur together.
+
+    Each feature is enabled independently (Groce et al., 2012, "Swarm Testing").
+    """
     rng = random.Random(f"{seed} swarm")
     configuration = draw(seed, mode, nodes, operations, faults=False)
 
@@ -315,19 +316,19 @@ def draw_swarm(
 
 
 def _with_room_to_wait(configuration: Configuration) -> Configuration:
-    """Sweeps that hardly pause would keep a node's only place taken, and a read be dropped until its time is up."""
+    """Add parking slots for fast sweeps, which would otherwise occupy the only slot and starve reads."""
     if configuration.sweep_pace < 1 and configuration.parked_messages == 1:
         return replace(configuration, parked_messages=configuration.nodes + 1)
     return configuration
 
 
 def _draw_forgetting(rng: random.Random, configuration: Configuration) -> Configuration:
-    """Keys are deleted and begun again, and what is deleted is forgotten, as soon as a checkpoint has seen it."""
+    """Stress tombstone collection: keys are deleted and recreated, and tombstones are collected once checkpointed."""
     wire = configuration.wire
     round_s = 2 * wire.delay_s_max + configuration.commit_s_max
     return replace(
         configuration,
-        # Few clients, who leave a key alone now and then: what is in use is not forgotten.
+        # Few clients, so that keys go idle: a key in use is not collected.
         clients=rng.choice((1, 2, 3, 5)),
         think_s=round_s * rng.choice((0.3, 1.0, 3.0)),
         workload="churn",
@@ -343,18 +344,18 @@ def _draw_forgetting(rng: random.Random, configuration: Configuration) -> Config
 
 
 def _draw_slow_disks(rng: random.Random, configuration: Configuration) -> Configuration:
-    """Storage answers late, and some questions later than others, while checkpoints go on and records leave memory.
+    """Delay and reorder storage responses while checkpoints and cache evictions are frequent.
 
-    So a record can come to be, change, be saved and be evicted between a question and its answer.
+    A record can then be created, modified, flushed and evicted while a read of it is in flight.
     """
     unit_s = configuration.commit_s_max + configuration.wire.delay_s_max + configuration.turn_s
     if configuration.mode == "raft":
-        # Snapshots bring records, too, while storage is asked for them.
+        # Snapshots also install records while reads of them are in flight.
         configuration = replace(configuration, log_bytes=rng.choice((50, configuration.log_bytes)))
     return replace(
         configuration,
         slow_s_max=min(unit_s * rng.choice((5, 20, 100)), _SLOW_S_MAX),
-        # Many keys, so that some are new after each restart.
+        # Many keys, so that some are still unwritten after each restart.
         keys=rng.choice((configuration.keys, 12, 40, 40)),
         hot=rng.choice((0.0, configuration.hot)),
         cache_bytes=rng.choice((1, 1000, 2000)),
@@ -363,10 +364,10 @@ def _draw_slow_disks(rng: random.Random, configuration: Configuration) -> Config
 
 
 def _draw_power_cuts(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
-    """Nodes start again, one of them or all at once, and have to ask storage for everything."""
+    """Generate crashes of one node or of all nodes at once, which then restart with cold caches."""
     found = []
     for _ in range(rng.choice((0, 2, 5, 10))):
-        # Early rather than late, while there are keys that nobody has written.
+        # Biased towards the start of the run, while some keys are still unwritten.
         operation = int(configuration.operations * rng.random() ** 2)
         everybody = range(1, configuration.nodes + 1)
         lasts_s = configuration.commit_s_max * rng.uniform(0.5, 5)
@@ -376,7 +377,7 @@ def _draw_power_cuts(rng: random.Random, configuration: Configuration) -> tuple[
 
 
 def _draw_capacity(seed: int, mode: str) -> dict[str, int]:
-    """Room for everything in most universes, and for next to nothing in some."""
+    """Generate resource limits: usually the defaults, occasionally very small."""
     rng = random.Random(f"{seed} capacity")
     usual = Capacity()
     found = {
@@ -393,38 +394,39 @@ def _draw_capacity(seed: int, mode: str) -> dict[str, int]:
     if mode == "paxos":
         rng.randrange(4)  # Unused, so that recorded seeds keep their configurations.
     if found["scanners"] and rng.random() < 0.5:
-        # What is in memory, and what on the disk, changes while a page is made of both.
+        # Make the cache and the disk change while a scan page is merged from both.
         found |= {"cache_bytes": 1500, "journal_bytes": 2_000}
     return found
 
 
 def _draw_raft(seed: int, configuration: Configuration) -> Configuration:
-    """What only a log cluster has."""
+    """Generate the Raft-specific parameters."""
     rng = random.Random(f"{seed} raft")
-    # An election takes two round trips and two commits. Who waits less for one never sees its end.
+    # An election takes two round trips and two commits, so none would complete with a shorter timeout.
     wire = configuration.wire
     slowest = 2 * wire.delay_s_max + 2 * configuration.commit_s_max + 4 * configuration.turn_s
     election_s = max(rng.choice((0.01, 0.05, 0.4)), 2 * slowest)
     configuration = replace(
         configuration,
-        # Some clients think long enough for elections to pass between their operations, and some give up meanwhile.
+        # Let elections occur between a client's operations, and let some clients time out during one.
         think_s=max(configuration.think_s, election_s * rng.choice((0.0, 0.0, 0.02, 0.1, 0.3))),
         timeout_s_min=min(configuration.timeout_s_min, election_s * rng.choice((0.3, 1.0, 10.0))),
         timeout_s_max=min(configuration.timeout_s_max, election_s * rng.choice((0.6, 2.0, 10.0, 100.0))),
-        # Some messages are later than an election; none is so for ever.
+        # Some messages are delayed past an election, but the delay is bounded.
         wire=replace(wire, straggle_times=rng.choice((20.0, 20.0, min(200.0, 1 / wire.delay_s_max)))),
         election_s=election_s,
         log_bytes=rng.choice((1 << 25, 2_000, 300, 50)),
         append_bytes=rng.choice((1 << 19, 1 << 19, 200, 1)),
         window_messages=rng.choice((128, 128, 1, 3)),
-        # Leases stand on clocks that run at about the same speed.
+        # Leases require bounded clock drift.
         lease_reads=rng.random() < 0.2 and configuration.drift < 0.05,
     )
     purge = random.Random(f"{seed} purge")
     if purge.random() < 0.4:
         configuration = replace(configuration, sweeps=True)
         if purge.random() < 0.5:
-            # A tombstone goes only after a checkpoint of all nodes, and is missed only where the log was forgotten.
+            # A tombstone is purged only after all nodes checkpoint, and a premature purge shows only after log
+            # compaction.
             configuration = replace(configuration, cache_bytes=1500, journal_bytes=1000, log_bytes=50)
     return configuration
 
@@ -441,7 +443,7 @@ def _draw_faults(seed: int, configuration: Configuration) -> tuple[Fault, ...]:
     restarts = random.Random(f"{seed} restarts")
     if configuration.mode == "paxos" and configuration.nodes > 2 and restarts.random() < 0.08:
         return _draw_restarts(restarts, configuration)
-    # A universe has a taste: a few kinds of fault, so that the same trouble meets itself.
+    # Restrict each run to a few fault kinds, so that faults of one kind overlap.
     taste = rng.choices(kinds, weights, k=rng.choice((1, 2, 3, 6)))
     found = []
     for _ in range(rng.choice((0, 2, 5, 10, 20))):
@@ -461,7 +463,7 @@ def _draw_faults(seed: int, configuration: Configuration) -> tuple[Fault, ...]:
 
 
 def _with_an_eye_to_elections(rng: random.Random, configuration: Configuration, fault: Fault) -> Fault:
-    """The same, but often of the leader, and often while the next one is being elected."""
+    """Bias a fault towards hitting the leader and towards overlapping an election."""
     if rng.random() < 0.4:
         fault = replace(fault, node=LEADER)
     if rng.random() < 0.5:
@@ -472,9 +474,9 @@ def _with_an_eye_to_elections(rng: random.Random, configuration: Configuration, 
 
 
 def _draw_falling_leaders(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
-    """One leader after the other is gone soon after it was elected, and former ones come back.
+    """Fail successive leaders soon after their election, while former leaders come back.
 
-    That is how entries of several terms come to lie on few disks each: the dissertation's figures 3.6 and 3.7.
+    This leaves entries of several terms on a minority each, as in figures 3.6 and 3.7 of the Raft dissertation.
     """
     kinds = rng.choice(
         ((CRASH_IN_TURN, CRASH), (CRASH_IN_TURN, CRASH), (CRASH_IN_TURN, PARTITION), (CRASH, PARTITION, CUT_ONE_WAY))
@@ -495,14 +497,15 @@ def _draw_falling_leaders(rng: random.Random, configuration: Configuration) -> t
 
     first = sorted(rng.randrange(max(1, configuration.operations)) for _ in range(4))
     found = [fall(operation, 0.0) for operation in first]
-    # At once: in the very turn in which it is elected, so that what opens its term may lie on its own disk alone.
+    # A zero delay hits the iteration that wins the election, so the term's first entry may reach only the leader's
+    # disk.
     delays_s = (0.0, 0.0, soon_s / 2, soon_s, soon_s, 4 * configuration.election_s)
     found += [fall(AT_ELECTION, rng.uniform(0, rng.choice(delays_s))) for _ in range(rng.choice((6, 12, 24)))]
     return tuple(found)
 
 
 def _draw_replacements(seed: int, configuration: Configuration, share: float) -> tuple[Fault, ...]:
-    """Nodes that are replaced, in that share of the universes, and their successors in some."""
+    """Generate node replacements in a fraction `share` of runs. A replacement node may itself be replaced."""
     rng = random.Random(f"{seed} replacements")
     if configuration.nodes < 3 or rng.random() >= share:
         return ()
@@ -526,10 +529,10 @@ def _draw_replacements(seed: int, configuration: Configuration, share: float) ->
 
 
 def _draw_restarts(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
-    """A node starts twice while another one's disk stalls, and is hardly heard of after that.
+    """Restart a node twice while a peer's disk stalls, then drop the node's messages.
 
-    Each incarnation numbers its batches from 1 on. So what the stalled disk holds back of the first one would do for
-    the second, which asks for something else under the same number (B9).
+    Each incarnation numbers its batches from 1, so a delayed reply to one incarnation could be mistaken for the reply
+    to a different request of the next.
     """
     wire = configuration.wire
     unit_s = 2 * (wire.delay_s_max + configuration.commit_s_max + configuration.turn_s)

@@ -1,4 +1,4 @@
-"""A disk in virtual time: it takes time, stalls, fills up, fails, and forgets what it had not yet committed."""
+"""A simulated disk with latency, stalls, lack of space, commit failures and loss of uncommitted writes."""
 
 import random
 import zlib
@@ -14,16 +14,16 @@ _CHECKSUM_BYTES = 4
 
 _SCAN_RECORDS = 3
 _LISTED_KEYS = 16
-# How often it is slow: reading, and writing what a checkpoint writes.
+# Probability that a read, or a checkpoint write, is slow.
 _READS_SLOWLY = 0.4
 _FOLDS_SLOWLY = 0.1
 
 
 class Disk:
-    """One node's disk, which outlives the node's processes. What `storage.contract` promises, without the waiting.
+    """One node's disk, which survives restarts. Models `storage.contract` in virtual time.
 
-    A process that dies calls `crash`: callbacks of its time are never called then, and of the rows that were on their
-    way any prefix may have arrived, the next one torn.
+    `crash` cancels all pending callbacks. Any prefix of the in-flight journal rows may survive, and the next row may be
+    torn.
     """
 
     def __init__(
@@ -35,8 +35,11 @@ class Disk:
         slow: random.Random,
         slow_s_max: float = 0.0,
     ) -> None:
-        """`slow_s_max`: some of what is read, and some slices of a checkpoint, take up to so long, which `slow` draws.
-        What is read is as old then as it can be. 0.0: all takes as long as a commit, and what is read is new."""
+        """Create an empty disk.
+
+        Some reads and checkpoint writes, chosen by the generator `slow`, take up to `slow_s_max`, and reads may return
+        stale data. With 0.0, every request has the commit latency and reads are current.
+        """
         self.incarnation = 0
         self.founding = True
         self.joining = False
@@ -46,7 +49,7 @@ class Disk:
         self.full = 0
         self.fail_next = False
         self.torn = 0
-        """How many torn rows were found by those that started on it."""
+        """Number of torn rows found during recovery."""
         self.on_committed: Callable[[int], None] = lambda sequence: None
         self.on_failed: Callable[[], None] = lambda: None
         self._timeline = timeline
@@ -57,17 +60,17 @@ class Disk:
         self._slow_s_max = slow_s_max
         self._rows: list[bytes] = []
         self._trimmed = 0
-        """How many rows were forgotten: the index of the first that is left."""
+        """Number of trimmed rows, which is the index of the first remaining row."""
         self._queue: list[tuple[int, bytes]] = []
         self._committing: list[tuple[int, bytes]] = []
         self._hanging: list[Callable[[], None]] = []
-        """What has reached the end of its time while the disk stalled."""
+        """Completions deferred until the stall ends."""
         self._life = 0
 
     # The journal.
 
     def append(self, sequence: int, row: bytes) -> None:
-        """Queue a row. While one commit is on its way, rows gather for the next."""
+        """Queue a journal row. Rows that arrive during a commit form the next group commit."""
         self._queue.append((sequence, zlib.crc32(row).to_bytes(_CHECKSUM_BYTES, "big") + row))
         self._begin_commit()
 
@@ -93,7 +96,7 @@ class Disk:
         self.on_committed(rows[-1][0])
 
     def replay(self) -> list[bytes]:
-        """All rows, oldest first. A torn one at the end was never acknowledged; it is dropped."""
+        """Return all rows, oldest first. A torn final row was never acknowledged and is dropped."""
         rows = []
         for index, stored in enumerate(self._rows):
             row = stored[_CHECKSUM_BYTES:]
@@ -106,11 +109,11 @@ class Disk:
         return rows
 
     def boundary(self) -> int:
-        """How many rows there ever were that are committed now."""
+        """Return the number of rows committed so far, including trimmed ones."""
         return self._trimmed + len(self._rows)
 
     def trim(self, boundary: int, then: Callable[[], None]) -> None:
-        """Forget the rows before a former `boundary()`."""
+        """Discard the rows before `boundary`, an earlier result of `boundary()`."""
 
         def trimmed() -> None:
             count = boundary - self._trimmed
@@ -124,8 +127,7 @@ class Disk:
     # Records.
 
     def load(self, keys: Sequence[bytes], then: Callable[[Mapping[bytes, bytes | None]], None]) -> None:
-        """Read records, as they are when the reading is done; on a slow disk as they were before that, and perhaps one
-        by one."""
+        """Read records. A slow disk may deliver them one at a time, and they may be stale on arrival."""
         if not self._slow_s_max:
             self._later(lambda: then({key: self.records.get(key) for key in keys}))
             return
@@ -137,7 +139,7 @@ class Disk:
         self._slowly(_READS_SLOWLY, then, {key: self.records.get(key) for key in keys})
 
     def list_keys(self, then: Callable[[Iterable[bytes], bool], None]) -> None:
-        """Tell which keys have records, and whether that was all: at once; on a slow disk some at a time."""
+        """List stored keys by calling `then(keys, is_complete)`: immediately, or in batches on a slow disk."""
         if self._slow_s_max:
             self._slowly(_READS_SLOWLY, self._list, b"", then)
         else:
@@ -150,7 +152,7 @@ class Disk:
             self._slowly(_READS_SLOWLY, self._list, keys[-1], then)
 
     def scan(self, scan: Scan, then: Callable[[int, Sequence[tuple[bytes, bytes]], bytes | None], None]) -> None:
-        """Read some records in the order of their keys. They may have changed when they arrive."""
+        """Read a few records in key order. They may be stale on arrival."""
 
         def read() -> None:
             keys = sorted(
@@ -165,7 +167,7 @@ class Disk:
         self._slowly(_READS_SLOWLY, read)
 
     def fold(self, records: Sequence[tuple[bytes, bytes | None]], then: Callable[[], None]) -> None:
-        """Write a slice of records, all or none; None removes one."""
+        """Atomically write one checkpoint slice. A record of None deletes its key."""
 
         def folded() -> None:
             for key, record in records:
@@ -178,7 +180,7 @@ class Disk:
         self._slowly(_FOLDS_SLOWLY, folded)
 
     def joined(self, then: Callable[[], None]) -> None:
-        """Note that the disk has what it lacked."""
+        """Durably record that the node has caught up."""
 
         def noted() -> None:
             self.joining = False
@@ -186,12 +188,12 @@ class Disk:
 
         self._later(noted)
 
-    # Trouble.
+    # Fault injection.
 
     def crash(self) -> int:
-        """The process is gone. Everything not committed is lost, but for a random prefix of what was on its way.
+        """Lose all uncommitted rows except a random prefix of the in-flight commit.
 
-        Answers the last sequence that has arrived all the same, 0 for none.
+        Returns the last sequence number in that prefix, or 0 if it is empty.
         """
         arrived = self._rng.randint(0, len(self._committing))
         for _, row in self._committing[:arrived]:
@@ -208,7 +210,7 @@ class Disk:
         return last
 
     def stall(self) -> None:
-        """Nothing ends any more, until as many `resume`."""
+        """Suspend all completions until a matching `resume`. Calls nest."""
         self.stalled += 1
 
     def resume(self) -> None:
@@ -220,7 +222,7 @@ class Disk:
                 self._later(action)
 
     def fill(self) -> None:
-        """No commit has room any more, until as many `make_room`. Reading works."""
+        """Block commits for lack of space until a matching `make_room`. Reads still work. Calls nest."""
         self.full += 1
 
     def make_room(self) -> None:
@@ -229,11 +231,11 @@ class Disk:
         self._begin_commit()
 
     def hurry(self) -> None:
-        """From now on nothing takes longer than anything else."""
+        """Stop injecting slow requests."""
         self._slow_s_max = 0.0
 
     def _slowly(self, share: float, action: Callable[..., None], *arguments: Any) -> None:
-        """As `_later`, but that share of the actions much later."""
+        """Schedule `action` after the commit latency or, with probability `share`, after a much longer delay."""
         then = partial(action, *arguments) if arguments else action
         if self._slow_s_max and self._slow.random() < share:
             self._timeline.after(self._slow.uniform(0, self._slow_s_max), self._end, self._life, then)

@@ -1,7 +1,7 @@
-"""Exhaustive search: every interleaving of a few operations, for small bounds, over the engine that serves.
+"""Bounded model checking: explores every interleaving of a few operations on the production engine.
 
-A state is a `sim.world.World`. A step changes one engine, mostly, and the others are shared; what identifies a state is
-in `sim.canonical` and the modules beside it. Breadth first, so the first violation found is a shortest one.
+A state is a `sim.world.World`, identified by its canonical form (`sim.canonical`). Most steps change one engine and
+share the others with the parent state. The search is breadth-first, so it finds a shortest counterexample.
 """
 
 import time
@@ -29,28 +29,28 @@ _OK_MAX: Final = operations.ERROR_STATUS_MIN
 
 @dataclass(frozen=True, slots=True)
 class Exploration:
-    """What came of it."""
+    """The result of a search."""
 
     states: int
     transitions: int
     depth: int
     complete: bool
-    """Every state within the bounds was seen."""
+    """Whether every state within the bounds was visited."""
     violation: str
     trace: list[str]
     """The steps that lead to the violation."""
     seconds: float
     outcomes: frozenset[tuple[tuple[int, Result | None], ...]]
-    """What clients, and then one at every node, were told where everything came to rest, in order."""
+    """For each quiescent state, the ordered results of the operations and of the final reads at every node."""
 
 
 def begin(bounds: Bounds) -> World:
-    """Where the search begins."""
+    """Return the initial state."""
     return RaftWorld(bounds) if bounds.mode == "raft" else PaxosWorld(bounds)
 
 
 def steps(world: World, bounds: Bounds) -> Iterator[Step]:
-    """Everything that can happen next."""
+    """Yield every transition enabled in `world`."""
     scripts: dict[int, list[tuple[int, Request]]] = {}
     for number, (node, request) in enumerate(bounds.operations):
         scripts.setdefault(node, []).append((number, request))
@@ -66,7 +66,7 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
             yield Step(f"a client asks node {node}: {_show(request)}", ask)
     for index, (source, target, frame) in enumerate(world.frames):
         if (source, target, frame) in world.frames[:index]:
-            continue  # Its copy was tried.
+            continue  # An identical frame was already tried.
         text = _describe(world, source, target, frame)
 
         def take(after: World, index: int = index, target: int = target) -> None:
@@ -106,7 +106,7 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
 
 
 def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda states, depth: None) -> Exploration:
-    """Visit every state within the bounds, or stop at the first violation. `progress` hears of each new depth."""
+    """Visit every state within the bounds, or stop at the first violation. Calls `progress` at each new depth."""
     began = time.perf_counter()
     parents: dict[bytes, tuple[bytes, str]] = {}
     outcomes: set[tuple[tuple[int, Result | None], ...]] = set()
@@ -165,9 +165,9 @@ def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda stat
                     parents[found] = (here, text)
                     after.seal()
                     following.append((found, after))
-            # It is at rest: whatever is still on its way changes nothing.
+            # The state is quiescent: no frame in flight has any effect.
             if quiet or not telling:
-                # The states that this one stands for, too.
+                # Also check the symmetric states that this one represents.
                 for names in world.namings:
                     end = world.copy()
                     end.call(names)
@@ -183,7 +183,7 @@ def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda stat
 
 
 def _end(world: World, bounds: Bounds) -> str:
-    """From here, everything comes to rest, and every node reads every key: is that legal, too?"""
+    """Run to quiescence, then read every key at every node. Returns the violation, or "" if there is none."""
     try:
         world.settle()
         number = len(bounds.operations)
@@ -198,13 +198,13 @@ def _end(world: World, bounds: Bounds) -> str:
 
 
 def _raised(error: Exception) -> str:
-    """An engine raises nothing, so whatever it raises is a violation."""
+    """Describe an exception as a violation, since engines must never raise."""
     return f"{'assertion' if isinstance(error, AssertionError) else type(error).__name__}: {error}"
 
 
 @lru_cache(maxsize=10_000)
 def _judge(events: tuple[tuple[int, Result | None], ...], bounds: Bounds) -> str:
-    """What is impossible about what clients were told, or nothing."""
+    """Check the events for linearizability. Returns the violation, or "" if there is none."""
     calls: dict[int, int] = {}
     returns: dict[int, tuple[int, Result]] = {}
     for moment, (number, result) in enumerate(events):

@@ -1,4 +1,4 @@
-"""The calls of a universe as the checker's history, and its verdict."""
+"""Converts the calls of a simulation run to a history and checks it for linearizability."""
 
 import itertools
 import math
@@ -11,23 +11,22 @@ from paxoskv.core import errors, operations
 from paxoskv.core.scan import ScanOperation
 from paxoskv.sim.simulation import FAILED, OK, Call
 
-# States for one key. Where many outcomes are unknown the search explodes; a universe with such a key is not worth it.
+# Search states per key. Many unknown outcomes make the search exponential, and such a key is left undecided.
 _BUDGET = 20_000
 
 
 def outcome_of(status: int) -> str:
-    """An answer that is not a failure, in the checker's words."""
+    """Return the checker's outcome name for a non-error status."""
     return "ok" if status in (operations.OK, operations.ABSENT) else errors.BY_STATUS[status].code
 
 
 def _operations(calls: Sequence[Call]) -> tuple[list[Checked], dict[int, int]]:
-    """What the calls did, key by key, and of whatever is not numbered as its call is, the call's number.
+    """Convert calls to single-key operations. Also returns a map from each scan-derived get to its call number.
 
-    A page of a scan is a get of every key in its range, all of them between its call and its answer: of those that it
-    shows, and of those that are absent since it does not. So a scan that leaves a key out shows.
+    A scan page becomes a get of every key in its range, including the keys it omits, so a skipped key is detected.
 
-    That a value expires is an operation like others: a delete of exactly its version, by nobody, at any time after the
-    put, since clocks may show anything. It may never come; but what it made absent cannot come back (B8).
+    An expiry becomes a conditional delete of the put's version, with unknown outcome. Clocks are arbitrary, so it may
+    take effect at any time after the put or never, but an expired value must not reappear.
     """
     checked = [_checked(number, call) for number, call in enumerate(calls, 1) if call.page is None]
     keys = sorted({operation.key for operation in checked})
@@ -66,7 +65,7 @@ def _gets(numbers: Iterator[int], call: Call, page: ScanOperation, keys: Sequenc
         elif not page.keys_only:
             value, version = item.value, item.version
         else:
-            # That it is there is all that is known, which no get says.
+            # A keys-only scan shows only that the key exists, which a get cannot express.
             continue
         yield Checked(
             next(numbers),
@@ -121,8 +120,11 @@ def _checked(number: int, call: Call) -> Checked:
 
 
 def judge(calls: Sequence[Call]) -> tuple[str, list[int], int]:
-    """What is impossible about the calls, or nothing; the numbers of those that prove it, from 1, in the order of their
-    answers; and the number of keys on which the checker gave up."""
+    """Check the calls for linearizability.
+
+    Returns the violation ("" if none), the 1-based numbers of the counterexample's calls in completion order, and the
+    number of undecided keys.
+    """
     checked, of_call = _operations(calls)
     result = check.check(History(checked), budget=_BUDGET)
     undecided = sum(key.verdict is check.Verdict.UNKNOWN for key in result.keys)

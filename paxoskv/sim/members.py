@@ -1,4 +1,4 @@
-"""Who belongs to a universe's cluster: nodes whose disks are lost, and those that take their places."""
+"""Membership changes in a simulated cluster: replacing and adding nodes."""
 
 import random
 from collections.abc import Callable
@@ -12,15 +12,15 @@ _NODES_MAX: Final = 7
 
 
 class Members:
-    """The nodes of a cluster, which may change one after the other.
+    """The cluster's membership, which changes one node at a time.
 
-    As people do it (docs/operating.md): each node is started anew with the new cluster.toml, at some time or other.
-    Until then it goes on with the former nodes, and so does the one that is given up, which may not be dead at all.
+    This models the operator's procedure: each node restarts with the new cluster.toml at an arbitrary time and uses the
+    old membership until then. The node being replaced may still be running.
     """
 
     def __init__(self, timeline: Timeline, nodes: int, build: Callable[[int], Replica]) -> None:
         self.present = {number: build(number) for number in range(1, nodes + 1)}
-        """Those that clients may ask, by their ids."""
+        """The nodes that clients may contact, by id."""
         self.everybody = dict(self.present)
         self._timeline = timeline
         self._build = build
@@ -30,14 +30,17 @@ class Members:
             replica.belong(self._epoch, self.present)
 
     def now(self, number: int) -> int:
-        """Which node has the place that this one began with."""
+        """Return the id of the latest replacement for node `number`, or `number` if it was not replaced."""
         while number in self._successors:
             number = self._successors[number]
         return number
 
     def replace(self, number: int, lasts_s: float, rng: random.Random) -> Callable[[], None] | None:
-        """Begin to put a new node in the place of one, or now and then beside it. Answers what ends that at once, None
-        where it must not be begun: a majority has to be left that is whole."""
+        """Start replacing node `number`, or occasionally add a node instead.
+
+        Returns a function that completes the change immediately. Returns None if no change may start, because a
+        caught-up majority must remain.
+        """
         if len(self.present) < 3 or not all([self._is_settled(replica) for replica in self.present.values()]):
             return None
         self._epoch += 1
@@ -46,7 +49,7 @@ class Members:
         gone = self.present[number]
         newcomer = self._build(new)
         newcomer.disk.joining, newcomer.disk.founding = True, False
-        newcomer.keep_down()  # Or the end of a fault would start it before it has a cluster.toml.
+        newcomer.keep_down()  # Otherwise a healed fault could start it before it has a membership.
         self.everybody[new] = self.present[new] = newcomer
         members = dict(self.present)
         grows = rng.random() < _GROWS and len(members) <= _NODES_MAX

@@ -1,4 +1,4 @@
-"""What the simulator has to know of an engine beyond its contract: how to build, to watch and to show one."""
+"""The simulator's adapter for an engine: how to build it, check its invariants and trace it."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -13,48 +13,48 @@ from paxoskv.wire import peer
 VALUE_BYTES_MAX = 1 << 20
 
 Build = Callable[[int, Disk, tuple[int, ...], random.Random, Configuration], Engine[Any]]
-"""(node, its disk, all nodes, generator, configuration)."""
+"""Builds an engine from (node id, disk, all node ids, random generator, configuration)."""
 State = Callable[[Engine[Any], bytes | None, bytes], object]
-"""(engine, record on its disk, key): what a replica has of the key."""
+"""Returns a replica's state for one key, given (engine, stored record, key)."""
 
 
 class Watch(Protocol):
-    """Sees what all nodes do, and asserts what no single one can: raises AssertionError."""
+    """Observes all nodes and checks cluster-wide invariants. Raises AssertionError on a violation."""
 
     def started(self, node: int, engine: Engine[Any]) -> None:
-        """A process has recovered from its disk."""
+        """Called after a node has recovered from its disk."""
 
     def turn(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
-        """A turn has ended, and nothing of what it decided was done yet."""
+        """Called after an engine iteration, before its effects are executed."""
 
     def journaled(self, node: int, sequence: int, journal: Sequence[Any]) -> None:
-        """A row is on its way to the disk."""
+        """Called when a journal row is submitted to the disk."""
 
     def committed(self, node: int, sequence: int) -> None:
-        """Every row up to that one is on the disk."""
+        """Called when all rows up to `sequence` are durable."""
 
 
 @dataclass(frozen=True, slots=True)
 class Mode:
-    """One engine, for the length of one universe."""
+    """The adapter for one engine type. It is stateful, so each run needs its own."""
 
     codec: peer.Codec[Any]
     build: Build
     watch: Watch
     state: State
-    """Equal when replicas have converged."""
+    """A key's state, which is equal on replicas that have converged."""
     content: State
-    """The same, but a deleted key is as good as one that never was. Equal when no replica lacks anything."""
+    """Like `state`, but treats a tombstone and a missing key as equal."""
     is_older: Callable[[Engine[Any], bytes, bytes], bool]
-    """(engine, key, record on its disk): whether what the engine holds of the key is older than that."""
+    """Given (engine, key, stored record), whether the engine's in-memory state is older than the record."""
     leads: Callable[[Engine[Any]], bool] | None
-    """Whether a node leads; None where nobody does. Without a leader no request gets anywhere, so clients wait for one
-    at the start, and faults look for it."""
+    """Whether a node is the leader, or None for a leaderless engine. Used to await the first election and to target
+    faults."""
     describe: Callable[[Any], list[dict[str, Any]]]
-    """What a message says, for a trace."""
+    """Returns the trace fields of a message."""
     describe_state: Callable[[Engine[Any], bytes], dict[str, Any]]
-    """What an engine holds of a key, for a trace."""
+    """Returns the trace fields of an engine's state for one key."""
     quiet: bool
-    """An engine that has nothing to do wants no tick. Not so where a leader's heartbeats never end."""
+    """Whether an idle engine has no timer set. False for engines that send heartbeats."""
     describe_node: Callable[[Engine[Any]], dict[str, Any]] = lambda engine: {}
-    """What an engine is itself, whatever the key, for a trace."""
+    """Returns the trace fields of an engine's node-wide state."""

@@ -1,4 +1,4 @@
-"""The engines that the simulator knows, by name."""
+"""Registry of the engines that the simulator can run."""
 
 from collections.abc import Callable, Mapping
 
@@ -9,5 +9,5 @@ _MODES: Mapping[str, Callable[[], Mode]] = {"paxos": paxos.mode, "raft": raft.mo
 
 
 def mode_of(name: str) -> Mode:
-    """A fresh mode for one universe."""
+    """Return a new engine adapter for one simulation run."""
     return _MODES[name]()

@@ -1,4 +1,4 @@
-"""A network in virtual time: it delays, loses, duplicates and reorders frames, and comes apart."""
+"""A simulated network that delays, drops, duplicates and reorders frames, and can be partitioned."""
 
 import random
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from typing import Final, Protocol
 from paxoskv.sim.configuration import Wire
 from paxoskv.sim.timeline import Timeline
 
-# A part of a late frame arrives so often; not of one that is so short, as the word about a long frame is.
+# Interval between parts of a delayed frame, and the size up to which frames (such as progress notices) arrive whole.
 _PART_S: Final = 0.02
 _SHORT_BYTES: Final = 48
 
@@ -18,7 +18,7 @@ class _Link:
     """One direction between two nodes."""
 
     cuts: int = 0
-    """How many faults hold it cut."""
+    """Number of active faults that cut this link."""
     slow_s: float = 0.0
     loss: float = 0.0
     last_arrival: float = 0.0
@@ -26,14 +26,14 @@ class _Link:
 
 
 class Observer(Protocol):
-    """Who is told of what frames go through, for a trace."""
+    """Receives network events for tracing."""
 
     def sent(self, identifier: int, source: int, target: int, frame: bytes) -> None: ...
     def dropped(self, identifier: int, source: int, target: int, reason: str) -> None: ...
 
 
 class Network:
-    """Every direction between two nodes is a link of its own, so it can be cut one way."""
+    """A set of directed links between nodes, so partitions can be asymmetric."""
 
     def __init__(
         self,
@@ -43,7 +43,7 @@ class Network:
         deliver: Callable[[int, int, int, bytes], None],
         observer: Observer | None = None,
     ) -> None:
-        """`deliver` is called with frame's number, source, target and bytes when it arrives."""
+        """`deliver` is called with a frame's id, source, target and bytes when it arrives."""
         self.frames = 0
         self.lost = 0
         self.duplicated = 0
@@ -58,14 +58,14 @@ class Network:
         self._healed = False
 
     def link(self, source: int, target: int) -> _Link:
-        """The link in that direction."""
+        """Return the link from `source` to `target`."""
         link = self._links.get((source, target))
         if link is None:
             link = self._links[source, target] = _Link()
         return link
 
     def send(self, source: int, target: int, frame: bytes) -> None:
-        """Take a frame, and deliver it once, never, or twice."""
+        """Send a frame, which is delivered zero, one or two times."""
         self.frames += 1
         identifier = self.frames
         link = self.link(source, target)
@@ -110,9 +110,9 @@ class Network:
             link.trickles_until = 0.0
 
     def heal(self) -> None:
-        """From now on every frame arrives, once, and none is late."""
+        """Stop injecting loss, duplication and long delays."""
         self._healed = True
         assert not any(link.cuts for link in self._links.values()), "every fault has ended"
         for link in self._links.values():
-            # Connections are made anew: what comes now does not queue behind what is late.
+            # Model a reconnect: new frames do not queue behind delayed ones.
             link.last_arrival = link.trickles_until = 0.0

@@ -1,4 +1,4 @@
-"""The simulator's driver of one engine: what `server.node` is, with virtual time, disk and network."""
+"""Drives one engine with simulated time, disk and network. The simulator's counterpart of `server.node`."""
 
 import math
 import random
@@ -26,13 +26,13 @@ _SLICE_RECORDS: Final = 4
 _LOAD_RECORDS: Final = 2
 _LOADS_MAX: Final = 10_000
 
-# Some day, so that no expiry comes before it.
+# Arbitrary wall-clock origin, large enough to keep every expiry time positive.
 _EPOCH_MS: Final = 1_700_000_000_000
 _WALL_SKEW_S_MAX: Final = 0.05
 
 
 class Replica:
-    """One node: its disk, which lasts, and its engine, which lives until the next crash."""
+    """One simulated node: a disk that survives crashes and an engine that does not."""
 
     def __init__(
         self,
@@ -61,16 +61,16 @@ class Replica:
             dict.fromkeys(("crashes", "stale_frames", "checkpoints", "torn_rows", "failed_commits", "nodes joined"), 0)
         )
         self.die_after: int | None = None
-        """Crash in the next turn that has something for the disk, after so many of its effects."""
+        """If set, crash after this many effects of the next engine iteration that writes to the journal."""
         self.on_answer: Callable[[Any, Result], None] = lambda reply, result: None
-        """Told of every answer: what the operation carries as `reply`, and the result."""
+        """Called with an operation's `reply` token and its result."""
         self.on_crash: Callable[[Replica], None] = lambda replica: None
         self.on_elected: Callable[[], None] = lambda: None
-        """Told when this node leads that did not before."""
+        """Called when this node becomes the leader."""
         self._configuration = configuration
         self._mode = mode
         self._leads = mode.leads
-        # Of these every turn makes use.
+        # Cached because every engine iteration uses them.
         self._watch = mode.watch
         self._encode, self._decode = mode.codec.encode, mode.codec.decode
         self._turn_s = configuration.turn_s
@@ -83,20 +83,20 @@ class Replica:
         self._rate = 1.0 + rng.uniform(-1, 1) * configuration.drift
         self._offset = rng.uniform(0, 1000)
         self._wall_s = random.Random(f"{configuration.seed} wall {number}").uniform(-_WALL_SKEW_S_MAX, _WALL_SKEW_S_MAX)
-        """By how much the wall clock is wrong."""
+        """Wall-clock skew in seconds."""
         self._clear()
         self.disk.on_committed = self._on_committed
         self.disk.on_failed = self._on_commit_failed
 
     def _clear(self) -> None:
-        """Forget what only a process knows."""
+        """Reset all volatile state."""
         self._incarnations: dict[int, int] = {}
         self._operations: list[Operation] = []
         self._scans: list[ScanOperation] = []
         self._messages: list[tuple[int, list[Any]]] = []
         self._committed = 0
         self._on_disk = 0
-        """The last turn that is."""
+        """The highest durable journal sequence number."""
         self._scheduled = False
         self._tick_due = False
         self._timer_at = float("inf")
@@ -106,7 +106,7 @@ class Replica:
         self._life = self.crashes
 
     def marks(self) -> Counter[str]:
-        """What happened to this node, and its engine's counters, over all its lives."""
+        """Return the node's and its engine's coverage counters, summed over all incarnations."""
         marks = self._marks.copy()
         if self.engine is not None:
             status = self.engine.status()
@@ -116,37 +116,37 @@ class Replica:
 
     @property
     def up(self) -> bool:
-        """A process runs, though it may be paused."""
+        """Whether the node's process is running, even if paused."""
         return self.engine is not None
 
     def clock(self) -> float:
-        """The node's own time: it drifts and jumps, and never goes back."""
+        """Return the node's monotonic time, which drifts and may jump forward."""
         return self._offset + self._timeline.now * self._rate
 
     def wall_ms(self) -> int:
-        """What the node's wall clock shows. Unlike `clock` it also goes back."""
+        """Return the node's wall-clock time, which may also jump backward."""
         return _EPOCH_MS + int((self._timeline.now * self._rate + self._wall_s) * 1000)
 
     def jump_wall(self, seconds: float) -> None:
-        """Somebody sets the wall clock, either way."""
+        """Step the wall clock forward or backward."""
         self._wall_s += seconds
 
     def jump(self, seconds: float) -> None:
-        """Set the clock forward."""
+        """Step the monotonic clock forward."""
         self._offset += seconds
         self._set_timer()
 
     def belong(self, epoch: int, members: "Mapping[int, Replica]") -> None:
-        """Be given a cluster.toml with that epoch and those nodes, this one among them; while it is down."""
+        """Set the epoch and the membership, which includes this node. The node must be down."""
         assert self.engine is None
         self.epoch = epoch
         self.peers = {number: other for number, other in members.items() if other is not self}
         self.disk.founding = epoch == 1
 
-    # The life of a process.
+    # Process lifecycle.
 
     def start(self) -> None:
-        """Start a process on the disk, unless another fault keeps it down."""
+        """Start the node and recover from its disk, unless a fault keeps it down."""
         if self._down or self.engine is not None:
             return
         disk = self.disk
@@ -166,7 +166,7 @@ class Replica:
                 missing = engine.recover(journal)
                 if not missing:
                     break
-                # Storage may bring a part. An engine gets on with any, also where it needs those last that come first.
+                # Storage may return any subset of the keys. Recovery must make progress in whatever order they arrive.
                 part = sorted(missing)[:_LOAD_RECORDS]
                 engine.loaded({key: disk.records.get(key) for key in part}, self.clock())
             else:
@@ -184,7 +184,7 @@ class Replica:
         self._schedule()
 
     def crash(self) -> None:
-        """The process dies, here and now."""
+        """Kill the node's process immediately."""
         if self.engine is None:
             return
         self._marks = self.marks()
@@ -201,7 +201,7 @@ class Replica:
             other.disconnected(self)
 
     def keep_down(self) -> None:
-        """Crash, and stay so until as many `let_up`."""
+        """Crash and stay down until a matching `let_up`. Calls nest."""
         self._down += 1
         self.crash()
 
@@ -211,7 +211,7 @@ class Replica:
         self.start()
 
     def pause(self) -> None:
-        """No turn happens any more, until as many `resume`. What arrives, waits."""
+        """Suspend the engine and queue its inputs until a matching `resume`. Calls nest."""
         self._paused += 1
 
     def resume(self) -> None:
@@ -221,7 +221,7 @@ class Replica:
             self._schedule()
 
     def _on_commit_failed(self) -> None:
-        # Whatever such a disk says next time is not to be believed (D2).
+        # Fail-stop: after a failed commit, a later success from the same disk cannot be trusted.
         self._marks["failed_commits"] += 1
         self.keep_down()
         self._timeline.after(self._rng.uniform(0.001, 0.05), self.let_up)
@@ -229,20 +229,20 @@ class Replica:
     # Peers.
 
     def connected(self, other: "Replica") -> None:
-        """The way to a peer is there, under its present incarnation. Nodes of different epochs refuse each other."""
+        """Report a connection to the peer's current incarnation. Nodes in different epochs do not connect."""
         if self.engine is not None and other.engine is not None and self.epoch == other.epoch:
             self._introduce(other.number, other.disk.incarnation)
             self.engine.peer_up(other.number, other.disk.incarnation, self.clock())
             self._schedule()
 
     def disconnected(self, other: "Replica") -> None:
-        """The way to a peer is gone, as far as one can tell."""
+        """Report that the connection to a peer is lost."""
         if self.engine is not None and other.number in self.peers:
             self.engine.peer_lost(other.number, self.clock())
             self._schedule()
 
     def _introduce(self, sender: int, incarnation: int) -> None:
-        """What was received of a former incarnation, and not handled yet, is answered to nobody."""
+        """Record a peer's incarnation and discard queued messages from its previous one."""
         if self._incarnations.get(sender) != incarnation:
             self._incarnations[sender] = incarnation
             self._messages = [received for received in self._messages if received[0] != sender]
@@ -250,7 +250,7 @@ class Replica:
             self.engine.peer_up(sender, incarnation, self.clock())
 
     def deliver(self, source: int, frame: bytes) -> bool:
-        """Take a peer's frame; False when it is for another incarnation, or from a former one."""
+        """Queue a peer's frame. Returns False if the node is down or the frame has the wrong epoch or incarnation."""
         if self.engine is None:
             return False
         header, encoded = peer.open_frame(frame)
@@ -269,16 +269,16 @@ class Replica:
         return True
 
     def hear(self, source: int) -> None:
-        """A part of a peer's frame has come."""
+        """Record that part of a peer's frame has arrived."""
         if self.engine is not None and not self._paused and source in self._incarnations:
             self._marks["parts_of_frames"] += 1
             self.engine.record_peer_activity(source, self.clock())
             self._schedule()
 
-    # Turns.
+    # Engine iterations.
 
     def submit(self, operation: Operation) -> bool:
-        """A client's operation, or its scan; False when there is no process to take it."""
+        """Queue a client operation or scan. Returns False if the node is down."""
         if self.engine is None:
             return False
         if isinstance(operation, ScanOperation):
@@ -289,7 +289,7 @@ class Replica:
         return True
 
     def command(self, name: str, argument: Any) -> None:
-        """An operator's wish, which may be refused."""
+        """Pass an admin command to the engine, which may reject it."""
         if self.engine is not None:
             self.engine.command(name, argument, self.clock())
             self._schedule()
@@ -375,13 +375,13 @@ class Replica:
         self._schedule()
 
     def _die_in_turn(self, effects: Effects[Any]) -> None:
-        """Do a part of what was decided, then die."""
+        """Execute a random subset of the effects, then crash."""
         steps: list[Callable[[], object]] = [
             *[lambda target=target, said=said: self._send(target, said) for target, said in effects.sends.items()],
             lambda: self._append(effects),
             *[lambda reply=o.reply, result=r: self.on_answer(reply, result) for o, r in effects.answers],
         ]
-        # In any order: a driver sends and journals side by side, and processes die between the threads' steps too.
+        # Any order is possible, because a real node sends and journals concurrently.
         self._rng.shuffle(steps)
         assert self.die_after is not None
         for step in steps[: self.die_after % (len(steps) + 1)]:
@@ -409,7 +409,7 @@ class Replica:
         for key, record in records.items():
             saved = self.disk.records.get(key)
             if saved is not None and saved != record:
-                # Written since it was read, of a record that was here meanwhile.
+                # The read is stale: the record was rewritten while the read was in flight.
                 self._marks["old_answers"] += 1
                 assert not self._mode.is_older(self.engine, key, saved), f"an old answer of storage took {key!r} back"
         self._schedule()
@@ -428,8 +428,8 @@ class Replica:
         now = self._timeline.now
         due = max((deadline - self._offset) / self._rate, now)
         if due == now:
-            # Where rounding has it that no time is left, and yet the node's clock shows less than the deadline, the
-            # engine would say that it is too early, and be asked again, at this very moment for ever.
+            # Rounding can make the timer due while the node's clock is still before the deadline. The engine would then
+            # set the same timer forever without time advancing.
             while self._offset + due * self._rate < deadline:
                 due += math.ulp(2 * deadline)
         if due < self._timer_at:

@@ -1,4 +1,4 @@
-"""Many universes, one after the other or on all cores; and the smallest one that still fails."""
+"""Runs simulations, sequentially or in parallel, and shrinks failing configurations."""
 
 import gc
 import math
@@ -16,32 +16,32 @@ from paxoskv.sim.configuration import Configuration, Wire, draw, draw_swarm
 from paxoskv.sim.simulation import Failure, Simulation
 from paxoskv.sim.trace import Trace
 
-# A search for a smaller universe ends after so many attempts.
+# Maximum number of runs spent on shrinking one failure.
 SHRINK_ATTEMPTS_MAX: Final = 400
 _COLLECTED_OBJECTS: Final = 50_000
 
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """What a universe came to, without its history."""
+    """Summary of one simulation run, without its history."""
 
     seed: int
     failure: Failure | None
     outcomes: Counter[str]
     """How many calls ended as ok, failed and unknown."""
     marks: Counter[str]
-    """How often each branch that matters was reached: faults, what became of frames and disks, engines' counters."""
+    """Coverage counters for faults, network and disk events, and engine code paths."""
     seconds: float
-    """Virtual ones."""
+    """Elapsed virtual time."""
     steps: int
     frames: int
     crashes: int
     undecided: int
-    """Keys on which the checker gave up."""
+    """Number of keys on which the checker exhausted its budget."""
 
 
 class Totals:
-    """What many universes came to together, in memory that does not grow with their number."""
+    """Aggregates the reports of many runs in constant memory."""
 
     def __init__(self) -> None:
         self.universes = 0
@@ -54,7 +54,7 @@ class Totals:
         self._names: set[str] = set()
 
     def add(self, report: Report) -> None:
-        """Count one more."""
+        """Add one run's report."""
         self.universes += 1
         self.outcomes.update(report.outcomes)
         self.marks.update(report.marks)
@@ -66,12 +66,12 @@ class Totals:
 
     @property
     def unreached(self) -> list[str]:
-        """The branches that no universe came to."""
+        """Names of the coverage counters that stayed at zero in every run."""
         return sorted(name for name in self._names if not self.marks[name])
 
 
 def simulate(configuration: Configuration, trace: Trace | None = None) -> Report:
-    """Run one universe and judge it: its invariants, its end, and what its clients saw."""
+    """Run one simulation and check its invariants, liveness and linearizability."""
     universe = Simulation(configuration, trace)
     outcome = universe.run()
     failure, undecided = outcome.failure, 0
@@ -97,7 +97,7 @@ def simulate(configuration: Configuration, trace: Trace | None = None) -> Report
 
 @dataclass(frozen=True, slots=True)
 class Simulations:
-    """Which universe each seed is: what is drawn for it, with the same changes to all. `nodes` None: as drawn."""
+    """Maps seeds to configurations, applying the same overrides to each. `nodes=None` picks a random cluster size."""
 
     mode: str
     nodes: int | None
@@ -106,28 +106,28 @@ class Simulations:
     swarm: bool = False
 
     def configuration(self, seed: int) -> Configuration:
-        """Raises ValueError, with a sentence, where the changes make no universe of that seed."""
+        """Return the configuration for `seed`. Raises ValueError if the overrides are invalid for it."""
         drawn = (draw_swarm if self.swarm else draw)(seed, self.mode, self.nodes, self.operations)
         return change(drawn, self.changes)
 
     def simulate(self, seed: int) -> Report:
-        """Run one, and judge it. Raises ValueError as `configuration` does."""
+        """Run and check one seed. Raises ValueError if the overrides are invalid for it."""
         return simulate(self.configuration(seed))
 
 
 def simulate_all(universes: Simulations, seeds: Iterable[int], jobs: int = 1) -> Iterator[Report]:
-    """Run universes on so many cores; reports in the order of the seeds. Raises ValueError at a seed that is none."""
+    """Run the seeds in `jobs` processes and yield their reports in order. Raises ValueError on invalid overrides."""
     if jobs == 1:
         thresholds = gc.get_threshold()
         _collect_seldom()
         try:
             yield from map(universes.simulate, seeds)
         finally:
-            gc.set_threshold(*thresholds)  # The process is the caller's.
+            gc.set_threshold(*thresholds)  # Restore the caller's setting.
         return
-    # Spawned rather than forked, so that every universe also proves that it depends on nothing but its configuration.
-    # A Ctrl-C is for this process alone, which ends the others: they are born with the signal blocked. First comes the
-    # helper of multiprocessing's own, since whoever starts it finds the signal unblocked afterwards.
+    # Spawn rather than fork, so that a run cannot depend on inherited state. Workers start with SIGINT blocked: this
+    # process handles Ctrl-C and terminates them. The resource tracker must start first, because starting it unblocks
+    # SIGINT.
     resource_tracker.ensure_running()
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
     try:
@@ -139,17 +139,17 @@ def simulate_all(universes: Simulations, seeds: Iterable[int], jobs: int = 1) ->
 
 
 def _collect_seldom() -> None:
-    """A universe is garbage all at once, so looking for some after every 700 objects finds none, and takes time."""
+    """Run the garbage collector less often, since most of a run's objects stay live until it ends."""
     gc.set_threshold(_COLLECTED_OBJECTS)
 
 
-# Smaller relatives.
+# Overrides and shrinking.
 
 
 def change(configuration: Configuration, changes: Sequence[str]) -> Configuration:
-    """Apply changes such as "operations=40", "loss=0" or "faults=3,7" (keep those two; "faults=" keeps none).
+    """Apply overrides such as "operations=40", "loss=0" or "faults=3,7" (keep those two; "faults=" keeps none).
 
-    Raises ValueError with a sentence.
+    Raises ValueError if an override is invalid.
     """
     for text in changes:
         name, equals, value = text.partition("=")
@@ -210,9 +210,10 @@ _SHARES: Final = frozenset(("duplicate", "expiring", "hot", "loss", "reads", "st
 
 
 def shrink(configuration: Configuration, kind: str, tried: Callable[[int], object] = lambda count: None) -> list[str]:
-    """Changes that make a failing universe smaller and let it fail in the same way, most of them at least.
+    """Return overrides that make a failing run smaller while preserving the kind of failure.
 
-    Not its history: an operation left out of a history makes innocent ones look guilty. `tried` hears of progress.
+    This shrinks the configuration rather than the history, because removing an operation from a history can create
+    false violations. `tried` is called with the number of attempts so far.
     """
     attempts = 0
     kept = list(range(len(configuration.faults)))

@@ -1,8 +1,8 @@
-"""One universe: a cluster, its clients, what goes wrong, and what has to be true all the same.
+"""One simulation run: a cluster, its clients, fault injection and liveness checks.
 
-Two phases. First clients work while faults strike; nothing that they are answered may be illegal. Then everything is
-healed, and must come to an end: every call is answered, every key can be read and written through every node, all
-replicas hold the same, and nobody waits for anything any more.
+In the safety phase, clients issue operations while faults are injected, and their history must be linearizable. In the
+liveness phase, all faults are healed. Every call must then complete, every key must be readable and writable through
+every node, the replicas must converge, and the engines must go idle.
 """
 
 import random
@@ -35,14 +35,14 @@ UNKNOWN: Final = "unknown"
 
 _CLIENT_DELAY_S: Final = 0.0001
 _LIFETIMES_MS: Final = (0, 1, 3, 10, 50, 1000)
-# What clients allow a node beyond the timeout that they told it.
+# How long a client waits beyond the timeout that it sent to the node.
 _CLIENT_PATIENCE_S: Final = 0.1
-# Bounds on what has to happen once everything is healed, in virtual seconds.
+# Liveness bounds after all faults are healed, in virtual seconds.
 _PROBE_S_MAX: Final = 5.0
 _CATCHING_UP_S_MAX: Final = 100.0
 _PROBE_PAUSE_S: Final = 0.5
 _WHOLE_S_MAX: Final = 120.0
-_AUDITS_S: Final = 1300.0  # On top of that, at a sweep_pace of 1: two of the audits that come without a reason.
+_AUDITS_S: Final = 1300.0  # Extra time for two periodic anti-entropy passes at a sweep_pace of 1.
 _SETTLED_S_MAX: Final = 60.0
 _LATE_S_MAX: Final = 1.0
 _LEADER_S_MAX: Final = 30.0
@@ -50,27 +50,27 @@ _LEADER_S_MAX: Final = 30.0
 
 @dataclass(slots=True, eq=False)
 class Call:
-    """One request of one client, and what came of it."""
+    """One client request and its outcome."""
 
     process: int
-    """A client goes on under a new number after an outcome that it does not know."""
+    """Process id in the history. A client takes a new one after an unknown outcome."""
     node: int
     request: Request
     start: float
     finish: float | None = None
-    """When the answer came, None as long as there is none."""
+    """Completion time, or None while the outcome is unknown."""
     outcome: str = UNKNOWN
     status: int = -1
     value: Argument = None
     version: int = 0
     lifetime_ms: int | None = None
-    """A put's: how long its value may live, by the clock of the node that takes it. None: for ever."""
+    """Time to live of a put, measured by the coordinator's clock. None means no expiry."""
     page: ScanOperation | None = None
-    """A scan's, which looks like a get of the key that it begins at: where it ends, and what it brought."""
+    """A scan's range and results. Its `request` is recorded as a get of the start key."""
 
 
 class Failure(NamedTuple):
-    """What must not happen and did. `kind`: assertion, exception, illegal, liveness."""
+    """A violated property. `kind` is assertion, exception, illegal (not linearizable) or liveness."""
 
     kind: str
     message: str
@@ -78,41 +78,41 @@ class Failure(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What became of a universe."""
+    """The result of a simulation run, including its history."""
 
     configuration: Configuration
     failure: Failure | None
     calls: list[Call]
     outcomes: Counter[str]
     seconds: float
-    """Virtual ones."""
+    """Elapsed virtual time."""
     steps: int
     frames: int
     crashes: int
     marks: Counter[str]
-    """How often each branch that matters was reached."""
+    """Coverage counters."""
 
 
 @dataclass(slots=True, eq=False)
 class _Strike:
-    """A fault that has begun."""
+    """The state of an injected fault."""
 
     fault: Fault
     peers: list[Replica]
-    """Of the node, when it began."""
+    """The node's peers at the time of injection."""
     end: Callable[[], None] | None = None
-    """How to end it, where that is not the opposite of how it began."""
+    """Ends a fault that cannot simply be reversed."""
     over: bool = False
     cut: bool = False
-    """A flapping link is cut now."""
+    """Whether a flapping link is currently cut."""
 
 
 class Stuck(Exception):
-    """Something did not come to its end in time."""
+    """A liveness bound was exceeded."""
 
 
 class Simulation:
-    """A cluster under one configuration. Use `run` once."""
+    """A simulated cluster with one configuration. Call `run` only once."""
 
     def __init__(self, configuration: Configuration, trace: Trace | None = None) -> None:
         self.configuration = configuration
@@ -143,9 +143,9 @@ class Simulation:
         self._issued = 0
         self._processes = configuration.clients + configuration.scanners
         self._waiting: dict[int, Call] = {}
-        """The call that each process waits for."""
+        """The pending call of each process."""
         self.finished = 0
-        """How many clients have nothing left to ask."""
+        """Number of clients that have finished."""
         self._clients: list[_Client] = [_Client(self, number) for number in range(configuration.clients)]
         self._clients += [_Scanner(self, configuration.clients + number) for number in range(configuration.scanners)]
 
@@ -168,7 +168,7 @@ class Simulation:
         return random.Random(f"{self.configuration.seed} {part}")
 
     def run(self) -> Outcome:
-        """Everything, from the first start to the last check but the history's."""
+        """Run both phases. The caller checks the returned history for linearizability."""
         failure = None
         try:
             self._work()
@@ -177,14 +177,14 @@ class Simulation:
                 self._wait_until_whole()
             self._probe()
             self._settle()
-        # Each by a name of its own: compiled, a variable has one type.
+        # Each handler uses a different variable because mypyc allows only one type per variable.
         except Stuck as stuck:
             failure = Failure("liveness", str(stuck))
         except AssertionError as violation:
             frame = traceback.extract_tb(violation.__traceback__)[-1]
             failure = Failure("assertion", f"{violation or frame.line} ({_place(frame)})")
         except Exception as error:
-            # What no engine may raise: a process would end by it, and again after each restart perhaps.
+            # Engines must not raise: a real node would crash, possibly again after every restart.
             frame = traceback.extract_tb(error.__traceback__)[-1]
             failure = Failure("exception", f"{type(error).__name__}: {error} ({_place(frame)})")
         return Outcome(
@@ -200,7 +200,7 @@ class Simulation:
         )
 
     def _marks(self) -> Counter[str]:
-        """Which branches that matter were reached, and how often; 0 for the others."""
+        """Return all coverage counters, including those that are zero."""
         kinds = configurations.fault_kinds(self.configuration.mode)
         marks: Counter[str] = Counter({f"fault {kind}": 0 for kind in kinds})
         marks.update(f"fault {strike.fault.kind}" for strike in self._strikes)
@@ -209,7 +209,7 @@ class Simulation:
             marks.update(replica.marks())
         return marks
 
-    # Phase one.
+    # Safety phase.
 
     def _work(self) -> None:
         for replica in self._replicas.values():
@@ -224,11 +224,11 @@ class Simulation:
             raise Stuck(f"after {bound:.0f} s {len(self._waiting)} calls had not even timed out")
 
     def take_request(self) -> Request | None:
-        """The next request of the workload, None when all operations were issued."""
+        """Return the workload's next request, or None once all operations have been issued."""
         return self._workload.draw() if self.take_turn() else None
 
     def take_turn(self) -> bool:
-        """Whether another operation may be issued. Faults strike by its number."""
+        """Claim the next operation number and schedule its faults. Returns False if none is left."""
         if self._issued >= self.configuration.operations:
             return False
         for fault in self._faults.get(self._issued, ()):
@@ -237,7 +237,7 @@ class Simulation:
         return True
 
     def choose(self, client: "_Client") -> int:
-        """The node for a client's next operation."""
+        """Choose the node for a client's next operation."""
         stays = client.node and client.rng.random() < self.configuration.sticky
         if stays and client.node in self._replicas and self._replicas[client.node].up:
             return client.node
@@ -245,14 +245,14 @@ class Simulation:
         return client.rng.choice(up or list(self._replicas))
 
     def issue(self, process: int, node: int, request: Request, timeout_s: float) -> Call:
-        """Send a request on its way."""
+        """Send a request to a node and record the call."""
         call = Call(process, node, request, self.timeline.now)
         if request[0] == operations.PUT and self._lifetimes.random() < self.configuration.expiring:
             call.lifetime_ms = self._lifetimes.choice(_LIFETIMES_MS)
         return self._send(call, Operation(*request, reply=call), timeout_s)
 
     def scan(self, process: int, node: int, start: bytes, keys_only: bool, limit: int | None, timeout_s: float) -> Call:
-        """Ask for the page of all keys that begins at `start`."""
+        """Request the scan page that begins at `start`."""
         call = Call(process, node, (operations.GET, start, None, None), self.timeline.now)
         call.page = ScanOperation(start, None, keys_only, reply=call, limit=limit)
         return self._send(call, call.page, timeout_s)
@@ -293,7 +293,7 @@ class Simulation:
             self._complete(call, UNKNOWN)
 
     def _crashed(self, replica: Replica) -> None:
-        # Whether the answer was lost with the node, or the request before, a client cannot tell.
+        # The client cannot tell whether its request or the response was lost.
         for call in list(self._waiting.values()):
             if call.node == replica.number:
                 self.timeline.after(_CLIENT_DELAY_S, self._complete, call, UNKNOWN)
@@ -311,7 +311,7 @@ class Simulation:
         client.completed(outcome)
 
     def new_process(self, client: int) -> int:
-        """The number under which a client goes on that does not know what became of its last call."""
+        """Allocate a new process id for a client whose last call has an unknown outcome."""
         self._processes += len(self._clients)
         return self._processes + client
 
@@ -331,7 +331,7 @@ class Simulation:
     # Faults.
 
     def _leader(self) -> Replica | None:
-        """One that leads, if any does."""
+        """Return a node that considers itself the leader, if any."""
         leads = self._mode.leads
         if leads is not None:
             for replica in self._replicas.values():
@@ -355,7 +355,7 @@ class Simulation:
             leader = self._leader()
             node = peer if leader is None else leader.number
             if peer == node:
-                # Its other end, then, is the next node in order.
+                # A link needs two distinct ends, so use the next node as the peer.
                 numbers = sorted(self._replicas)
                 peer = numbers[(numbers.index(node) + 1) % len(numbers)]
         fault = replace(fault, node=node, peer=peer)
@@ -417,7 +417,7 @@ class Simulation:
             replica.jump_wall(fault.amount - 0.5)
 
     def _flap(self, strike: _Strike) -> None:
-        """Cut and mend a link some twenty times, and leave it mended."""
+        """Toggle a link about twenty times and leave it connected."""
         if strike.over and not strike.cut:
             return
         strike.cut = not strike.cut
@@ -428,7 +428,7 @@ class Simulation:
             self.timeline.after(fault.lasts_s / 20, lambda: None if strike.over else self._flap(strike))
 
     def _cut(self, replica: Replica, other: Replica, begins: bool, both: bool) -> None:
-        """Cut or mend the way from a node to another, or both ways. Who sends hears of it, sooner or later."""
+        """Cut or restore a link in one or both directions, and notify the sender."""
         for source, target in ((replica, other), (other, replica))[: 2 if both else 1]:
             if source is target:
                 continue
@@ -439,7 +439,7 @@ class Simulation:
                 source.connected(target)
 
     def _heal(self) -> None:
-        """End every fault, and wait for every call."""
+        """End every fault and wait for all nodes to restart."""
         self._healing = True
         for strike in self._strikes:
             self._end(strike)
@@ -454,16 +454,16 @@ class Simulation:
         def is_everybody_up() -> bool:
             return all([replica.up for replica in self._replicas.values()])
 
-        # Where nothing is left to happen nobody looks.
+        # `Timeline.run` tests its condition only after an action, so test it again in case none was due.
         if not self.timeline.run(self.timeline.now + 1.0, is_everybody_up) and not is_everybody_up():
             raise Stuck("a node did not start again")
-        # What was on its way when all was healed may still be late.
+        # Let delayed frames that are still in flight arrive.
         self.timeline.run(self.timeline.now + _LATE_S_MAX)
 
-    # Phase two.
+    # Liveness phase.
 
     def _wait_until_whole(self) -> None:
-        """Every replica gets what it missed, though nobody asks for it. Reads and writes would hide what does not."""
+        """Wait for background repair to make the replicas converge. Client traffic would mask a missed repair."""
         until = self.timeline.now + _WHOLE_S_MAX + _AUDITS_S * self.configuration.sweep_pace
         while differs := self._difference(self._mode.content):
             if self.timeline.now >= until:
@@ -492,7 +492,7 @@ class Simulation:
             raise Stuck(f"after the faults a {name} of {request[1]!r} through node {number} ended as {call.outcome}")
 
     def _probe_scan(self, number: int) -> None:
-        """All pages come, and say together what the keys are."""
+        """Scan all keys through one node and check that every page makes progress."""
         start: bytes | None = b""
         while start is not None:
             call = self._try(partial(self._ask_scan, number, start))
@@ -509,10 +509,10 @@ class Simulation:
         return self.scan(self.new_process(0), number, start, False, None, _PROBE_S_MAX)
 
     def _try(self, ask: Callable[[], Call]) -> Call:
-        # Where there are snapshots, one may carry a node past an operation, and it never knows what came of that; and a
-        # node that is catching up with the log refuses its clients until it has.
+        # Raft probes are retried: installing a snapshot can lose an operation's result, and a lagging node rejects
+        # clients.
         call = self._wait(ask())
-        # By time, not by tries: who refuses at once needs as long as who lets calls time out.
+        # Bound the time rather than the attempts, because immediate rejections would use up attempts too quickly.
         until = self.timeline.now + _CATCHING_UP_S_MAX
         while call.outcome != OK and self._mode.leads is not None and self.timeline.now < until:
             self.timeline.run(self.timeline.now + _PROBE_PAUSE_S)
@@ -524,7 +524,7 @@ class Simulation:
         return call
 
     def _settle(self) -> None:
-        """Nobody waits for anything, and all hold the same."""
+        """Wait until all engines are idle and the replicas have converged."""
         engines = [replica.engine for replica in self._replicas.values() if replica.engine is not None]
         assert len(engines) == len(self._replicas)
         quiet = self._mode.quiet and not self.configuration.sweeps
@@ -549,7 +549,7 @@ class Simulation:
             self.timeline.run(min(until, self.timeline.now + 0.25))
 
     def _difference(self, state_of: State) -> str | None:
-        """What differs between replicas, None when nothing does."""
+        """Describe the first key on which the replicas differ, or return None."""
         for key in self._workload.keys:
             states = {
                 number: state_of(replica.engine, replica.disk.records.get(key), key)
@@ -563,7 +563,7 @@ class Simulation:
 
 
 class _Client:
-    """Asks, waits for the answer, thinks, and asks again."""
+    """A closed-loop client with a random think time between requests."""
 
     def __init__(self, universe: Simulation, number: int) -> None:
         self.node = 0
@@ -574,7 +574,7 @@ class _Client:
         self._process = number
 
     def begin(self) -> None:
-        """Start, a little after the others."""
+        """Schedule the first request after a short random delay."""
         self._universe.timeline.after(self.rng.uniform(0, 0.001), self._ask)
 
     def _ask(self) -> None:
@@ -593,7 +593,7 @@ class _Client:
         self._universe.finished += 1
 
     def completed(self, outcome: str) -> None:
-        """The call has ended."""
+        """Handle a call's outcome and schedule the next request."""
         if outcome == UNKNOWN:
             self._process = self._universe.new_process(self._number)
         if not self.finished:
@@ -602,7 +602,7 @@ class _Client:
 
 
 class _Scanner(_Client):
-    """Asks for page after page of all keys, each through any node."""
+    """A client that repeatedly scans all keys, choosing a node for each page."""
 
     def __init__(self, universe: Simulation, number: int) -> None:
         super().__init__(universe, number)
@@ -631,7 +631,7 @@ class _Scanner(_Client):
 
 
 def _seen(call: Call) -> tuple[bytes | None, int]:
-    """Value and version of the key as far as an answer tells them."""
+    """Return the key's value and version, as far as the call's result reveals them."""
     kind, _, argument, _ = call.request
     if call.status == operations.OK and kind in (operations.PUT, operations.CAS, operations.SWAP):
         assert isinstance(argument, bytes)

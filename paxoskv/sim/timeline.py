@@ -1,4 +1,4 @@
-"""Virtual time: what is due, in the order in which it is due."""
+"""Discrete-event scheduler in virtual time."""
 
 import heapq
 from collections.abc import Callable
@@ -8,7 +8,7 @@ Action = Callable[..., object]
 
 
 class Timeline:
-    """Seconds since a universe began, and everything that will happen in it. Nothing else moves its clock."""
+    """The virtual clock and event queue of one run. Time advances only in `run`."""
 
     __slots__ = ("_due", "_order", "now", "steps")
 
@@ -20,17 +20,17 @@ class Timeline:
         self._order = 0
 
     def after(self, seconds: float, action: Action, *arguments: Any) -> None:
-        """Call `action` so many seconds from now; of two at the same instant, the first that was asked for.
+        """Schedule `action(*arguments)` in `seconds`. Simultaneous actions run in the order they were scheduled.
 
-        With arguments for it there is no need of a function made for the occasion, of which there would be thousands.
+        Passing the arguments separately avoids allocating a closure for each event.
         """
         self._order = order = self._order + 1
         heapq.heappush(self._due, (self.now + seconds, order, action, arguments))
 
     def run(self, until: float, enough: Callable[[], bool] | None = None) -> bool:
-        """Run what is due up to `until`, or until `enough` says so after some action; whether it did.
+        """Run the actions due by `until`, stopping early if `enough()` is true after one of them.
 
-        Time stands at the last action then, else at `until`.
+        Returns True if it stopped early. Otherwise the clock advances to `until`.
         """
         due = self._due
         pop = heapq.heappop

@@ -1,4 +1,4 @@
-"""What happened in a universe, in order: one JSON object a line, documented in docs/trace-format.md."""
+"""Records a simulation run as a JSON Lines trace (docs/reference/trace-format.md)."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
@@ -24,7 +24,7 @@ class Trace(Events):
         super().__init__(write, lambda: self._timeline.now)
 
     def follow(self, timeline: Timeline, configuration: Configuration, mode: Mode) -> None:
-        """Whose time it is, and what to look at."""
+        """Attach the trace to a run's clock, keys and engine adapter."""
         self._timeline = timeline
         self._mode = mode
         self._keys = key_names(configuration.keys)
@@ -33,7 +33,7 @@ class Trace(Events):
     def begin(
         self, timeline: Timeline, configuration: Configuration, mode: Mode, title: str = "", explanation: str = ""
     ) -> None:
-        """The first line; the universe calls it."""
+        """Attach the trace to a run and write its `begin` event."""
         self.follow(timeline, configuration, mode)
         self.event(
             "begin",
@@ -46,13 +46,13 @@ class Trace(Events):
         )
 
     def changed(self, node: int, engine: Engine[Any]) -> None:
-        """After a turn: what it changed in what the engine is and holds."""
+        """Record the node and key state that changed in an engine iteration."""
         self.state(node, None, self._mode.describe_node(engine))
         for key in self._keys:
             self.state(node, text(key), self._mode.describe_state(engine, key))
 
     def sent(self, identifier: int, source: int, target: int, frame: bytes) -> None:
-        """A frame has left."""
+        """Record a sent frame with its decoded messages."""
         _, encoded = peer.open_frame(frame)
         messages = [said for message in encoded for said in self._mode.describe(self._mode.codec.decode(message))]
         self.frame(identifier, source, target, len(frame), messages)
@@ -60,7 +60,7 @@ class Trace(Events):
     # Clients and faults.
 
     def called(self, call: "Call") -> None:
-        """A client asks."""
+        """Record a client request."""
         self._calls[id(call)] = number = len(self._calls) + 1
         kind, key, argument, condition = call.request
         self.event(
@@ -75,7 +75,7 @@ class Trace(Events):
         )
 
     def completed(self, call: "Call") -> None:
-        """A client has its answer, or gives up."""
+        """Record the outcome of a client request."""
         self.event(
             "return",
             call=self._calls[id(call)],
@@ -86,5 +86,5 @@ class Trace(Events):
         )
 
     def fault(self, fault: Fault, begins: bool) -> None:
-        """A fault begins or ends."""
+        """Record the start or end of a fault."""
         self.event("fault" if begins else "heal", kind=fault.kind, node=fault.node, peer=fault.peer)

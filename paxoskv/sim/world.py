@@ -1,6 +1,6 @@
-"""One state of an exhaustive search: a whole cluster, its engines, its disks, and the frames in flight.
+"""One state of the model checker: a cluster's engines and disks, and the frames in flight.
 
-What is special about an engine, `sim.paxos_world` and `sim.raft_world` know.
+`sim.paxos_world` and `sim.raft_world` supply the engine-specific parts.
 """
 
 import copy
@@ -31,7 +31,7 @@ HELD: Final = b"0"
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """What is explored. `operations`: (node, request) in the order in which each node's client asks them."""
+    """The bounds of a search. `operations` lists (node, request) pairs, which each node receives in order."""
 
     operations: tuple[tuple[int, Request], ...]
     nodes: int = 3
@@ -39,32 +39,32 @@ class Bounds:
     duplicates: int = 0
     crashes: int = 0
     ticks: int = 0
-    """How often time may pass: paxos: for everybody, by enough for everything that waits; raft: by a heartbeat."""
+    """Maximum clock advances. Each one expires all timers (Paxos) or lasts one heartbeat interval (Raft)."""
     forgets: int = 0
-    """Paxos: how often a key's home may begin to have its tombstone forgotten."""
+    """Paxos: maximum number of tombstone collections that a key's preferred coordinator may start."""
     crowded: bool = False
     """Paxos: start from a state in which node 1 has written HELD to every key and owns it."""
     slow_disks: bool = False
-    """A commit is a step of its own. Otherwise a row is on the disk at the end of its turn."""
+    """Make each disk commit a separate step. Otherwise rows are durable at the end of their engine iteration."""
     states_max: int = 200_000
     mode: str = "paxos"
     timeouts: int = 0
-    """Raft: how often nothing is heard of a leader for so long that one of the nodes stands for election."""
+    """Raft: maximum number of election timeouts."""
     reduced: bool = True
-    """A delivery that changes nothing but that the frame is gone is not gone on from."""
+    """Prune deliveries whose only effect is to consume the frame."""
     symmetric: bool = True
-    """States that differ only in which is which of the nodes that no client asks are one."""
+    """Symmetry reduction: merge states that differ only by a permutation of the nodes without clients."""
     begin: str = "elected"
-    """Raft: where the search begins, see `sim.raft_world.BEGINNINGS`."""
+    """Raft: the initial state, one of `sim.raft_world.BEGINNINGS`."""
 
     @property
     def keys(self) -> list[bytes]:
-        """Of the operations, sorted."""
+        """The keys that the operations use, sorted."""
         return sorted({request[1] for _, request in self.operations})
 
 
 class Ignored(dict[str, int]):
-    """Counters that do not count: states that differ in them are the same."""
+    """Counters that discard updates, so that statistics do not distinguish states."""
 
     def __getitem__(self, name: str) -> int:
         return 0
@@ -74,7 +74,7 @@ class Ignored(dict[str, int]):
 
 
 class _First:
-    """Chance without a state: always the least, always the first; of nodes, the first by their names."""
+    """A stateless stand-in for `random.Random` that picks the minimum, or the first node under a permutation."""
 
     def __init__(self, names: Naming | None = None) -> None:
         self._names = names
@@ -90,7 +90,7 @@ FIRST: Final = cast(random.Random, _First())
 
 
 class Node:
-    """An engine and its disk. The engine is kept as bytes, which copies of the node share, until somebody uses it."""
+    """An engine and its disk. Copies share the pickled engine and unpickle it on first use."""
 
     __slots__ = ("_engine", "_packed", "form", "incarnation", "queued", "rows", "seen")
 
@@ -100,13 +100,13 @@ class Node:
         self.queued: tuple[tuple[int, bytes], ...] = ()
         self.seen: dict[int, int] = {}
         self.form: dict[Hashable, Any] = {}
-        """What identifies the engine's state under each naming, as far as that was found out."""
+        """Cache of the engine's canonical form under each node permutation."""
         self._engine: Any = None
         self._packed = b""
 
     @property
     def engine(self) -> Any:
-        """The engine, which may change from now on."""
+        """The engine, for modification. Access invalidates the cached pickle and canonical forms."""
         engine = self.peek()
         self.form, self._packed = {}, b""
         return engine
@@ -117,24 +117,24 @@ class Node:
         self._engine = engine
 
     def peek(self) -> Any:
-        """The engine, to look at and not to change."""
+        """Return the engine for read-only use."""
         if self._engine is None:
             self._engine = pickle.loads(self._packed)
         return self._engine
 
     def pack(self) -> bytes:
-        """The engine as it is now."""
+        """Return the pickled engine."""
         if not self._packed:
             self._packed = pickle.dumps(self._engine, protocol=5)
         return self._packed
 
     def seal(self) -> None:
-        """It changes no more; whoever wants to go on from here takes a copy."""
+        """Freeze the node and keep only the pickled engine. Further changes require a copy."""
         self.pack()
         self._engine = None
 
     def copy(self) -> "Node":
-        """What either finds out about the engine, both know, until one changes."""
+        """Return a copy that shares the cache of canonical forms until either engine changes."""
         node = Node()
         node.incarnation, node.rows, node.queued = self.incarnation, self.rows, self.queued
         node.seen, node.form, node._packed = self.seen.copy(), self.form, self.pack()
@@ -145,28 +145,28 @@ Act = Callable[["World"], None]
 
 
 class Step(NamedTuple):
-    """Something that can happen."""
+    """One enabled transition."""
 
     text: str
     act: Act
-    """Does it to a copy."""
+    """Applies the transition to a copy of the state."""
     target: int = 0
-    """The node that is reached, if all that happens is that a frame arrives."""
+    """The receiving node if the step only delivers a frame, otherwise 0."""
 
 
 class _Outcome(NamedTuple):
-    """Of something that has happened at one node."""
+    """The memoized result of a step at one node."""
 
     node: Node
     rows: tuple[bytes, ...]
-    """Those that are new, as are the frames and the events."""
+    """Journal rows added by the step. `frames` and `events` also hold only additions."""
     frames: list[tuple[int, int, bytes]]
     events: list[tuple[int, Result | None]]
     past: bytes
 
 
 class World(ABC):
-    """One state."""
+    """One state of the whole cluster."""
 
     codec: ClassVar[peer.Codec[Any]]
 
@@ -175,7 +175,7 @@ class World(ABC):
         self.nodes = {number: Node() for number in range(1, bounds.nodes + 1)}
         self.frames: list[tuple[int, int, bytes]] = []
         self.next: dict[int, int] = {}
-        """By node, how many of its operations were submitted."""
+        """Number of operations submitted so far, by node."""
         self.losses = bounds.losses
         self.duplicates = bounds.duplicates
         self.crashes = bounds.crashes
@@ -183,68 +183,68 @@ class World(ABC):
         self.timeouts = bounds.timeouts
         self.forgets = bounds.forgets
         self.events: list[tuple[int, Result | None]] = []
-        """(number of the operation, its result, None for its call), in order."""
+        """The history as (operation number, result) pairs. A result of None marks an invocation."""
         self.slow_disks = bounds.slow_disks
         everybody = range(1, bounds.nodes + 1)
         self.namings = namings(bounds.nodes, self.fixed(bounds) if bounds.symmetric else everybody)
-        """What nodes may be called without a difference."""
+        """The node permutations under which states are equivalent."""
         self.order = self.namings[0]
-        """By these names nodes take their turns, and are sent to, where something happens to all in one step."""
+        """The permutation that orders the nodes when one step involves several of them."""
         self._outcomes: dict[Hashable, _Outcome] = {}
-        """Shared by all copies."""
+        """Memoized single-node steps, shared by all copies."""
         for number in self.nodes:
             self._start(number)
         for number in self.nodes:
             self._meet(number)
 
     def copy(self) -> "World":
-        """Of a sealed one: what happens to it happens to it alone."""
+        """Return an independent copy of a sealed state."""
         world = copy.copy(self)
         world.nodes = {number: node.copy() for number, node in self.nodes.items()}
         world.frames, world.next, world.events = self.frames.copy(), self.next.copy(), self.events.copy()
         return world
 
     def seal(self) -> None:
-        """It changes no more."""
+        """Freeze the state. Further changes require a copy."""
         for node in self.nodes.values():
             node.seal()
 
-    # What an engine's kind decides.
+    # Engine-specific behaviour.
 
     @staticmethod
     @abstractmethod
     def fixed(bounds: Bounds) -> Collection[int]:
-        """Nodes that are not to be exchanged for others: those that clients ask, at least."""
+        """Return the nodes excluded from symmetry reduction, which must include all nodes with clients."""
 
     @abstractmethod
     def build(self, number: int) -> Engine[Any]:
-        """An engine that has recovered nothing yet."""
+        """Build a node's engine, before recovery."""
 
     @abstractmethod
     def passing(self) -> Iterator[Step]:
-        """The ways in which time can pass next."""
+        """Yield the enabled transitions that advance time."""
 
     @abstractmethod
     def settle(self) -> None:
-        """Everything arrives, is committed, and is tried again, until nobody waits for anything.
+        """Deliver, commit and retry until no operation is pending.
 
-        Raises AssertionError when somebody waits for what will not come.
+        Raises AssertionError if an operation cannot complete.
         """
 
     @abstractmethod
     def prune(self) -> None:
-        """Take frames out that nobody takes any more."""
+        """Remove the frames that their recipients would ignore."""
 
     @abstractmethod
     def identity(self) -> bytes:
-        """A digest of the state: equal for states that differ in nothing that matters."""
+        """Return a digest that is equal for equivalent states."""
 
     @abstractmethod
     def form(self, number: int) -> object:
-        """What identifies the state of a node's engine now: equal for those that behave the same from now on."""
+        """Return the canonical form of one node's engine."""
 
     def is_but_for_a_frame(self, before: "World", target: int) -> bool:
-        """Since `before` a frame was delivered to the target, and nothing came of it."""
+        """Whether delivering a frame to `target` in state `before` only consumed the frame."""
         node, then = self.nodes[target], before.nodes[target]
         return (
             len(self.frames) == len(before.frames) - 1
@@ -257,28 +257,28 @@ class World(ABC):
 
     @abstractmethod
     def describe(self, message: Any) -> list[dict[str, Any]]:
-        """What a message says."""
+        """Return the trace fields of a message."""
 
     @property
     def watch(self) -> Watch | None:
-        """Who holds the properties of the whole cluster against all that happens."""
+        """The checker of cluster-wide invariants, if any."""
         return None
 
     def past(self) -> bytes:
-        """All that the watch remembers."""
+        """Serialize the invariant checker's state."""
         return b""
 
     def recall(self, past: bytes) -> None:
-        """Have it remember that, and nothing else."""
+        """Restore the invariant checker's state from a result of `past`."""
         assert not past
 
-    # What happens.
+    # Transitions.
 
     def at(self, number: int, act: Callable[..., None], *arguments: Hashable) -> None:
-        """`act(self, *arguments)`, which is about that node alone.
+        """Apply `act(self, *arguments)`, which must affect only node `number`.
 
-        A node has few states, and a cluster their product. So the same has mostly happened to the very same bytes of an
-        engine before, while the others were elsewhere, and is not run again.
+        The result is memoized. The cluster's state space is the product of much smaller per-node spaces, so the same
+        step on the same node state recurs often.
         """
         node = self.nodes[number]
         state = (node.pack(), node.incarnation, node.queued, tuple(node.seen.items()))
@@ -312,7 +312,7 @@ class World(ABC):
             self.watch.started(number, engine)
 
     def _meet(self, number: int) -> None:
-        """The node and all others hear of each other."""
+        """Connect a node to all its peers."""
         node = self.nodes[number]
         for other, peer_node in self.nodes.items():
             if other != number:
@@ -322,14 +322,14 @@ class World(ABC):
         self.turn(number)
 
     def introduce(self, number: int, other: int, incarnation: int) -> None:
-        """The node hears of the other's incarnation."""
+        """Tell node `number` the incarnation of node `other`."""
         node = self.nodes[number]
         if node.seen.get(other) != incarnation:
             node.seen[other] = incarnation
             node.engine.peer_up(other, incarnation, self.now)
 
     def turn(self, number: int) -> None:
-        """Carry out what the engine has decided."""
+        """Execute the engine's pending effects."""
         node = self.nodes[number]
         engine = node.engine
         while True:
@@ -358,7 +358,7 @@ class World(ABC):
             self.commit_row(number)
 
     def commit_row(self, number: int) -> None:
-        """The node's disk has its oldest row."""
+        """Make the node's oldest queued row durable."""
         node = self.nodes[number]
         (sequence, row), *rest = node.queued
         node.queued = tuple(rest)
@@ -368,12 +368,12 @@ class World(ABC):
         node.engine.committed(sequence, self.now)
 
     def commit(self, number: int) -> None:
-        """The same, and the node acts upon it."""
+        """Commit the node's oldest queued row and execute the resulting effects."""
         self.commit_row(number)
         self.turn(number)
 
     def deliver(self, source: int, target: int, frame: bytes) -> None:
-        """A frame arrives."""
+        """Deliver a frame unless its incarnations are stale."""
         node = self.nodes[target]
         header, encoded = peer.open_frame(frame)
         if header.recipient_incarnation != node.incarnation or node.seen.get(source, 0) > header.incarnation:
@@ -383,7 +383,7 @@ class World(ABC):
         self.turn(target)
 
     def submit(self, node: int, number: int, request: Request) -> None:
-        """A client of the node asks."""
+        """Submit a client request to a node."""
         kind, key, argument, condition = request
         self.events.append((number, None))
         operation = Operation(kind, key, argument, condition, _DEADLINE_S, reply=number)
@@ -391,7 +391,7 @@ class World(ABC):
         self.turn(node)
 
     def crash(self, number: int, keeping: int) -> None:
-        """The process dies, so many of its uncommitted rows get to the disk, and it starts again."""
+        """Crash and restart a node. The first `keeping` uncommitted rows survive."""
         node = self.nodes[number]
         if keeping:
             node.rows += tuple([row for _, row in node.queued[:keeping]])
@@ -405,7 +405,7 @@ class World(ABC):
         self._meet(number)
 
     def call(self, names: Naming) -> None:
-        """From now on all that happens to several nodes at once happens in the order of these names."""
+        """Order the nodes by the permutation `names` in all later steps that involve several nodes."""
         self.order = names
         self.frames.sort(key=lambda frame: (names[frame[0]], names[frame[1]]))
         self.nodes = {number: self.nodes[number] for number in sorted(self.nodes, key=names.__getitem__)}
@@ -413,7 +413,7 @@ class World(ABC):
             node.engine.context.rng = cast(random.Random, _First(names))
 
     def drain(self) -> None:
-        """Everything that is on its way arrives, to the disks as well, until nothing is."""
+        """Deliver frames and commit rows until none are in flight."""
         busy = True
         while busy:
             busy = False

@@ -1,4 +1,4 @@
-"""Traces: what happened in a cluster, in order, one JSON object a line (docs/trace-format.md).
+"""Traces: ordered cluster events in JSON Lines (docs/reference/trace-format.md).
 
-The simulator and live nodes write them (`events`), films and merged files are made from them (`reading`, `merging`).
+The simulator and live nodes write them with `events`. `reading` validates them, and `merging` combines per-node traces.
 """

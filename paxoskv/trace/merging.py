@@ -1,12 +1,11 @@
-"""The traces of one cluster's nodes as one trace.
+"""Merges the per-node traces of a live cluster into one trace.
 
-A live node writes what it does, by its own clock, and knows its frames by the checksum of what they say. Here the
-nodes' events are put in one order, and every `receive` finds its `send`: the first of that name on that link that was
-neither dropped nor received. A frame that nobody received was lost, and a process that was followed by another without
-having stopped, crashed.
+Each node timestamps events with its own clock and identifies frames by checksum. Merging sorts the events and matches
+each `receive` to the oldest unmatched `send` with the same checksum and link. An unmatched send counts as lost. An
+incarnation that has a successor but no `stop` event counts as crashed.
 
-Clocks: processes of one machine share its monotonic clock. Those of several are compared by what their wall clocks
-showed at the start, so that a frame may seem to arrive before it left; it is shown as arriving at once then.
+Processes on one machine share a monotonic clock. Across machines, times are aligned by the wall clocks at startup. If
+clock skew puts a receive before its send, the receive is moved to the time of the send.
 """
 
 from collections import deque
@@ -17,20 +16,20 @@ from typing import Any, Final
 from paxoskv.trace.events import VERSION
 from paxoskv.trace.reading import Event
 
-# How long a frame that nobody received is under way.
+# Delay between an unmatched send and its synthetic `drop` event.
 _LOST_S: Final = 0.001
 
 
 @dataclass(slots=True)
 class _Life:
-    """One process of one node."""
+    """The events of one incarnation of a node."""
 
     begin: Event
     events: list[Event] = field(default_factory=list)
 
 
 def merge(traces: Iterable[Iterable[Event]], faults: Iterable[Event] = ()) -> list[Event]:
-    """One trace of live nodes' traces. `faults` are events that no node knows, by the machine's monotonic clock."""
+    """Merge live traces. `faults` are externally recorded events, timed by the machine's monotonic clock."""
     lives = _lives(traces)
     begins = [life.begin for life in lives.values()]
     one_machine = len({begin.get("machine") for begin in begins}) <= 1
@@ -62,7 +61,7 @@ def _time(event: Event) -> float:
 
 
 def _lives(traces: Iterable[Iterable[Event]]) -> dict[tuple[int, int], _Life]:
-    """The events of each process, by node and incarnation. A long life may fill several files."""
+    """Group events by (node, incarnation). One incarnation may span several files."""
     lives: dict[tuple[int, int], _Life] = {}
     for trace in traces:
         life = None
@@ -76,7 +75,7 @@ def _lives(traces: Iterable[Iterable[Event]]) -> dict[tuple[int, int], _Life]:
 
 
 def _matched(events: Sequence[Event]) -> list[Event]:
-    """The events, frames with numbers of their own, and a `drop` for every frame that nobody received."""
+    """Give each frame a unique number, and add a `drop` event for each frame that was never received."""
     flying: dict[tuple[Any, int, int], deque[int]] = {}
     frames: dict[int, Event] = {}
     found: list[Event] = []
@@ -92,13 +91,13 @@ def _matched(events: Sequence[Event]) -> list[Event]:
             frames[number] = event
             found.append({**event, "frame": number})
             if waiting := early.get(link):
-                # By this machine's clock it arrived before it left.
+                # Clock skew put the receive before the send.
                 found.append({**waiting.popleft(), "t": event["t"], "frame": number})
                 frames[number] = {}
             else:
                 flying.setdefault(link, deque()).append(number)
         elif numbers := flying.get(link):
-            # What a node dropped is what it sent last; what arrives is what left first.
+            # A drop matches the newest send, and a receive matches the oldest.
             number = numbers.pop() if kind == "drop" else numbers.popleft()
             frames[number] = {}
             found.append({**event, "frame": number})
@@ -121,7 +120,7 @@ def _matched(events: Sequence[Event]) -> list[Event]:
 
 
 def _numbered(events: Sequence[Event]) -> list[Event]:
-    """Calls and clients of all nodes under numbers of their own; a call that its node took to its grave is unknown."""
+    """Number calls and clients across all nodes. Calls pending at a crash get an unknown outcome."""
     calls: dict[tuple[int, int], int] = {}
     clients: dict[tuple[int, int], int] = {}
     numbered: list[Event] = []

@@ -1,4 +1,4 @@
-"""Trace files: their lines, checked, one after the other."""
+"""Streaming reader and validator for trace files."""
 
 import json
 from collections.abc import Callable, Iterable, Iterator
@@ -30,16 +30,16 @@ _WANTED: Final[dict[str, dict[str, tuple[type, ...]]]] = {
     "heal": {"kind": (str,)},
     "failure": {"kind": (str,), "message": (str,)},
 }
-"""The fields that each event must have, and their types. Others may be there; other events are left alone."""
+"""Required fields and their types, by event. Extra fields are allowed, and unknown events are skipped."""
 _LINE_SHOWN: Final = 60
 
 
 class NotATrace(Exception):
-    """A file is no trace, or not one that can be read here. The sentence says where, and what was expected."""
+    """A file is not a readable trace. The message gives the location and what was expected."""
 
 
 def read(path: Path, progress: Callable[[int], object] = lambda count: None) -> Iterator[Event]:
-    """The events of a file, the first of which is its `begin`. Raises NotATrace; `progress` hears of lines read."""
+    """Yield a file's events, starting with `begin`. Calls `progress` with the line count. Raises NotATrace."""
     try:
         with path.open(encoding="utf-8", errors="backslashreplace") as file:
             yield from parse(file, str(path), progress)
@@ -52,7 +52,7 @@ def read(path: Path, progress: Callable[[int], object] = lambda count: None) -> 
 
 
 def parse(lines: Iterable[str], name: str, progress: Callable[[int], object] = lambda count: None) -> Iterator[Event]:
-    """The events of some lines. A last line without its end is one whose writer was killed in the middle of it."""
+    """Yield validated events. A truncated final line, as left by a killed writer, is ignored."""
     empty = True
     for number, line in enumerate(lines, 1):
         if not number % 10_000:

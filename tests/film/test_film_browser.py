@@ -1,4 +1,4 @@
-"""Films in a real browser: they complain of nothing, fetch nothing, and look the same however one gets somewhere."""
+"""Trace animations in a real browser: no console errors, no network requests, and consistent seeking."""
 
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -21,7 +21,7 @@ READY = """new Promise((done) => {
   wait();
 })"""
 FRAME = "new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))"
-# Everything that one sees of this moment.
+# Captures the visible state at the current position.
 SEEN = """film.stages.map((stage) => stage.canvas.toDataURL()).join()
   + byId("stages").innerText + byId("time").innerText"""
 
@@ -34,7 +34,7 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
 
 @pytest.fixture
 def show(page: Page, tmp_path: Path) -> Iterator[Show]:
-    """Opens a film; afterwards the browser must have had nothing to say."""
+    """Open an animation, and check afterwards that the browser reported no errors."""
     path = tmp_path / "film.html"
 
     def open_film(*reels: Reel) -> None:
@@ -60,7 +60,7 @@ def universe(
     extra: Sequence[Event] = (),
     changes: Sequence[str] = (),
 ) -> Reel:
-    """What happened to a simulated cluster under faults."""
+    """Return the trace of a simulation run with faults."""
     lines: list[str] = []
     universes = run.Simulations(mode, 3, operations, tuple(changes))
     run.simulate(universes.configuration(seed), Trace(lines.append))
@@ -109,7 +109,7 @@ def test_stepping_forth_and_back_shows_the_same(page: Page, show: Show) -> None:
 
 @pytest.mark.parametrize(("seed", "mode"), [(17, "paxos"), (5, "raft")])
 def test_a_moment_looked_up_is_the_one_that_was_played_to(page: Page, show: Show, seed: int, mode: str) -> None:
-    """Checkpoints and searches answer what a walk over all events would."""
+    """Checkpoints and searches give the same state as a replay of all events."""
     show(universe(seed, mode))
     wrong = page.run(
         """(() => {
@@ -151,7 +151,7 @@ def test_it_plays_and_pauses(page: Page, show: Show) -> None:
     stopped = page.run(SEEN)
     page.run(FRAME)
     assert page.run(SEEN) == stopped
-    # To its end, at full speed; then once more from the beginning.
+    # Play to the end at full speed, then restart.
     page.run("setSlow(1); play()")
     page.run("new Promise((done) => { const wait = () => (film.playing ? setTimeout(wait, 5) : done()); wait(); })")
     assert page.run("film.step") == page.run("film.clock.steps")
@@ -235,7 +235,7 @@ def test_what_is_under_the_pointer_tells_everything(page: Page, show: Show) -> N
     for step in range(0, page.run("film.clock.steps"), 3):
         page.run(f"stepTo({step})")
         page.run(FRAME)
-        # A message is in the middle of its way half a flight after its step.
+        # A message is midway along its path half a flight time after its step.
         page.run("lookAt(film.at + film.clock.typical * 0.4)")
         page.run(FRAME)
         places = page.run(
@@ -327,7 +327,7 @@ def test_a_hundred_thousand_events_are_no_trouble(page: Page, show: Show) -> Non
     show(reel)
     steps = page.run("film.clock.steps")
     assert steps > 50_000
-    # A moment costs what happens around it, not what happened before: late ones no more than early ones.
+    # Seeking cost depends on nearby events, not on the position in the trace.
     walked = page.run(
         """[0.02, 0.98].map((share) => {
           const position = Math.floor(film.reels[0].length * share);

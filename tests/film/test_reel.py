@@ -1,4 +1,4 @@
-"""A trace on its way to the screen: answers say what they answer, disks are followed, and nothing is too much."""
+"""Converting traces to animation data: reply matching, durability tracking, filters and size limits."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""The five stories: the same every time, with the end that their texts promise."""
+"""The scripted scenarios are deterministic and end as their descriptions say."""
 
 import json
 
@@ -12,7 +12,7 @@ ALL = [(name, mode) for name in SCENARIOS for mode in MODES]
 
 
 def answers(events: list[Event]) -> list[tuple[str, object, str, object]]:
-    """(kind, argument, outcome, value) of every call, in the order of the answers."""
+    """Return (kind, argument, outcome, value) for every call, in completion order."""
     calls = {event["call"]: event for event in events if event["e"] == "call"}
     return [
         (calls[event["call"]]["kind"], calls[event["call"]]["argument"], event["outcome"], event["value"])

@@ -1,4 +1,4 @@
-"""The traces of live nodes as one."""
+"""Merging the traces of live nodes."""
 
 from typing import Any
 
@@ -60,7 +60,7 @@ def test_what_nobody_received_was_lost_and_what_its_node_dropped_was_dropped() -
 
 
 def test_clocks_of_two_machines_are_compared_by_their_wall_clocks() -> None:
-    """And a frame does not arrive before it left, whatever they show."""
+    """Clock skew must not put a receive before its send."""
     sender = life(1, frame(10.0, "send", "x"), machine="one", offset=1000.0)
     receiver = life(2, frame(500.0, "receive", "x"), machine="two", offset=509.9)
     merged = merging.merge([sender, receiver])

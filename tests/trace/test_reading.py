@@ -1,4 +1,4 @@
-"""What is no trace is refused with its line and what was expected there."""
+"""Invalid traces are rejected with the line number and what was expected."""
 
 from pathlib import Path
 
@@ -55,9 +55,9 @@ def test_what_cannot_be_read_is_named(text: str, words: list[str]) -> None:
 
 
 def test_a_line_that_its_writer_could_not_finish_ends_the_trace() -> None:
-    """Its process was killed in the middle of it."""
+    """The writer was killed in the middle of a line."""
     assert [event["e"] for event in read(BEGIN + START + START[:20])] == ["begin", "start"]
-    # A line in the middle is another matter.
+    # A truncated line elsewhere is an error.
     assert "line 2" in refusal(BEGIN + START[:20] + "\n" + START)
 
 
