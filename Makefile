@@ -90,6 +90,10 @@ sim: $(INSTALLED)
 verify: $(INSTALLED)
 	$(BIN)/paxoskv verify --mode $(MODE) --duration 60
 
+fuzz: $(INSTALLED)
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris
+	$(BIN)/python -m tests.fuzz
+
 agreement: $(INSTALLED)
 	cd tests && "$(abspath $(BIN))/python" -m check.test_agreement 0 200000
 
