@@ -1,10 +1,7 @@
-"""What the leaderless engine costs without a network and without a disk.
+"""CPU cost of the Paxos engine, without sockets or disks.
 
-Three engines in one process take turns as nodes do: what came in, then what they make of it. Whatever is journaled is
-on disk in the node's next turn. Messages are passed on twice: as bytes, packed and parsed as on the wire and for the
-journal, and as the objects that they are; the difference is the codec's.
-
-Not measured: sockets, client frames, the disk, and the fights of its thread for the interpreter's lock.
+Three engines run in one process, and each journal row commits in the node's next iteration. Each scenario runs with
+encoded messages and with plain objects; the difference is the cost of the codec.
 """
 
 import itertools
@@ -32,15 +29,15 @@ OPERATIONS_QUICK: Final = 32
 TURNS_MAX: Final = 400
 MEMORY_KEYS: Final = 10_000
 COLD_BYTES: Final = 4 << 20
-"""More than a core has to itself."""
+"""Larger than a core's private caches."""
 FRAME_BYTES_MAX: Final = 3 << 20
-# Too little for anything to be waited for in vain.
+# Small enough that no timeout fires.
 TURN_S: Final = 1e-6
 TIMEOUT_S: Final = 5.0
 
 
 class Node:
-    """One engine, what has come in for it, and the time that it took."""
+    """One engine, with its pending input and the time it has used."""
 
     def __init__(self, number: int, packed: bool) -> None:
         placement = FullReplication(tuple(range(1, NODES + 1)))
@@ -58,7 +55,7 @@ class Node:
         return bool(self.operations or self.received or self.committed)
 
     def turn(self, now: float) -> Iterable[tuple[int, Any]]:
-        """What `server.node` does in a turn; answers what goes to whom."""
+        """Run one driver iteration and return the outgoing messages."""
         engine = self.engine
         if self.committed:
             committed, self.committed = self.committed, 0
@@ -71,7 +68,7 @@ class Node:
             submitted, self.operations = self.operations, []
             engine.submit(submitted, now)
         effects = engine.take_effects()
-        engine.deadline()  # A node asks in every turn, so it belongs to what a turn costs.
+        engine.deadline()  # The driver calls this in every iteration, so it is part of the cost.
         self.committed = effects.sequence
         if not self.packed:
             return effects.sends.items()
@@ -90,7 +87,7 @@ class Node:
 
 
 class Cluster:
-    """Nodes that know no loss, no delay and no disk."""
+    """Nodes with a perfect network and instant disks."""
 
     def __init__(self, packed: bool, cold: bool) -> None:
         self.now = 0.0
@@ -100,11 +97,11 @@ class Cluster:
             node.engine.peer_up(other.number, 1, self.now)
 
     def submit(self, number: int, requests: list[Operation]) -> None:
-        """Hand a node what its clients ask, for its next turn."""
+        """Queue client operations for a node's next iteration."""
         self.nodes[number].operations = requests
 
     def settle(self) -> None:
-        """Until nobody has anything to say."""
+        """Run until no messages remain."""
         self.now += TURN_S
         nodes = self.nodes
         busy = True
@@ -129,7 +126,7 @@ class Cluster:
 
 
 def key(number: int, home: int = NODES) -> bytes:
-    """One that has its home there; where none is named, at a node that is never asked for what is fresh."""
+    """Return a key with the given home, by default one that never coordinates new keys."""
     names = (b"key%08d.%d" % (number, salt) for salt in itertools.count())
     return next(name for name in names if home_index(name, NODES) + 1 == home)
 
@@ -151,13 +148,13 @@ def increment(_: int) -> Operation:
 
 
 def all_held_by_one(cluster: Cluster, keys: int) -> None:
-    """Node 1 writes every key, and so holds it."""
+    """Make node 1 the owner of every key."""
     cluster.submit(1, [put(number) for number in range(keys)])
     cluster.settle()
 
 
 def fought_over(cluster: Cluster, keys: int) -> None:
-    """Nodes 1 and 2 write every key at once: 2 gets them, 1 relays, and goes on to as long as that is answered."""
+    """Write every key from nodes 1 and 2 at once, so that node 2 owns them and node 1 keeps forwarding."""
     for number in (1, 2):
         cluster.submit(number, [put(number) for number in range(keys)])
     cluster.settle()
@@ -170,18 +167,18 @@ def hot_key(cluster: Cluster, _: int) -> None:
 
 @dataclass(frozen=True)
 class Scenario:
-    """Operations, and how they must go for the figure to mean what it says."""
+    """A workload and the code path that it must take."""
 
     draw: Callable[[int], Operation]
     prepare: Callable[[Cluster, int], None] = all_held_by_one
     rotate: bool = False
-    """The next node is asked in every sweep."""
+    """Use a different coordinator in each sweep."""
     fresh: bool = False
-    """Every sweep has keys of its own."""
+    """Use new keys in each sweep."""
     cold: bool = False
-    """Between two turns the processor's caches are filled with something else, as other processes do."""
+    """Flush the CPU caches between iterations, as other processes would."""
     per_operation: dict[str, int] = field(default_factory=dict)
-    """Counters of the node that is asked: how much each operation adds."""
+    """Expected increase of the coordinator's counters per operation."""
 
 
 SCENARIOS: Final = {
@@ -205,9 +202,9 @@ class Sample(NamedTuple):
 
     all_us: float
     asked_us: float
-    """On the node whose client asked."""
+    """On the coordinator."""
     other_us: float
-    """On each of the others, in the mean."""
+    """Mean over the other nodes."""
 
 
 class Sweep:
@@ -245,7 +242,7 @@ class Sweep:
         after = cluster.counters(self.asked)
         for counter, times in scenario.per_operation.items():
             assert after[counter] - before[counter] == times * count, (self.name, batch, counter)
-        # The process's clock is exact and dear to read, so it gives the sum alone. The wall's clock divides it.
+        # The CPU clock is expensive to read, so it measures the total and wall time apportions it.
         wall = sum(node.seconds for node in cluster.nodes.values())
         total = (wall if scenario.cold else taken) * 1e6 / count
         asked = total * cluster.nodes[self.asked].seconds / wall
@@ -253,7 +250,7 @@ class Sweep:
 
 
 def times(quick: bool) -> Figures:
-    """Of every scenario by size of batch, messages passed as bytes and as objects in turns."""
+    """Measure every scenario and batch size, interleaving runs with and without the codec."""
     count, rounds = (OPERATIONS_QUICK, 1) if quick else (OPERATIONS, ROUNDS)
     figures: Figures = {}
     for name in SCENARIOS:
@@ -275,10 +272,9 @@ def times(quick: bool) -> Figures:
 
 
 def memory(quick: bool) -> Figures:
-    """Bytes that a cached key costs a node beyond key and value: while no checkpoint has written it, and afterwards.
+    """Measure the memory overhead per cached key, before and after a checkpoint.
 
-    Dictionaries grow by doubling, so that the figure depends on the number of keys: the mean is over a doubling of
-    that.
+    Dictionaries grow by doubling, so the result is averaged over one doubling of the key count.
     """
     keys = 500 if quick else MEMORY_KEYS
     batch = keys // 20
@@ -315,7 +311,7 @@ def memory(quick: bool) -> Figures:
 
 
 def run(quick: bool) -> Figures:
-    """All of it. Raises AssertionError when an operation went another way than its scenario says."""
+    """Run all measurements. Raises AssertionError if an operation takes an unexpected path."""
     return {**times(quick), **memory(quick)}
 
 

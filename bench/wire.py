@@ -1,9 +1,7 @@
-"""What packing and parsing cost, beside what bare msgpack takes for the same bytes.
+"""Cost of encoding and decoding frames, compared with bare msgpack on the same bytes.
 
-The difference is the price of frames, of proof that bytes from anywhere are what they should be, and of messages as
-objects. By the number of operations in a frame and the size of their values.
-
-Not measured: sockets, and how a stream is cut into frames when it comes in pieces.
+The difference is the cost of framing, validation and message objects. Sockets and reassembly of partial frames are not
+measured.
 """
 
 import functools
@@ -32,7 +30,7 @@ from paxoskv.wire import client, framing, paxos, peer
 VALUE_BYTES: Final = (64, 1024, 16_384)
 ROUNDS: Final = 7
 SECONDS: Final = 0.004
-# What is longer, nodes and clients send in pieces.
+# Nodes and clients split anything longer.
 FRAME_VALUES_BYTES_MAX: Final = 512 << 10
 FRAME_BYTES_MAX: Final = 3 << 20
 TIMEOUT_MS: Final = 5000
@@ -43,7 +41,7 @@ VERSION: Final = BALLOT << ballot.STEP_BITS | 7
 
 
 class Step(NamedTuple):
-    """One way of a frame: ours, and what msgpack alone has to do for it."""
+    """One direction of the codec, and its bare msgpack equivalent."""
 
     name: str
     ours: Callable[[], object]
@@ -128,7 +126,7 @@ def frames_without_values(batch: int) -> Iterator[Step]:
 
 
 def measure(step: Step, batch: int, quick: bool) -> dict[str, float]:
-    """Both in turns."""
+    """Measure both in interleaved runs."""
     seconds, rounds = (0.0, 1) if quick else (SECONDS, ROUNDS)
     actions = {"ours": step.ours, "bare": step.bare}
     calls = {name: 8 if quick else measuring.calls_for(action, seconds) for name, action in actions.items()}
@@ -143,7 +141,7 @@ def measure(step: Step, batch: int, quick: bool) -> dict[str, float]:
 
 
 def run(quick: bool) -> Figures:
-    """By frame, and by the number of operations in it."""
+    """Measure each kind of frame at each batch size."""
     figures: Figures = {}
     for batch in BATCHES:
         steps = list(frames_without_values(batch))

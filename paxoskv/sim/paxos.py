@@ -22,7 +22,7 @@ from paxoskv.wire import paxos
 
 
 def mode() -> Mode:
-    """A fresh mode for one universe."""
+    """Build the Paxos mode for one simulation run."""
     return Mode(
         paxos.CODEC, _build, _Watch(), _state, _content, _is_older, None, describe.message, _describe_state, quiet=True
     )
@@ -53,13 +53,16 @@ def _build(
 
 
 class _Watch:
-    """(A3) across nodes: a version never carries two registers. What a crash took before a disk had it and anybody else
-    heard of it does not count: a key's first Accept is tried again under the same version (protocol.md section 3)."""
+    """Checks A3 across nodes: a version never carries two registers.
+
+    A vote lost in a crash before it was committed or sent does not count, since an initial ballot then reuses its
+    version.
+    """
 
     def __init__(self) -> None:
         self._registers: dict[tuple[bytes, int], bytes] = {}
         self._queued: dict[int, list[tuple[int, Sequence[Any]]]] = defaultdict(list)
-        """By node: (turn, messages) on their way to its disk."""
+        """Uncommitted rows by node: (sequence number, messages)."""
         self._joins = JoinInvariants()
 
     def started(self, node: int, engine: Engine[Any]) -> None:
@@ -109,7 +112,7 @@ def _is_older(engine: Engine[Any], key: bytes, stored: bytes) -> bool:
     record = engine.records.resident.get(key)
     saved = Records(0).admit(key, stored)
     if record is None or ballots.ballot_of(engine.acceptor.floor) >= saved.promised:
-        # What was dropped stays on the disk for a while.
+        # A dropped tombstone stays in storage until the next checkpoint.
         return False
     return (record.promised, record.accepted) < (saved.promised, saved.accepted)
 

@@ -1,10 +1,8 @@
-"""What distinguishes one explored state of the leaderless engine from another.
+"""Canonical form of a Paxos state, so that the explorer visits equivalent states once.
 
-Left out, because nothing that can still happen depends on them: counters, caches of bytes, copies of what is said
-elsewhere, and in what order calls, or returns, of the history followed each other without the other between them.
-
-Renamed, so that only their order tells: the numbers of each node's batches, which its peers repeat and nobody looks
-into, and the numbers of turns, of which all that are on disk are alike. A disk is what would be recovered from it.
+It omits what cannot affect the future: counters, caches, derived data, and the order of adjacent calls or adjacent
+returns. Request numbers are replaced by their rank, and sequence numbers by their distance from the durable one. A disk
+is represented by the state that recovery would produce.
 """
 
 import marshal
@@ -60,9 +58,8 @@ if TYPE_CHECKING:
 _REQUESTS: Final = (Proposals, Reads, Fetches, Relays, Forgets)
 _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, RelayAnswers, Forgotten)
 
-# Attributes that nothing depends on which can still happen, and those by which the parts of an engine know each other.
-# Batches in flight know their set of replicas, and there is only one; effects are empty between turns; memory is large
-# enough, so nothing is ever evicted; values are small; nobody scans, or makes checkpoints.
+# References between components, and attributes that cannot affect an exploration: it has one replica set, small values,
+# and no evictions, scans or checkpoints.
 _IGNORED: Final = frozenset(
     (
         "_acceptor",
@@ -138,27 +135,27 @@ _IGNORED: Final = frozenset(
 
 
 class Form:
-    """One engine's state: what holds of it whatever its and its peers' batch numbers are, and those numbers apart."""
+    """One engine's state as a template, with the request numbers factored out."""
 
     __slots__ = ("durable", "numbers", "own", "template")
 
     def __init__(self, number: int, engine: PaxosEngine, names: Naming) -> None:
         self.durable = engine.acceptor.durable
         self.own = frozenset(_own_numbers(engine))
-        """Batches of its own that it waits for."""
+        """Numbers of this node's outstanding requests."""
         walk = _Walk(number, self.durable, names)
         self.template = digest(walk.of(engine))
         self.numbers = walk.numbers
-        """(who has given the number, number), in the order of the walk."""
+        """(requester, number), in traversal order."""
 
     @property
     def told(self) -> tuple[object, ...]:
-        """All of it."""
+        """The complete form, for comparisons."""
         return self.template, self.numbers, self.own
 
 
 def find_form(world: "World", number: int, names: Naming | None = None) -> Form:
-    """Of a node's engine as it is now; with the nodes' own names, if no others are given."""
+    """Return the form of a node's engine under a naming, by default the identity."""
     node = world.nodes[number]
     if names is None:
         names = world.namings[0]
@@ -170,10 +167,7 @@ def find_form(world: "World", number: int, names: Naming | None = None) -> Form:
 
 
 def prune(world: "World") -> None:
-    """Take frames out that nobody takes any more: for a former incarnation, or answers to batches that are forgotten.
-
-    Not only does nothing depend on them. What is left tells when nothing is in flight any more.
-    """
+    """Remove frames that would be ignored: those for old incarnations and replies to retired requests."""
     kept = []
     for source, target, frame in world.frames:
         shape = _shape(source, target, frame)
@@ -187,7 +181,7 @@ def prune(world: "World") -> None:
 
 
 def identity(world: "World") -> bytes:
-    """A digest of the state: equal for states that differ in nothing that matters, be it for who is called what."""
+    """Return a digest that is equal for equivalent states, up to renaming of nodes."""
     forms = {number: find_form(world, number) for number in sorted(world.nodes)}
     live: dict[int, set[int]] = {number: set(form.own) for number, form in forms.items()}
     shapes = [_shape(*frame) for frame in world.frames]
@@ -199,7 +193,7 @@ def identity(world: "World") -> bytes:
 
 
 def _named(world: "World", names: Naming, shapes: list["_Shape"], ranks: dict[int, dict[int, int]]) -> bytes:
-    """The digest, if nodes are called so. `ranks` are the numbers of batches, by who has given them."""
+    """Return the digest under one naming. `ranks` maps each requester's numbers to their order."""
     nodes = []
     for number in sorted(world.nodes, key=names.__getitem__):
         node, form = world.nodes[number], find_form(world, number, names)
@@ -221,7 +215,7 @@ def _named(world: "World", names: Naming, shapes: list["_Shape"], ranks: dict[in
 
 @lru_cache(maxsize=100_000)
 def _recovered(rows: tuple[bytes, ...]) -> tuple[Any, ...]:
-    """What an engine finds that starts on these rows."""
+    """Return the state that recovery produces from these journal rows."""
     engine = PaxosEngine(1, 1, FullReplication((1,)), cast(random.Random, None), stored=0)
     for row in rows:
         engine.recover([paxos.CODEC.decode(encoded) for encoded in msgpack.unpackb(row, use_list=False)])
@@ -234,7 +228,7 @@ def _recovered(rows: tuple[bytes, ...]) -> tuple[Any, ...]:
 
 
 class _Shape:
-    """A frame, with its batch numbers apart."""
+    """A frame as a template, with the request numbers factored out."""
 
     __slots__ = ("answers", "incarnation", "numbers", "recipient", "source", "target", "template")
 
@@ -245,11 +239,11 @@ class _Shape:
         self.incarnation = header.incarnation
         self.recipient = header.recipient_incarnation
         self.numbers: list[tuple[int, int]] = []
-        """(who has given the number, number), in their order in the frame."""
+        """(requester, number), in frame order."""
         messages = [paxos.CODEC.decode(message) for message in encoded]
         self.template = tuple([self._part(message) for message in messages])
         self.answers: frozenset[int] | None = None
-        """The batches that are answered, if the frame does nothing else."""
+        """The requests that the frame answers, if it contains only replies."""
         if all(isinstance(message, _ANSWERS) for message in messages):
             self.answers = frozenset(number for _, number in self.numbers)
 
@@ -304,7 +298,7 @@ def _own_numbers(engine: PaxosEngine) -> Iterable[int]:
 
 
 class _Walk(Walk):
-    """Through a leaderless engine."""
+    """Traverses a Paxos engine."""
 
     def __init__(self, node: int, durable: int, names: Naming) -> None:
         super().__init__(names)
@@ -322,25 +316,25 @@ class _Walk(Walk):
         return tuple([(self.of(key), self.of(item)) for key, item in value.items()])
 
     def batch(self, number: int) -> int:
-        """One of the node's own numbers; what stands for it is its place among the numbers."""
+        """Replace a local request number with a placeholder."""
         self.numbers.append((self._node, number))
         return -len(self.numbers)
 
     def batches(self, by_number: dict[int, Any]) -> Any:
-        """A dictionary whose keys are such numbers."""
+        """Canonicalize a dictionary keyed by local request numbers."""
         return tuple([(self.batch(number), self.of(item)) for number, item in by_number.items()])
 
     def relay(self, origin: int, number: int) -> int:
-        """A number of the node that has relayed something."""
+        """Replace another node's request number with a placeholder."""
         self.numbers.append((origin, number))
         return -len(self.numbers)
 
     def late(self, sequence: int) -> int:
-        """How many turns from being durable; all that are, are alike."""
+        """Return how many rows `sequence` is ahead of the durable one."""
         return max(0, sequence - self._durable)
 
     def shadow(self, shadow: Any) -> Any:
-        """What a record was, as far as it may still be asked."""
+        """Canonicalize a record's earlier states."""
         states = []
         while shadow is not None:
             sequence, accepted, register, shadow = shadow
@@ -348,7 +342,7 @@ class _Walk(Walk):
         return tuple(states)
 
     def held(self, held: Iterable[tuple[int, int, Sequence[Any]]]) -> Any:
-        """Answers that wait for the disk."""
+        """Canonicalize the replies that wait for a commit."""
         found = []
         for wait, target, messages in held:
             for message in messages:
@@ -446,7 +440,7 @@ _PLANS: Final[dict[type, list[tuple[str, _Special | None]]]] = {}
 
 
 def _plan(kind: type, value: Any) -> list[tuple[str, _Special | None]]:
-    """The attributes that matter, in an order that does not depend on the past, and what is special about them."""
+    """Return a class's relevant attributes in sorted order, each with its special handler if any."""
     plan = _PLANS.get(kind)
     if plan is None:
         names = attribute_names(kind, value, _IGNORED)

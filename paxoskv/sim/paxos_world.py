@@ -18,14 +18,14 @@ _TICK_S: Final = 0.25
 
 
 class PaxosWorld(World):
-    """One state."""
+    """One state of a Paxos cluster."""
 
     codec: ClassVar[peer.Codec[Any]] = paxos.CODEC
 
     def __init__(self, bounds: Bounds) -> None:
         super().__init__(bounds)
         if bounds.crowded:
-            # Numbered backwards from -1, so that what is asked later has the numbers that it has without them.
+            # Negative numbers keep these writes apart from the explored operations.
             for index, key in enumerate(bounds.keys):
                 self.submit(1, ~index, (operations.PUT, key, HELD, None))
                 self.drain()
@@ -50,8 +50,8 @@ class PaxosWorld(World):
     @staticmethod
     def fixed(bounds: Bounds) -> Collection[int]:
         if bounds.forgets or any(request[0] == operations.GET for _, request in bounds.operations):
-            # A key's home is not as the others are where it has tombstones forgotten. And a reader chooses one of
-            # several nodes to fetch a value from, and on its way chance always takes the first.
+            # Nodes are not interchangeable here: only a key's home collects its tombstone, and a reader always fetches
+            # from the first candidate.
             return range(1, bounds.nodes + 1)
         asked = {node for node, _ in bounds.operations}
         return asked | {1} if bounds.crowded else asked
@@ -71,7 +71,7 @@ class PaxosWorld(World):
                 yield from self._forgetting(number, node.peek())
 
     def _forgetting(self, number: int, engine: PaxosEngine) -> Iterator[Step]:
-        """The node, as the home of a deleted key, finds its tombstone."""
+        """Yield a step for each tombstone that this node, as its home, could collect."""
         for key, record in engine.records.resident.items():
             if is_tombstone(record.register) and engine.context.placement.home(key) == number:
 
@@ -85,7 +85,7 @@ class PaxosWorld(World):
                 yield Step(f"node {number} has {key!r} forgotten", forget)
 
     def tick(self) -> None:
-        """Time passes, for everybody, by enough for everything that waits."""
+        """Advance time on all nodes far enough for timeouts to fire."""
         self.now += _TICK_S
         for number, node in self.nodes.items():
             node.engine.tick(self.now)

@@ -1,4 +1,4 @@
-"""The leaderless engine's messages as bytes. Here is what has to hold of them beyond their annotations."""
+"""The codec for Paxos messages, with the checks that their annotations cannot express."""
 
 from typing import Final
 

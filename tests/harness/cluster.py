@@ -1,8 +1,7 @@
-"""A cluster of engines whose network, disks and time are in the hands of a test.
+"""A cluster of engines whose network, disks and clock the test controls.
 
-Messages travel as bytes, so engines cannot share objects. A disk keeps what was committed; everything else dies with
-its node. Nothing happens by itself: the test delivers, commits, crashes, restarts and lets time pass. Where it asks for
-that, every turn is held against the rules that no single node can check (`harness.watch`).
+Messages travel as bytes, so engines share no objects, and only committed rows survive a crash. Nothing happens until
+the test delivers, commits or advances time. With `watched`, `harness.watch` checks every iteration.
 """
 
 import random
@@ -26,7 +25,7 @@ LIMIT = 1024 * 1024
 
 @dataclass
 class Disk:
-    """Rows that are committed, rows on their way there, and records that a checkpoint wrote."""
+    """Committed rows, uncommitted rows and checkpointed records."""
 
     rows: list[list[bytes]] = field(default_factory=list)
     queued: list[tuple[int, list[bytes]]] = field(default_factory=list)
@@ -35,9 +34,9 @@ class Disk:
     founding: bool = True
     joining: bool = False
     trimmed: int = 0
-    """How many rows were forgotten."""
+    """Number of rows trimmed from the journal."""
     committed: int = 0
-    """The last turn that is on the disk, of this process."""
+    """The last committed sequence number of this incarnation."""
 
     def fold(self, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         for key, record in records:
@@ -49,7 +48,7 @@ class Disk:
 
 @dataclass(eq=False)
 class Packet:
-    """One frame in flight, and the message in it, for tests to choose by."""
+    """A frame in flight, with its decoded message."""
 
     source: int
     target: int
@@ -68,7 +67,7 @@ class Node:
         self.loads: list[bytes] = []
         self.scans: list[Scan] = []
         self.read: dict[bytes, bytes | None] = {}
-        """What the disk has read, and the engine not yet been given."""
+        """Loaded records that have not been passed to the engine yet."""
         self.checkpoint: Iterator[None] | None = None
 
 
@@ -96,7 +95,7 @@ class Cluster:
         self.capacity = capacity
         self.value_bytes_max = value_bytes_max
         self.scan_records = 3
-        """As many a disk reads in the order of their keys at a time."""
+        """Number of records that one storage scan returns."""
         self.packets: list[Packet] = []
         self.answers: list[tuple[Operation, Result]] = []
         self.watch = Watch(nodes) if watched else None
@@ -105,7 +104,7 @@ class Cluster:
             self.restart(number)
 
     def trace(self, line: str, *parts: object) -> None:
-        """Put together only if somebody reads it: a part may hold megabytes."""
+        """Format the line only if tracing is on, since a part can be megabytes long."""
         if self._trace is not None:
             self._trace(line.format(*parts))
 
@@ -118,7 +117,7 @@ class Cluster:
     def up(self) -> list[int]:
         return [number for number, node in self.nodes.items() if node.engine is not None]
 
-    # The life of a node.
+    # Node lifecycle.
 
     def restart(self, number: int) -> None:
         node = self.nodes[number]
@@ -157,7 +156,7 @@ class Cluster:
         self.turn(number)
 
     def crash(self, number: int, committed: int = 0) -> None:
-        """Kill a node. Of the rows on their way to its disk, the first `committed` arrive all the same."""
+        """Kill a node. The first `committed` of its queued rows still reach the disk."""
         node = self.nodes[number]
         assert node.engine is not None
         for _ in range(committed):
@@ -187,7 +186,7 @@ class Cluster:
             self.restart(number)
 
     def cut(self, one: int, other: int) -> None:
-        """The connection between two nodes breaks, and what was on it is lost. Both notice."""
+        """Break a connection, losing its frames and notifying both nodes."""
         self.packets = [packet for packet in self.packets if {packet.source, packet.target} != {one, other}]
         for here, there in ((one, other), (other, one)):
             engine = self.nodes[here].engine
@@ -196,17 +195,17 @@ class Cluster:
                 self.turn(here)
 
     def connect(self, one: int, other: int) -> None:
-        """There is a connection between two nodes again, if both are up."""
+        """Reconnect two nodes, if both are up."""
         for here, there in ((one, other), (other, one)):
             engine = self.nodes[here].engine
             if engine is not None and self.nodes[there].engine is not None:
                 engine.peer_up(there, self.nodes[there].disk.incarnation, self.now)
                 self.turn(here)
 
-    # Turns.
+    # Iterations.
 
     def turn(self, number: int) -> None:
-        """End a node's turn: send, queue for its disk, collect answers."""
+        """End a node's iteration: send its messages, queue its row and collect its results."""
         node = self.nodes[number]
         assert node.engine is not None
         effects = node.engine.take_effects()
@@ -246,7 +245,7 @@ class Cluster:
             self.turn(packet.target)
 
     def receive(self, packet: Packet, keep: bool = False) -> bool:
-        """The same, without the end of the turn; False when nobody takes it."""
+        """Deliver a packet without ending the iteration. Returns False if it was dropped."""
         if not keep:
             self.packets.remove(packet)
         node = self.nodes[packet.target]
@@ -265,7 +264,7 @@ class Cluster:
         return True
 
     def commit(self, number: int) -> bool:
-        """The node's disk finishes the oldest group it was given."""
+        """Commit the node's oldest queued group of rows."""
         node = self.nodes[number]
         if node.engine is None or not node.disk.queued:
             return False
@@ -283,7 +282,7 @@ class Cluster:
         return sequence
 
     def read(self, number: int) -> bool:
-        """The node's disk reads what was asked of it. It stays under way until `load`."""
+        """Read the requested records from disk, but hold them until `load`."""
         node = self.nodes[number]
         if node.engine is None or not node.loads:
             return False
@@ -292,7 +291,7 @@ class Cluster:
         return True
 
     def load(self, number: int) -> bool:
-        """The node is given what its disk has read; if that is nothing yet, it reads."""
+        """Pass loaded records to the engine, reading them first if necessary."""
         node = self.nodes[number]
         if node.engine is None or not (node.read or self.read(number) or node.scans):
             return False
@@ -344,14 +343,14 @@ class Cluster:
         self.trace("{} ends a checkpoint", node.number)
 
     def checkpoint(self, number: int) -> None:
-        """Fold everything, and forget the journal rows that are committed."""
+        """Run a full checkpoint and trim the committed rows."""
         node = self.nodes[number]
         self.step_checkpoint(number)
         while node.checkpoint is not None:
             self.step_checkpoint(number)
 
     def tick(self, seconds: float, *only: int) -> None:
-        """Let time pass, for everybody; `only` those nodes see to what is due."""
+        """Advance time. If `only` is given, just those nodes get a tick."""
         self.now += seconds
         for number, node in self.nodes.items():
             if node.engine is not None and (not only or number in only):
@@ -361,7 +360,7 @@ class Cluster:
                     self.turn(number)
 
     def settle(self, seconds: float = 30.0) -> None:
-        """Everything works and time passes, until nothing happens any more, or for so long."""
+        """Run without faults until the cluster is idle or the time limit passes."""
         end = self.now + seconds
         while self.now < end:
             busy = False
@@ -382,13 +381,13 @@ class Cluster:
             self.tick(max(min(deadlines) - self.now, 0.0001))
 
     def result(self, operation: Operation) -> Result | None:
-        """The answer to an operation, None as long as there is none."""
+        """Return an operation's result, or None if it is pending."""
         found = [result for answered, result in self.answers if answered is operation]
         assert len(found) <= 1, "an operation is answered once"
         return found[0] if found else None
 
     def run(self, number: int, operation: Operation) -> Result:
-        """Submit, and let everything happen until it is answered."""
+        """Submit an operation and run until it is answered."""
         self.submit(number, operation)
         self.settle()
         result = self.result(operation)
@@ -396,7 +395,7 @@ class Cluster:
         return result
 
     def of(self, source: int, target: int, kind: type | None = None) -> list[Packet]:
-        """What is in flight on one link, oldest first."""
+        """Return the packets in flight on one link, oldest first."""
         return [
             packet
             for packet in self.packets
@@ -404,7 +403,7 @@ class Cluster:
         ]
 
     def exchange(self, *numbers: int) -> None:
-        """Deliver and commit among these nodes, and drop what goes to and comes from others, until nothing happens."""
+        """Deliver and commit among these nodes until idle, dropping all other traffic."""
         busy = True
         while busy:
             busy = False

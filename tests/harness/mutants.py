@@ -1,7 +1,7 @@
-"""Engines broken on purpose: what cannot catch them proves nothing.
+"""Seeded bugs that the tests must catch.
 
-A mutant replaces a piece of source text in one function, for as long as its context lasts. When the text is not there
-any more, planting it fails loudly, so that a change of the engine cannot disarm it in silence.
+A mutant replaces source text in one function. Planting fails if the text is gone, so a refactoring cannot silently
+disable it.
 """
 
 import importlib
@@ -19,7 +19,7 @@ class Mutant:
 
     name: str
     rule: str
-    """The rule of docs/protocol.md that it breaks."""
+    """The protocol rule that it breaks."""
     where: str
     old: str
     new: str
@@ -32,7 +32,7 @@ class Mutant:
 
 @contextmanager
 def planted(mutant: Mutant) -> Iterator[None]:
-    """The engine is broken inside."""
+    """Apply the mutant for the duration of the context."""
     module_name, _, path = mutant.where.partition(":")
     module = importlib.import_module(module_name)
     owner: Any = module
@@ -71,7 +71,7 @@ _FORGETTING = "paxoskv.paxos.maintain.tombstone_gc:TombstoneCollector."
 _SCANNER = "paxoskv.paxos.read.scanner:Scanner."
 _PAGES = "paxoskv.core.scan:LocalPages."
 
-# What both engines' scans are made of.
+# Scan code that both engines share.
 SCANS_OF_BOTH = (
     Mutant(
         "a scan is blind for what storage does not have",
@@ -391,7 +391,7 @@ PAXOS = (
     ),
 )
 
-# Universes notice them; no transcript scans.
+# Caught by the simulator. Transcripts have no scans.
 PAXOS_SCANS = (
     Mutant(
         "a scan asks nobody",
@@ -424,7 +424,7 @@ PAXOS_SCANS = (
     *SCANS_OF_BOTH,
 )
 
-# Universes notice them; the rest of what can go wrong with tombstones takes more luck, and has tests of its own.
+# Caught by the simulator. Rarer tombstone bugs have their own tests.
 PAXOS_FORGETTING = (
     Mutant(
         "a majority forgets for all",
@@ -502,12 +502,11 @@ PAXOS_JOINING = (
     ),
 )
 
-# A ballot has a million steps, which no universe takes. It may leave some out: here it leaps to its last ones after its
-# first fold, which breaks nothing,
+# No simulation uses up a ballot's million steps. LEAP skips to the last few, which is harmless by itself.
 _HAS_STEPS = "if state.step + wanted > ballots.STEP_MAX:"
 _LEAP = "if 0 < state.step < 1000:\n        state.step = ballots.STEP_MAX - 63\n    "
 LEAP = Mutant("steps are left out", "none", _PROPOSER + "_ensure_capacity", _HAS_STEPS, _LEAP + _HAS_STEPS)
-# as long as it is given up in time. No transcript does so, since each would cause something else.
+# Not run against transcripts, where skipping steps alone would change the output.
 PAXOS_STEPS = (
     Mutant(
         "a fold takes more steps than its ballot has left",

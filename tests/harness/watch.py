@@ -1,6 +1,6 @@
-"""What no single node can check: nothing is said before it is on a disk, and a version is the same register everywhere.
+"""Checks cluster-wide invariants: votes are durable before they are sent, and each version has one register.
 
-The acceptor's rules are stated here once more, so that what a disk holds is not taken from the engine that is judged.
+The acceptor's rules are reimplemented here, so that the disk model is independent of the engine under test.
 """
 
 from collections import defaultdict
@@ -16,20 +16,20 @@ from paxoskv.paxos.records import Record
 
 
 class Unsafe(AssertionError):
-    """A rule that must hold does not."""
+    """An invariant was violated."""
 
 
 class Disk:
-    """What a restart would find."""
+    """The state that recovery would produce."""
 
     def __init__(self) -> None:
         self.promised: dict[bytes, int] = defaultdict(int)
         self.accepted: dict[bytes, int] = defaultdict(int)
         self.versions: set[int] = {0}
-        """Everything that ever got here, whatever the key."""
+        """Every version ever stored here, for any key."""
 
     def replay(self, row: Sequence[Message]) -> None:
-        """A journal row, by the acceptor's rules."""
+        """Apply a journal row."""
         for message in row:
             assert isinstance(message, Proposals)
             for key, ballot in zip(message.prepare_keys, message.prepare_ballots, strict=True):
@@ -41,7 +41,7 @@ class Disk:
                     self.accepted[key] = version
 
     def take(self, records: Iterable[tuple[bytes, bytes]]) -> None:
-        """Records of a checkpoint. The journal can be ahead of them."""
+        """Apply checkpointed records. The journal may be ahead of them."""
         for key, blob in records:
             record = Record.from_blob(key, blob)
             self.promised[key] = max(self.promised[key], record.promised)
@@ -49,7 +49,7 @@ class Disk:
             self.versions.add(record.accepted)
 
     def holds(self, request: Proposals, answer: Accepted | Promised) -> bool:
-        """Whether what the answer claims is on the disk."""
+        """Whether the votes in a reply are on this disk."""
         refused = {refusal.key for refusal in answer.exceptions}
         if isinstance(answer, Accepted):
             wanted = zip(request.accept_keys, request.accept_versions, strict=True)
@@ -60,17 +60,17 @@ class Disk:
 
 
 class Watch:
-    """Sees every turn and every commit of a cluster, and raises `Unsafe`."""
+    """Observes every iteration and commit of a cluster, and raises `Unsafe`."""
 
     def __init__(self, nodes: int) -> None:
         self._quorum = nodes // 2 + 1
         self._disks = {number: Disk() for number in range(1, nodes + 1)}
         self._registers: dict[tuple[bytes, int], bytes] = {}
         self._requests: dict[tuple[int, int], list[Proposals]] = defaultdict(list)
-        """By node and batch; each incarnation of a node counts its batches anew."""
+        """By node and request number. Numbers restart with each incarnation."""
 
     def turn(self, number: int, effects: Effects[Message]) -> None:
-        """What a node says, journals and answers at the end of a turn."""
+        """Check the effects of one iteration."""
         disk = self._disks[number]
         for target, messages in effects.sends.items():
             for message in messages:
@@ -90,18 +90,18 @@ class Watch:
             self._check_answer(operation, result)
 
     def committed(self, number: int, row: Sequence[Message]) -> None:
-        """A journal row is on a node's disk. What a crash has taken before that was never there."""
+        """Record a committed journal row."""
         for message in row:
             assert isinstance(message, Proposals)
             self._check_registers(message)
         self._disks[number].replay(row)
 
     def folded(self, number: int, records: Iterable[tuple[bytes, bytes]]) -> None:
-        """A slice of a checkpoint is on a node's disk."""
+        """Record a written checkpoint slice."""
         self._disks[number].take(records)
 
     def trimmed(self, number: int, records: Mapping[bytes, bytes], rows: Iterable[Sequence[Message]]) -> None:
-        """This is all that a node's disk holds now that it has forgotten older rows."""
+        """Rebuild a node's disk model after its journal was trimmed."""
         left = Disk()
         left.take(records.items())
         for row in rows:

@@ -49,7 +49,7 @@ _STATUSES = {
 
 
 class Player:
-    """What the transcripts of both engines do with frames in flight, and with disks."""
+    """Network and disk commands shared by the transcripts of both engines."""
 
     cluster: Any
 
@@ -106,7 +106,7 @@ class Transcript(Player):
         }
 
     def run(self, command: str) -> None:
-        """Run one line, and note what it caused."""
+        """Run one command and record its output."""
         name, *words = command.split()
         self._commands[name](*words)
         self._note()
@@ -173,7 +173,7 @@ class Transcript(Player):
                     f"accepted={show_version(version)} value={_show(value)}"
                 )
 
-    # What they caused.
+    # Output.
 
     def _note(self) -> None:
         for packet in self.cluster.packets:
@@ -234,7 +234,7 @@ def _version(text: str) -> int:
 
 
 class Stage(Protocol):
-    """What plays commands, one line at a time, and notes what they caused."""
+    """Runs commands one at a time and records their output."""
 
     lines: list[str]
 
@@ -242,7 +242,7 @@ class Stage(Protocol):
 
 
 def play(text: str, stage: Callable[[int], Stage] = Transcript) -> str:
-    """The transcript with what its commands cause now, in place of what stands there."""
+    """Run a transcript and return it with the actual output in place of the expected."""
     nodes = 3
     lines = text.splitlines()
     for line in lines:

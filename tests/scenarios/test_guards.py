@@ -1,4 +1,4 @@
-"""Every rule is guarded: break it, and some transcript causes something else than it says."""
+"""Every mutant changes the output of at least one transcript."""
 
 import pytest
 from harness.mutants import PAXOS, Mutant, planted
@@ -16,4 +16,4 @@ def _differs(text: str) -> bool:
     try:
         return runner.play(text) != text
     except (AssertionError, RuntimeError, KeyError):
-        return True  # An invariant of the engine has broken, or what the next command names is not there.
+        return True  # An engine assertion failed, or a command refers to a missing message.

@@ -1,4 +1,4 @@
-"""Every transcript causes what it says. REWRITE=1 writes down what it causes now; read the difference."""
+"""Every transcript produces its expected output. REWRITE=1 updates the files; review the diff."""
 
 import os
 from pathlib import Path
