@@ -1,4 +1,4 @@
-"""Values that nobody can tell apart, but by their length where they were appended to."""
+"""Symmetry reduction for values that no operation can distinguish."""
 
 import bisect
 import itertools
@@ -8,28 +8,28 @@ from paxoskv.check.history import APPEND, CAS, INCR, Argument, Columns, Value
 from paxoskv.check.semantics import number_of
 
 _SEARCHED_MAX: Final = 1_000_000_000
-"""Bytes to look through for what unanswered appends added."""
+"""Maximum number of bytes to scan for the suffixes of unanswered appends."""
 
 
 class Alike:
-    """Which values of a key are alike.
+    """Maps equivalent values of a key to one representative.
 
-    What no answer shows, or demands, or has grown from, can only be there, and be so long. Of crashed clients there
-    are hundreds of such values, each of its own, and without this the ways to pick some of them would all be tried.
-    Where something is added to numbers, that goes for what is no number.
+    If no operation returned or expected a value, or an extension of it, only its presence and length matter. Crashed
+    clients leave hundreds of such values, and the search would otherwise try every subset. Numbers stay distinct if the
+    key is incremented.
     """
 
     def __init__(self, columns: Columns, unknowns: list[int]) -> None:
         kinds = columns.kinds
         self._shown: list[bytes] = []
-        """Sorted."""
+        """The values that were returned or expected, sorted."""
         self._filler = b""
-        """If values are appended to, a byte that is in none of these, else a value that is none of them; empty if all
-        values are taken to differ."""
+        """With appends, a byte that occurs in no shown value; otherwise an unshown value. Empty disables the
+        reduction."""
         self._all = b""
         self._grow = APPEND in kinds
         self._count = INCR in kinds
-        # What is appended can make a number of what is none.
+        # An append can turn a non-number into a number.
         if not unknowns or (self._grow and self._count):
             return
         shown = {result for result in columns.results if isinstance(result, bytes)}
@@ -49,7 +49,7 @@ class Alike:
                 self._all = filler.join(self._shown)
 
     def of(self, value: Value) -> Value:
-        """The same for all values that are alike."""
+        """The representative of `value`."""
         if not self._filler or value is None:
             return value
         at = bisect.bisect_left(self._shown, value)
@@ -61,13 +61,13 @@ class Alike:
         return self._filler * len(value)
 
     def stands_for_others(self, value: Value) -> bool:
-        """Whether a value is, or has grown from, what `of` gives in place of those that nobody was shown."""
+        """Whether `value` is a placeholder for unobserved values, or extends one."""
         if not self._filler or value is None:
             return False
         return self._filler in value if self._grow else self._filler == value
 
     def of_argument(self, kind: int, argument: Argument) -> Argument:
-        """The same for all arguments of which a kind of mutation makes values that are alike."""
+        """The representative of a mutation's argument."""
         if not isinstance(argument, bytes):
             return argument
         if kind != APPEND:
@@ -75,7 +75,7 @@ class Alike:
         return argument if not self._all or argument in self._all else self._filler * len(argument)
 
     def is_shown(self, kind: int, argument: Argument) -> bool:
-        """Whether a mutation may be called for by what it writes."""
+        """Whether some response may depend on this exact argument."""
         return self.of_argument(kind, argument) == argument
 
 

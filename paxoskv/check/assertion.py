@@ -21,7 +21,7 @@ _KEYS_SHOWN_MAX = 20
 
 
 class NotLinearizable(AssertionError):
-    """What is wrong, in sentences, and where the report is."""
+    """The message explains the violations and gives the path of the report."""
 
 
 def assert_linearizable(
@@ -64,6 +64,6 @@ def assert_linearizable(
         write_html(directory / REPORT_NAME, history, result)
         lines.append(f"report: {directory / REPORT_NAME}")
     except (OSError, UnicodeEncodeError) as error:
-        # What is wrong with the disk, or with the name of a client, must not hide what is wrong with the history.
+        # A failure to write the report must not hide the violation.
         lines.append(f"there is no report: {error}")
     raise NotLinearizable("\n".join(lines))

@@ -1,8 +1,7 @@
-"""Histories whose states have numbers that grow: versions, the values of a counter, the lengths of a list.
+"""Orders the states of a key by an increasing number: a version, a counter's value or a list's length.
 
-The numbered states stand in a row, V1 < V2 < ...; what each was made by and seen by is known, so the only order there
-can be is theirs, and real time agrees with it or not, in one pass. Whether each state follows from the one before it,
-and where in between there is room for what has no number, is for `gaps`.
+The writer and readers of each numbered state are known, so only one order is possible, and one pass compares it with
+real time. `gaps` then checks that each state follows from the previous one, and places the unnumbered operations.
 """
 
 import bisect
@@ -12,19 +11,17 @@ import math
 import operator
 from collections.abc import Sequence
 
-from paxoskv.check.gaps.walk import Walk
 from paxoskv.check.history import APPEND, CAS, DELETE, INCR, PUT, SWAP, Answer, Columns, Value
-from paxoskv.check.normal import NOBODY, NOT_SEEN, Finding, NormalForm, OutOfBudget, Tick, Violated
+from paxoskv.check.normal import NOBODY, NOT_SEEN, NormalForm, Violated
 from paxoskv.check.semantics import text_of
 from paxoskv.check.sentences import Speaker, quote
-from paxoskv.check.verdict import Verdict, Way
 
 
 class Chain:
-    """The check of one key.
+    """The numbered states of one key. The constructor raises Violated if they contradict each other or real time.
 
-    `versions` gives the number of the state that each row made or saw, 0 or None for none; `initial` that of the state
-    before the history, 0 for none. `noun` is what people call these numbers.
+    `versions` holds the number of the state that each row wrote or read, with 0 or None for no number. `initial` is the
+    number of the initial state, or 0. `noun` is the name of these numbers in messages.
     """
 
     def __init__(
@@ -41,60 +38,41 @@ class Chain:
         self.say = speaker
         self.noun = noun
         self.numbers: list[int] = []
-        """Of the states, ascending; the first is the initial one."""
+        """State numbers in ascending order, starting with the initial state."""
         self.writers: dict[int, int] = {}
-        """Who made a state, by its number."""
+        """The row that wrote each state, by state number."""
         self.seen: dict[int, Value] = {}
-        """What was seen of a state, by its number."""
+        """The value read from each state, by state number."""
         self.order: list[int] = []
         """Rows that have a number, in order."""
         self.loose: list[int] = []
-        """Deletes and sightings of the absent key that have none."""
+        """Deletes, and reads of the absent key, that have no number."""
         self._lost_demands: dict[int, int] = {}
-        """Unanswered puts that took effect, by the version that only they name."""
+        """Unanswered puts that took effect, by the expected version that only they mention."""
         self._initial = initial
         self._numbers_in_order: list[int] = []
-        """Beside `order`, the numbers,"""
+        """For each position in `order`, the state number."""
         self._latest_start: list[float] = []
-        """the latest start of anything up to there,"""
+        """For each position in `order`, the latest start up to there."""
         self._earliest_finish: list[float] = []
-        """and the earliest finish of anything from there on."""
+        """For each position in `order`, the earliest finish from there on."""
+        self._number_states()
+        self._put_in_order()
 
-    def check(self, way: Way, budget: int, tick: Tick) -> Finding | None:
-        """The verdict, with an order or a witness; None where this way of checking is not exact."""
-        walk = None
-        only_told = True
-        try:
-            self._number_states()
-            self._put_in_order()
-            # From here on what may have happened unseen counts, too.
-            only_told = False
-            walk = Walk(self, budget, tick)
-            order = walk.find_order()
-        except Violated as violated:
-            if not only_told and not self._is_exact():
-                return None
-            states = walk.states if walk else 0
-            return Finding(Verdict.ILLEGAL, way, None, violated.sentence, violated.witness, states)
-        except OutOfBudget:
-            sentence = f"The budget of {budget:,} states was used up before an order was found or excluded."
-            return Finding(Verdict.UNKNOWN, way, None, sentence, (), budget)
-        return Finding(Verdict.OK, way, order, states=walk.states)
-
-    def _is_exact(self) -> bool:
+    def is_exact(self) -> bool:
         """Whether finding no order means that there is none."""
         columns, form = self.columns, self.form
         kinds, conditions = columns.kinds, columns.conditions
-        # What nobody saw may have had a version that an unanswered mutation demanded.
+        # An unobserved state may have had the version that an unanswered mutation expected.
         known = set(self.numbers)
         if any(
             kinds[row] in (PUT, DELETE) and conditions[row] and conditions[row] not in known for row in form.unknowns
         ):
             return False
-        # A sighting of the absent key without a number may belong amid those of a numbered state.
+        # An unnumbered read of the absent key may belong among the reads of a numbered state.
         return None not in self.seen.values() or all(map(self.versions.__getitem__, form.absences))
 
-    # What can be seen without any order.
+    # Checks that do not depend on time.
 
     def _number_states(self) -> None:
         form, columns, versions = self.form, self.columns, self.versions
@@ -110,18 +88,18 @@ class Chain:
         self.writers = writers
         if len(writers) < len(makers):
             self._explain_made_twice(makers)
-        seers = form.sightings
-        values: list[Answer] = list(map(columns.results.__getitem__, seers))
+        readers = form.sightings
+        values: list[Answer] = list(map(columns.results.__getitem__, readers))
         absences = [row for row in form.absences if not versions[row]]
         if len(absences) < len(form.absences):
             gone = [row for row in form.absences if versions[row]]
-            seers = seers + gone
+            readers = readers + gone
             values += [None] * len(gone)
-        told = list(map(versions.__getitem__, seers))
+        told = list(map(versions.__getitem__, readers))
         seen: dict[int, Value] = dict(zip(told, values, strict=True))  # type: ignore[arg-type]
         self.seen = seen
         if not all(map(operator.eq, map(seen.__getitem__, told), values)):  # type: ignore[arg-type]
-            self._explain_seen_differently(seers)
+            self._explain_seen_differently(readers)
         demanded: set[int] = set()
         if int in set(map(type, map(columns.conditions.__getitem__, form.mutations))):
             demanded = {
@@ -160,8 +138,9 @@ class Chain:
         self.loose = [*deletes, *absences]
 
     def _demanded_unseen(self, numbers: set[int]) -> dict[int, int]:
-        """Versions that only unanswered puts name, and that there must have been: what such a put wrote was seen, and
-        nobody else can have written it. By version, a row of such a put.
+        """Versions that only an unanswered put expected, each with that put's row.
+
+        Such a version existed if the put's value was observed and no other operation could have written it.
         """
         columns, form = self.columns, self.form
         kinds, arguments, conditions = columns.kinds, columns.arguments, columns.conditions
@@ -188,14 +167,14 @@ class Chain:
         }
 
     def sighting_of(self, version: int, value: object = NOT_SEEN) -> int:
-        """The first sighting of a version (with a value)."""
+        """The first read of `version`, optionally one that returned `value`."""
         for row in itertools.chain(self.form.sightings, self.form.absences):
             if self.versions[row] == version and (value is NOT_SEEN or self._value_seen(row) == value):
                 return row
         raise AssertionError("nobody saw that version")
 
     def finders(self) -> dict[Value, int]:
-        """By value, somebody who found it: who saw it, or who replaced it and tells."""
+        """For each observed value, a read, cas or swap that observed it."""
         form, columns = self.form, self.columns
         found = {columns.conditions[row]: row for row in form.mutations if columns.kinds[row] == CAS}
         found.update((columns.results[row], row) for row in form.mutations if columns.kinds[row] == SWAP)
@@ -203,7 +182,7 @@ class Chain:
         return found  # type: ignore[return-value]
 
     def demander_of(self, version: int) -> int:
-        """Who demanded a version that nobody made or saw, and took effect: answered, if anybody was."""
+        """A mutation that expected `version` and took effect, preferably an answered one."""
         conditions = self.columns.conditions
         answered = (row for row in self.form.mutations if conditions[row] == version)
         return next(answered, self._lost_demands.get(version, NOBODY))
@@ -226,9 +205,9 @@ class Chain:
                 raise Violated(f"{both} were both told that they made version {version}.", row, second)
             raise Violated(f"{both} both returned {columns.results[second]!r}, so one of them was lost.", row, second)
 
-    def _explain_seen_differently(self, seers: list[int]) -> None:
+    def _explain_seen_differently(self, readers: list[int]) -> None:
         first: dict[int, int] = {}
-        for row in seers:
+        for row in readers:
             version = self.versions[row]
             assert version
             other = first.setdefault(version, row)
@@ -242,7 +221,7 @@ class Chain:
                 )
 
     def _check_sightings(self) -> None:
-        """What a mutation made must be what was seen of it, where the mutation alone says what it made."""
+        """Check that the reads of each state match its writer, as far as the writer alone determines the value."""
         columns, seen = self.columns, self.seen
         arguments, results = columns.arguments, columns.results
         kinds, writers = columns.kinds, self.writers
@@ -251,7 +230,7 @@ class Chain:
             if row < 0:
                 continue
             argument = arguments[row]
-            # Of an append there is more to be said, when its turn comes.
+            # Appends are checked further during the walk.
             if argument is not None and value == argument:
                 continue
             kind = kinds[row]
@@ -279,13 +258,13 @@ class Chain:
     def _put_in_order(self) -> None:
         columns, versions = self.columns, self.versions
         starts, finishes = columns.starts, columns.finishes
-        seers = [row for row in self.form.absences if versions[row]] + self.form.sightings
+        readers = [row for row in self.form.absences if versions[row]] + self.form.sightings
         for in_order in (False, True):
             if in_order:
-                seers.sort(key=starts.__getitem__)
-            rows = [*self.writers.values(), *seers]
-            # Stable: of one version first who made it, then who saw it: as they come, which is good enough where a
-            # history is ordered by start or by finish, and otherwise by start.
+                readers.sort(key=starts.__getitem__)
+            rows = [*self.writers.values(), *readers]
+            # The stable sort keeps each writer before its readers. The readers' recorded order suffices if the history
+            # is sorted by start or finish; otherwise the second pass sorts them.
             rows.sort(key=versions.__getitem__)  # type: ignore[arg-type]
             ended = list(map(finishes.__getitem__, rows))
             latest = list(itertools.accumulate(map(starts.__getitem__, rows), max))
@@ -302,7 +281,7 @@ class Chain:
         self._numbers_in_order = list(map(versions.__getitem__, rows))  # type: ignore[arg-type]
 
     def end_of(self, gap: int) -> int:
-        """The place in `order` of what comes first after a gap."""
+        """The position in `order` of the first operation after a gap."""
         return bisect.bisect_right(self._numbers_in_order, self.numbers[gap])
 
     def finish_after(self, gap: int) -> float:
@@ -315,7 +294,7 @@ class Chain:
         at = bisect.bisect_left(self._earliest_finish, start)
         if at == 0:
             return 0
-        # Whoever finished before belongs to this state or an earlier one.
+        # Operations that finished earlier belong to this state or a previous one.
         return bisect.bisect_left(self.numbers, self._numbers_in_order[at - 1])
 
     def last_gap(self, finish: float) -> int:
@@ -359,18 +338,18 @@ class Chain:
         raise Violated(text, *witness)
 
     def _explain_list(self, early: int, late: int) -> None:
-        """Of two appends one began after the other was done, but the list has them the other way round."""
+        """Report two appends that appear in the list against their real-time order."""
         say, versions = self.say, self.versions
         longest = max(self.form.sightings, key=lambda row: versions[row] or 0, default=NOBODY)
         if longest != NOBODY and (versions[longest] or 0) >= (versions[late] or 0):
             text = f"{say.saw(longest)}, where {say.who(early)} comes before {say.who(late)}"
             raise Violated(f"{text}, although it began only after that had succeeded.", longest, early, late)
-        # Nobody saw it, but they told how long the list was.
+        # No read shows the later append, but both returned the list's length.
         text = f"{say.saw(early)}, although it began after {say.saw(late)}"
         raise Violated(f"{text}: it must have found a longer list.", early, late)
 
     def maker(self, position: int) -> int | None:
-        """Who made a state, or saw it."""
+        """The writer of the state at `position`, or else one of its readers."""
         if position == 0 or position >= len(self.numbers):
             return None
         number = self.numbers[position]

@@ -1,7 +1,4 @@
-"""Counters and lists: values that only grow say themselves where in the order they stand.
-
-Both number the states of a key so that `chain` can check it as if the store had told versions.
-"""
+"""Derives state numbers for counters and append-only lists, so that `chain` can check them without versions."""
 
 import itertools
 from collections.abc import Sequence
@@ -15,7 +12,7 @@ Numbers = Sequence[int | None]
 
 
 class DoesNotGrow(Exception):
-    """Why a key is no such counter or list, as half a sentence."""
+    """The key is not such a counter or list. The message gives the reason."""
 
 
 def kinds_of(form: NormalForm) -> set[int]:
@@ -25,9 +22,9 @@ def kinds_of(form: NormalForm) -> set[int]:
 
 
 def number_counter(form: NormalForm) -> tuple[Numbers, int]:
-    """The number of the state that each row made or saw, and of the initial one: how far the counter had come.
+    """The state number of each row and of the initial state, derived from the counter's value.
 
-    Raises DoesNotGrow unless increments by positive amounts that tell their result are all that ever changed it.
+    Raises DoesNotGrow unless all mutations are positive increments and the answered ones report their result.
     """
     columns = form.columns
     arguments, results = columns.arguments, columns.results
@@ -62,10 +59,10 @@ def number_counter(form: NormalForm) -> tuple[Numbers, int]:
 
 
 def number_list(form: NormalForm, speaker: Speaker) -> tuple[Numbers, int]:
-    """The number of the state that each row made or saw, and of the initial one: how many appends had been.
+    """The state number of each row and of the initial state, derived from the number of appends.
 
-    The longest text that was seen tells the order. Raises DoesNotGrow unless it can be taken apart into what was
-    appended in one way only, and Violated if there is no way, or if texts contradict each other.
+    The longest value read gives the order. Raises DoesNotGrow if splitting it into appends could be ambiguous, and
+    Violated if that is impossible or reads contradict each other.
     """
     columns = form.columns
     arguments, results = columns.arguments, columns.results
@@ -118,7 +115,7 @@ def number_list(form: NormalForm, speaker: Speaker) -> tuple[Numbers, int]:
                 longest,
             )
         numbers[row] = place
-    # What nobody saw came after the longest text that anybody saw.
+    # Unobserved appends come after the longest value read.
     unseen = [row for row in form.mutations if numbers[row] is None]
     if any(results[row] is not None for row in unseen):
         unseen.sort(key=lambda row: (results[row] is None, results[row]))

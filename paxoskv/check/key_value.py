@@ -1,12 +1,14 @@
 """Checks one key of a key-value history with the fastest algorithm that is exact for it."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.check.chain import Chain
+from paxoskv.check.gaps.walk import Walk
 from paxoskv.check.growing import DoesNotGrow, is_counter, is_list, number_counter, number_list
 from paxoskv.check.history import DELETE, Columns, Value
-from paxoskv.check.normal import Finding, NormalForm, Tick, Violated
+from paxoskv.check.normal import Finding, NormalForm, OutOfBudget, Tick, Violated
 from paxoskv.check.search import explains, search
 from paxoskv.check.sentences import Speaker
 from paxoskv.check.texts import Texts, is_text
@@ -49,16 +51,16 @@ class KeyValueTask:
 
 
 def _decide(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, orders: bool) -> tuple[Finding, str]:
-    """The finding, and why it was come by in that way."""
+    """The finding, and the reason for the choice of algorithm."""
     if form.impossible is not None:
         row, why_not = form.impossible
         sentence = f"{speaker.saw(row)}, {why_not}."
         return Finding(Verdict.ILLEGAL, Way.ANSWER, None, sentence, (row,)), "one answer contradicts itself"
     if not _lacks_version(form):
-        found = Chain(form, form.columns.versions, form.initial_version or 0, speaker).check(Way.CHAIN, budget, tick)
+        found = _by_number(form, form.columns.versions, form.initial_version or 0, speaker, Way.CHAIN, budget, tick)
         if found is not None:
             return found, "every answer tells a version"
-    # Where some answers tell a version, an order that values allow must also suit these.
+    # If some responses have versions, an order derived from values must also match those.
     told = any(form.columns.versions) or bool(form.initial_version)
     try:
         finding = _by_value(form, speaker, budget, tick, orders or told)
@@ -70,6 +72,7 @@ def _decide(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, orders:
     return search(form, speaker, budget, tick), why
 
 
+_NOUNS: Final = {Way.CHAIN: "version", Way.COUNTER: "number", Way.LIST: "list"}
 _WHY: Final = {
     Way.COUNTER: "it only ever grew, by increments that told their result",
     Way.LIST: "it only ever grew, by appends that can be told apart",
@@ -78,15 +81,15 @@ _WHY: Final = {
 
 
 def _by_value(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, orders: bool) -> Finding:
-    """The verdict where values tell writes apart. Raises DoesNotGrow or NotRecognisable where they do not."""
+    """Check a key whose writes are identified by their values. Raises DoesNotGrow or NotRecognisable otherwise."""
     if is_counter(form):
         try:
             numbers, initial = number_counter(form)
         except DoesNotGrow:
-            # One that goes up and down may still never come back to where it was.
+            # A counter that also decreases may still have unique values.
             pass
         else:
-            found = Chain(form, numbers, initial, speaker, "number").check(Way.COUNTER, budget, tick)
+            found = _by_number(form, numbers, initial, speaker, Way.COUNTER, budget, tick)
             assert found is not None
             return found
     elif is_list(form):
@@ -94,7 +97,7 @@ def _by_value(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, order
             numbers, initial = number_list(form, speaker)
         except Violated as violated:
             return Finding(Verdict.ILLEGAL, Way.LIST, None, violated.sentence, violated.witness)
-        found = Chain(form, numbers, initial, speaker, "list").check(Way.LIST, budget, tick)
+        found = _by_number(form, numbers, initial, speaker, Way.LIST, budget, tick)
         assert found is not None
         return found
     texts = None
@@ -113,8 +116,28 @@ def _by_value(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, order
     return finding
 
 
+def _by_number(
+    form: NormalForm, numbers: Sequence[int | None], initial: int, speaker: Speaker, way: Way, budget: int, tick: Tick
+) -> Finding | None:
+    """Check a key whose states have increasing numbers. Returns None if the result would not be exact."""
+    chain = walk = None
+    try:
+        chain = Chain(form, numbers, initial, speaker, _NOUNS[way])
+        walk = Walk(chain, budget, tick)
+        order = walk.find_order()
+    except Violated as violated:
+        # A violation within the chain itself holds whatever the unanswered calls did.
+        if chain is not None and not chain.is_exact():
+            return None
+        return Finding(Verdict.ILLEGAL, way, None, violated.sentence, violated.witness, walk.states if walk else 0)
+    except OutOfBudget:
+        sentence = f"The budget of {budget:,} states was used up before an order was found or excluded."
+        return Finding(Verdict.UNKNOWN, way, None, sentence, (), budget)
+    return Finding(Verdict.OK, way, order, states=walk.states)
+
+
 def _lacks_version(form: NormalForm) -> bool:
-    """Whether some state would have no number if versions gave them."""
+    """Whether versions are insufficient to number the states."""
     columns = form.columns
     versions = columns.versions
     if form.initial is not None and not form.initial_version:
@@ -125,5 +148,5 @@ def _lacks_version(form: NormalForm) -> bool:
     silent = [row for row in form.mutations if not versions[row]]
     if any(kinds[row] != DELETE for row in silent):
         return True
-    # Where an absent key has versions, a delete that tells none could have made any of them.
+    # If absent states have versions, a delete without one could have created any of them.
     return bool(silent) and any(map(versions.__getitem__, form.absences))

@@ -1,4 +1,4 @@
-"""Writes down an order that explains every answer, so that somebody else can follow it."""
+"""Writes the order that a check found, so that it can be verified independently."""
 
 import json
 from typing import TextIO
@@ -25,9 +25,9 @@ def write_order(target: TextIO, history: History | ModelHistory, verdict: KeyVer
 
 
 def write_key(target: TextIO, key: bytes, columns: Columns, order: list[int]) -> None:
-    """The operations on one key, in an order of their numbers, as lines of the history format with their `number`.
+    """Write one key's operations in `order`, in the history format with an added `number`.
 
-    The keys of a history follow each other; between operations on different keys the file says nothing.
+    The file implies no order between different keys.
     """
     rows = {number: row for row, number in enumerate(columns.numbers)}
     for number in order:

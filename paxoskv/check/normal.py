@@ -1,8 +1,6 @@
-"""One key's operations, sorted by what they can say and do.
+"""Classifies one key's operations as reads, mutations, and mutations that may have taken effect.
 
-A read of unknown outcome says nothing, and what certainly failed did nothing: both are left out. A failed condition,
-and a delete that found nothing, are reads. What remains is observations, mutations that took effect, and mutations
-that may have.
+Unanswered reads and failed operations are dropped. A failed condition and a delete that found nothing count as reads.
 """
 
 import collections
@@ -36,9 +34,9 @@ from paxoskv.check.semantics import INTEGER_MAX, INTEGER_MIN, number_of
 from paxoskv.check.verdict import Verdict, Way
 
 NOBODY: Final = -1
-"""In place of a row."""
+"""Sentinel for no row."""
 NOT_SEEN: Final = object()
-"""In place of a value."""
+"""Sentinel for a value that was not observed."""
 
 # A kind and an outcome make a code of one byte, so that rows can be picked without a loop in Python.
 _PLACES: Final = [len(KINDS) * outcome for outcome in range(len(OUTCOMES))]
@@ -46,12 +44,12 @@ _MUTATIONS: Final = frozenset((PUT, DELETE, CAS, INCR, APPEND, SWAP))
 
 
 def _table(outcomes: Container[int], kinds: Container[int]) -> bytes:
-    """By code, whether it is of these."""
+    """A translation table that maps the codes of these outcomes and kinds to 1, and others to 0."""
     return bytes(code // len(KINDS) in outcomes and code % len(KINDS) in kinds for code in range(256))
 
 
 def codes_of(columns: Columns) -> bytes:
-    """By row, the number of its kind, and for each outcome before its own as many more as there are kinds."""
+    """One byte per row: `outcome * len(KINDS) + kind`."""
     outcomes = bytes(columns.outcomes)
     if outcomes.count(OK) == len(outcomes):
         return bytes(columns.kinds)
@@ -69,7 +67,7 @@ _MAY_CONTRADICT: Final = bytes(
 
 @dataclass(slots=True)
 class Finding:
-    """What one way of checking found out about one key. Operations are rows of the key's columns."""
+    """One algorithm's result for one key. Operations are rows of the key's columns."""
 
     verdict: Verdict
     way: Way
@@ -81,7 +79,7 @@ class Finding:
 
 
 class Violated(Exception):
-    """There is no order: a sentence, and the rows that prove it."""
+    """No valid order exists. Carries the explanation and the rows involved."""
 
     def __init__(self, sentence: str, *witness: int) -> None:
         super().__init__(sentence)
@@ -90,11 +88,11 @@ class Violated(Exception):
 
 
 class OutOfBudget(Exception):
-    """More states than were allowed."""
+    """The search exceeded its budget."""
 
 
 Tick = Callable[[int], None]
-"""Told, now and then, how many more states were visited."""
+"""Called periodically with the number of newly visited states."""
 
 
 class NormalForm:
@@ -130,7 +128,7 @@ class NormalForm:
         self._sort()
 
     def named_versions(self) -> frozenset[int]:
-        """The versions that some answer told, or that some mutation demanded."""
+        """The versions that a response reported or a mutation expected."""
         if self._named is None:
             columns = self.columns
             named = set(columns.versions)
@@ -163,25 +161,26 @@ class NormalForm:
                 found_nothing = set(idle)
                 self.mutations = [row for row in self.mutations if row not in found_nothing]
             self._sort_blind_deletes()
-            # Nothing is at version 0, so a delete of it finds nothing.
+            # Only an absent key has version 0, so such a delete has no effect.
             self.unknowns = [row for row in self.unknowns if columns.kinds[row] != DELETE or conditions[row] != 0]
         self._find_contradiction(codes)
 
     def _sort_blind_deletes(self) -> None:
-        """Take those that told a version, but not whether the key was there, for reads where they found it gone: one
-        of a version made it at most, and that may as well be the one that began first.
+        """Reclassify as reads the deletes that reported only a version and cannot have created it.
+
+        At most one delete creates a version, and the one that started first is the best candidate.
         """
         columns = self.columns
         kinds, conditions, results = columns.kinds, columns.conditions, columns.results
         versions, starts = columns.versions, columns.starts
-        # One that demanded a version, and was not refused, removed what it demanded.
+        # A successful conditional delete removed the version that it expected.
         blind = [
             row
             for row in self.mutations
             if kinds[row] == DELETE and results[row] is None and conditions[row] is None and versions[row]
         ]
         makers = collections.Counter(map(versions.__getitem__, self.mutations))
-        # Whoever saw a version before any of its deletes began saw what none of them made.
+        # A version that was read before any of its deletes started was created by none of them.
         seen: dict[int | None, float] = {}
         for row in self.absences:
             seen[versions[row]] = min(seen.get(versions[row], math.inf), columns.finishes[row])
@@ -216,7 +215,7 @@ class NormalForm:
                 return
 
     def _are_in_range(self, rows: list[int]) -> bool:
-        """Whether that can be said at once of the sums of all these increments, and of what they were added to."""
+        """Whether all these increments are known to start and end within the signed 64-bit range."""
         columns = self.columns
         sums = list(map(columns.results.__getitem__, rows))
         if not sums or None in sums:
@@ -229,7 +228,7 @@ class NormalForm:
 
 
 def _deletes(columns: Columns, row: int) -> bool:
-    """Whether a delete that was answered removed something, as far as it tells."""
+    """Whether an answered delete may have removed a value."""
     return columns.results[row] is not False and columns.conditions[row] != 0
 
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class AssertLinearizable(Protocol):
-    """What the fixture gives."""
+    """The type of the `assert_linearizable` fixture."""
 
     def __call__(
         self, history: "Checkable", *, budget: int = ..., timeout: float | None = ..., jobs: int = ...
@@ -47,7 +47,7 @@ def assert_linearizable_fixture(tmp_path: Path) -> AssertLinearizable:
             assert_linearizable(history, tmp_path, budget, timeout=timeout, jobs=jobs)
         except NotLinearizable as error:
             sentences = str(error)
-        # Not above, or the sentences would be printed twice, the second time as what happened during the first.
+        # Outside the handler, or exception chaining would print the message twice.
         if sentences:
             pytest.fail(sentences, pytrace=False)
 

@@ -1,4 +1,4 @@
-"""Records what clients call and are answered, for tests of any store."""
+"""Records clients' calls and their responses, for tests of any store."""
 
 import contextlib
 import threading
@@ -121,9 +121,11 @@ class Call(BaseCall[Operation]):
     """
 
     def returned(self, result: Data | int | bool | None = None, *, version: int | None = None) -> None:
-        """It was answered. `result`, by kind: get, the value, None if there was none; swap, the value before; delete,
-        whether the key was there; incr, the number after; append, the length after; the last three may be left out.
-        `version`: the key's version after it, where the store tells one that grows with every change; 0: it is absent.
+        """Record a successful response.
+
+        `result` is the value for get (None if absent) and the previous value for swap. It is optional for delete
+        (whether the key existed), incr (the new number) and append (the new length). `version` is the key's version
+        afterwards, if the store has versions that increase with every change; 0 means absent.
         """
         kind = self._operation.kind
         answer: Answer = None
@@ -138,8 +140,10 @@ class Call(BaseCall[Operation]):
         self._complete("ok", answer, version)
 
     def refused(self, found: Data | None, *, version: int | None = None, because: str = "condition-failed") -> None:
-        """The store looked and left the key as it was, telling what it `found`. `because`: "condition-failed",
-        "not-an-integer", "integer-overflow" or "value-too-large". A store that does not tell what it found: `failed`.
+        """Record that the store left the key unchanged and reported the value that it `found`.
+
+        `because` is "condition-failed", "not-an-integer", "integer-overflow" or "value-too-large". Use `failed` if the
+        store does not report the value.
         """
         refused = REFUSALS.get(OUTCOME_NUMBERS.get(because, -1))
         if refused is None:
@@ -156,7 +160,7 @@ class Call(BaseCall[Operation]):
         self._complete(because, _value(found, "what was found"), version)
 
     def failed(self) -> None:
-        """It certainly did not happen and never will, and nothing was learnt."""
+        """Record that the call definitely had no effect and never will."""
         self._complete("failed", None, None)
 
     def _complete(self, outcome: str, result: Answer, version: int | None) -> None:
@@ -182,11 +186,11 @@ class Recorder(BaseRecorder[Operation]):
         by: int | None = None,
         if_version: int | None = None,
     ) -> Call:
-        """A call that begins now.
+        """Start a call now. A client may have several calls in progress.
 
-        `kind` is get, put, delete, cas, incr, append or swap; `value`, what put, cas and swap set and append appends;
-        `expected`, what cas expects (None: nothing); `by`, what incr adds, 1 if not given; `if_version`, the version
-        that put or delete demands (0: the key must be absent). A client may have several calls under way.
+        `kind` is get, put, delete, cas, incr, append or swap. `value` is the data for put, cas, swap and append.
+        `expected` is the value that cas requires (None: absent). `by` is the amount for incr, 1 by default.
+        `if_version` is the version that put or delete requires (0: absent).
         """
         if kind not in KIND_NUMBERS:
             raise ValueError(f"kind is {kind!r}; it must be one of {', '.join(KIND_NUMBERS)}")
@@ -220,25 +224,25 @@ class Recorder(BaseRecorder[Operation]):
         return Call(self, operation)
 
     def initially(self, key: Data, value: Data | None, version: int | None = None) -> None:
-        """What a key held before the first call, if not nothing."""
+        """Declare a key's value before the first call. Keys are absent by default."""
         held = _value(value, "value")
         if held is not None and version == 0:
             raise ValueError("version must not be 0 where the key is there; leave it out if the store tells none")
         self._initial[to_bytes(key, "key")] = held, _version(version, "version")
 
     def history(self) -> History:
-        """What was recorded so far. A call that is still under way counts as one that was never answered."""
+        """The calls so far. Those in progress count as unanswered."""
         with self._lock:
             history = History(self._operations, self._faults)
             history.initial.update(self._initial)
         return history
 
 
-# Refused where they are said, or they would be noticed only when the history is checked or written, if at all.
+# Arguments are validated when recorded, so that the traceback points at the mistake.
 
 
 def to_bytes(data: object, what: str) -> bytes:
-    """Data as they are now: a bytearray may change later."""
+    """An immutable copy of text or a buffer. `what` names it in errors."""
     if isinstance(data, str):
         try:
             return data.encode()

@@ -1,17 +1,13 @@
-"""Search for an order: Wing and Gong's algorithm with Lowe's memoisation, for whatever nothing quicker fits.
+"""The general key-value search: Wing and Gong's algorithm with Lowe's memoization.
 
-A node of the search is what was placed so far and the state that this left. Next can come whatever began before
-the first thing not yet placed was answered. Beyond that:
-
-- What was seen, fits the state and may come next, comes next: it changes nothing, and sooner is never worse.
-- Of operations that do and say the same, the one that was answered first comes first. So ten increments by one that
-  nobody answered are one choice and not ten.
-- So are ten values that nobody answered and nobody was shown: whatever can follow one of them can follow another, with
-  the same answers, and leads to states that are alike again. They are replaced by one value before the search.
-- A node is given up if one with the same state and the same answered operations placed, and with no other unknown
-  operations used up, was visited before: what may never have happened is an asset.
-- A value or version is not left behind while somebody still has to see it and nobody can bring it back.
-- Reads of unwritten values are found before the search, and appends must lead to what is read later (`reachability`).
+A node is the set of operations placed so far and the resulting state. An operation can come next if it started before
+the first unplaced operation finished. These reductions keep the search small:
+- A read that matches the state is placed at once.
+- Of operations with equal arguments and results, only the one that finished first is tried.
+- Unanswered writes of unobserved values are made equal before the search (`alike`).
+- A node is skipped if an equal node was visited that had used only a subset of its unanswered operations.
+- A value or version is not replaced while an unplaced operation needs it and nothing can restore it.
+- Reads of unwritten values are found up front, and appends must lead to later reads (`reachability`).
 
 Sources: Wing and Gong, Testing and Verifying Concurrent Objects (1993); Lowe, Testing for Linearizability (2017).
 """
@@ -34,22 +30,22 @@ from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, Verdict, Way
 _ANYTHING: Final = object()
 _SHOWN_MAX: Final = 4
 _STATE_BYTES: Final = 800
-"""What a visited state takes, measured, beside what grows with the operations that are open."""
+"""Measured memory per visited state, excluding the part that grows with pending operations."""
 _STATE_BYTES_MAX: Final = 2048
-"""What a state of the budget may take on average. Only where hundreds of operations are open at a time is it more."""
+"""Average memory allowed per state of the budget. It takes hundreds of concurrent operations to exceed this."""
 
 
 class State(NamedTuple):
-    """A key. `version` is None where nobody was told it; `floor` is the highest that anybody was told so far.
+    """The state of a key. `version` is None if no response reported it; `floor` is the highest reported so far.
 
-    A delete that tells version 0 tells none: that is what an absent key has for users, whatever made it absent.
+    Version 0 from a delete counts as unreported, because every absent key has version 0.
     """
 
     value: Value
     version: int | None
     floor: int
     refuted: frozenset[int] = frozenset()
-    """While nobody was told the version: what it is not, because a demand for that was refused."""
+    """While the version is unreported: the versions that failed conditions have ruled out."""
 
 
 def initial_state(form: NormalForm) -> State:
@@ -59,8 +55,9 @@ def initial_state(form: NormalForm) -> State:
 
 
 def follow(form: NormalForm, row: int, seen: bool, answered: bool, state: State, named: frozenset[int]) -> State | None:
-    """The state after an operation, or None where it cannot come. `seen`: it only looked. `named`: the versions of
-    which it is remembered that a demand for them was refused.
+    """The state after an operation, or None if it is impossible in `state`.
+
+    `seen` marks a read-only operation. Failed conditions are tracked only for the versions in `named`.
     """
     columns = form.columns
     value, version, floor, _ = state
@@ -72,7 +69,7 @@ def follow(form: NormalForm, row: int, seen: bool, answered: bool, state: State,
         refuted = _refuted(columns, row)
         if value is not None and version is not None and version == refuted:
             return None
-        if not told and _is_news(refuted, state, named):
+        if not told and _constrains_version(refuted, state, named):
             assert refuted is not None
             return State(value, None, floor, state.refuted | {refuted})
         if not told or told == version:
@@ -100,14 +97,14 @@ def follow(form: NormalForm, row: int, seen: bool, answered: bool, state: State,
 
 
 def _refuted(columns: Columns, row: int) -> int | None:
-    """The version that a key did not have, because a demand for it was refused."""
+    """The version that this row's failed condition rules out, if any."""
     condition = columns.conditions[row]
     refused = columns.outcomes[row] == CONDITION_FAILED and columns.kinds[row] != CAS
     return condition if refused and isinstance(condition, int) else None
 
 
-def _is_news(refuted: int | None, state: State, named: frozenset[int]) -> bool:
-    """Whether a refused demand says something of a version that nobody was told, but that somebody is still to name."""
+def _constrains_version(refuted: int | None, state: State, named: frozenset[int]) -> bool:
+    """Whether a failed condition adds a relevant constraint on an unreported version."""
     return (
         refuted is not None
         and refuted > state.floor
@@ -119,7 +116,7 @@ def _is_news(refuted: int | None, state: State, named: frozenset[int]) -> bool:
 
 
 def explains(form: NormalForm, order: list[int]) -> bool:
-    """Whether every answer is right in that order; real time is not looked at."""
+    """Whether `order` explains every response, ignoring real time."""
     unknown = set(form.unknowns)
     named = form.named_versions()
     mutating = set(form.mutations) | unknown
@@ -133,17 +130,17 @@ def explains(form: NormalForm, order: list[int]) -> bool:
 
 
 _Class = tuple[list[int], int]
-"""Unknown operations that do the same, by start, and where their bits begin."""
+"""Equivalent unanswered operations in start order, and the offset of their bits."""
 
 _Move = int | _Class
-"""An answered operation, or the first of a class that was not used."""
+"""An answered operation, or the first unused member of a class."""
 
 
 class _Node(NamedTuple):
     pending: tuple[int, ...]
     """Answered operations that have begun and are not placed."""
     following: int
-    """The first that has not begun."""
+    """Index of the first operation that has not started."""
     state: State
     used: int
     """Bits of the unknown operations that were used."""
@@ -151,14 +148,14 @@ class _Node(NamedTuple):
 
 
 _Place = tuple[tuple[int, ...], int, Hashable]
-"""A node, but for what was used up to get there."""
+"""The memoization key: a node without its `used` bits."""
 
 
 def search(form: NormalForm, speaker: Speaker, budget: int, tick: Tick) -> Finding:
-    """The verdict on one key.
+    """Search one key.
 
-    To remember what a version is not makes states many, and seldom matters: it is done only where an order was found
-    without, and is wrong for want of it.
+    Tracking ruled-out versions multiplies the states and rarely matters. It is enabled only if the order found without
+    it turns out to be invalid.
     """
     finding = Search(form, speaker, budget, tick).run()
     if finding.order is None or explains(form, finding.order):
@@ -167,7 +164,7 @@ def search(form: NormalForm, speaker: Speaker, budget: int, tick: Tick) -> Findi
 
 
 def _bits(group: _Class) -> int:
-    """Those of its members."""
+    """The bit mask of a class's members."""
     members, offset = group
     return ((1 << len(members)) - 1) << offset
 
@@ -190,7 +187,7 @@ def _order_of(node: _Node) -> list[int]:
 
 
 def _remember(visited: dict[_Place, list[int]], node: _Node, prefixes: Prefixes | None) -> bool:
-    """Remember a node, unless one that is as good was visited before. Whether it was worth it."""
+    """Record `node`. Returns False if a node that is at least as good was visited before."""
     state = node.state if prefixes is None else (prefixes.identity(node.state.value), *node.state[1:])
     place = node.pending, node.following, state
     before = visited.get(place)
@@ -204,8 +201,8 @@ def _remember(visited: dict[_Place, list[int]], node: _Node, prefixes: Prefixes 
     return True
 
 
-def _with_one_for_all(form: NormalForm, alike: Alike) -> NormalForm:
-    """The same operations, where unanswered ones write one value in place of all that are alike."""
+def _merge_equivalent_writes(form: NormalForm, alike: Alike) -> NormalForm:
+    """A copy of `form` in which unanswered writes of equivalent values write the same value."""
     if not form.unknowns:
         return form
     columns = copy.copy(form.columns)
@@ -218,20 +215,20 @@ def _with_one_for_all(form: NormalForm, alike: Alike) -> NormalForm:
 
 
 class Search:
-    """The search of one key. Of `named` versions it remembers that a demand for them was refused."""
+    """The search for one key. Failed conditions are tracked for the versions in `named`."""
 
     def __init__(
         self, form: NormalForm, speaker: Speaker, budget: int, tick: Tick, named: frozenset[int] = frozenset()
     ) -> None:
         self._named = named
         self._alike = Alike(form.columns, form.unknowns)
-        form = self._form = _with_one_for_all(form, self._alike)
+        form = self._form = _merge_equivalent_writes(form, self._alike)
         self._say = speaker
         self._budget = budget
         self._tick = tick
         columns = form.columns
         looking = set(form.sightings) | set(form.absences)
-        # From here on operations have the numbers of their places by start.
+        # Answered operations are identified by their index in start order.
         self._rows = sorted([*form.sightings, *form.absences, *form.mutations], key=columns.starts.__getitem__)
         self._starts = [columns.starts[row] for row in self._rows]
         self._finishes = [columns.finishes[row] for row in self._rows]
@@ -252,7 +249,7 @@ class Search:
         self._producers: dict[Value, tuple[frozenset[int], int, int]] = {}
         self._by_argument: dict[Value, list[int]] = {}
         self._computing: list[int] = []
-        """Mutations that leave something else than their argument or their result."""
+        """Mutations whose new value depends on the previous one."""
         for at, (kind, argument, _, result, _) in enumerate(self._calls):
             if self._sees[at]:
                 continue
@@ -261,17 +258,17 @@ class Search:
             elif kind in (INCR, APPEND):
                 self._computing.append(at)
             else:
-                # Of a delete the argument is None, and so is what it leaves.
+                # A delete's argument is None, which is also its new value.
                 assert not isinstance(argument, int)
                 self._by_argument.setdefault(argument, []).append(at)
         self._lowest_version = self._suffix_minimum()
         self._classes: list[_Class] = []
-        """By the start of their first members,"""
+        """Sorted by the start of their first members."""
         self._class_starts: list[float] = []
-        """which are these."""
+        """The start of each class's first member."""
         self._class_of_bit: list[_Class] = []
         self._bits_by_argument: dict[Value, int] = {}
-        """Of unknown mutations that leave their argument; the others are in"""
+        """Bits of unanswered mutations, by the value that they write. Excludes increments and appends."""
         self._computing_classes: list[_Class] = []
         self._sort_unknowns()
         self._observed = {at: cast(Value, need) for at, need in enumerate(self._needs) if need is not _ANYTHING}
@@ -281,20 +278,20 @@ class Search:
         self._unreachable: dict[int, None] = {}
         """Observers whose value ruled out a move where the search got furthest."""
         self._bytes = 0
-        """What the states visited so far take, about."""
+        """Estimated memory of the visited states."""
         self._furthest = -math.inf
         self._urgent: int | None = None
-        """What has to come next where the search got furthest,"""
+        """The pending operation that finishes first, at the furthest point reached."""
         self._stuck: dict[Value, None] = {}
-        """the values that the key had there,"""
+        """The key's values at that point."""
         self._victim: int | None = None
-        """and who could never be placed afterwards, where it could be placed itself."""
+        """An operation that placing `_urgent` would make impossible."""
         self._grew = False
-        """Because of its version."""
+        """Whether the reason is the victim's version rather than its value."""
         self._loser = 0
 
     def _need(self, at: int) -> object:
-        """The value that an operation has to meet, or _ANYTHING."""
+        """The value that an operation requires, or _ANYTHING."""
         kind, argument, condition, result, _ = self._calls[at]
         if self._sees[at]:
             return result if isinstance(result, bytes) else None
@@ -315,12 +312,12 @@ class Search:
         return lowest
 
     def _sort_unknowns(self) -> None:
-        """Unknown operations that can matter, in classes of those that do the same, all by start."""
+        """Group the relevant unanswered operations into equivalence classes, in start order."""
         columns = self._form.columns
         rows = self._form.unknowns
         values = set(self._needs)
         values.update(columns.conditions[row] for row in rows if columns.kinds[row] == CAS)
-        # Where a key only has to be there, to be a number or to have a certain version, any value may be of use.
+        # Any value can matter if some operation requires only presence, a number or a version.
         versioned = self._lowest_version[0] < math.inf
         calls = [call for at, call in enumerate(self._calls) if not self._sees[at]]
         calls += [(columns.kinds[row], columns.arguments[row], columns.conditions[row], False, None) for row in rows]
@@ -345,12 +342,12 @@ class Search:
             if kind in (INCR, APPEND):
                 self._computing_classes.append(group)
             else:
-                # Of a delete the argument is None, and so is what it leaves.
+                # A delete's argument is None, which is also its new value.
                 assert not isinstance(argument, int)
                 self._bits_by_argument[argument] = self._bits_by_argument.get(argument, 0) | _bits(group)
 
     def _available(self, used: int, limit: float) -> Iterator[_Class]:
-        """The classes of which one is left and one began by `limit`: a few, also where hundreds were lost by then."""
+        """The classes that have an unused member and whose first member started by `limit`."""
         end = bisect.bisect_right(self._class_starts, limit)
         if not end:
             return
@@ -362,7 +359,7 @@ class Search:
             unused &= ~_bits(group)
 
     def _makers(self, value: Value) -> tuple[frozenset[int], int, int]:
-        """Answered operations that may bring a value about, the last of them, and bits of the unknown ones."""
+        """The possible writers of `value`: the answered ones, the last of those, and the bits of unanswered ones."""
         known = self._producers.get(value)
         if known is None:
             makers = set(self._by_argument.get(value, ()))
@@ -380,17 +377,16 @@ class Search:
         return known
 
     def run(self) -> Finding:
-        """The verdict."""
+        """Run the search to a verdict, or to the end of the budget."""
         if unwritten := self._find_unwritten():
             return unwritten
         visited: dict[_Place, list[int]] = {}
         states = 0
-        # What was visited, with the moves still to be tried there. The nodes to which these lead would take much more
-        # memory, and of a history that is right hardly one is ever asked for.
+        # The stack holds moves rather than child nodes, which are larger and rarely needed in a valid history.
         untried: list[tuple[_Node, list[_Move]]] = []
         node = _Node((), 0, initial_state(self._form), 0, None)
         while True:
-            node = self._look_around(node)
+            node = self._place_reads(node)
             if not node.pending:
                 return Finding(Verdict.OK, Way.SEARCH, _order_of(node), states=states)
             if _remember(visited, node, self._prefixes):
@@ -424,8 +420,8 @@ class Search:
                 return Finding(Verdict.ILLEGAL, Way.SEARCH, None, sentence, (self._rows[at],))
         return None
 
-    def _look_around(self, node: _Node) -> _Node:
-        """Let in what has begun, and place whatever only looks and likes what it sees."""
+    def _place_reads(self, node: _Node) -> _Node:
+        """Admit the operations that have started, and place the reads that match the state."""
         pending, following, state, used, trail = node
         starts, finishes, size = self._starts, self._finishes, len(self._rows)
         sees, calls, rows, refuted = self._sees, self._calls, self._rows, self._refuted
@@ -439,7 +435,7 @@ class Search:
                 limit = min(limit, finishes[following])
                 following += 1
             kept = []
-            # What waited before was looked at in this state already, unless the state is new.
+            # Entries before `fresh` were already tested against this state.
             for at in waiting[fresh:]:
                 if sees[at]:
                     result, told = calls[at][3], calls[at][4]
@@ -447,8 +443,8 @@ class Search:
                     if seen != value or (told and told != version):
                         fits = False
                     elif version is None:
-                        # What it says of the version binds, so that it need not be best to say it here.
-                        fits = not _is_news(refuted[at], state, self._named)
+                        # A read that constrains the version is a real choice and cannot be placed greedily.
+                        fits = not _constrains_version(refuted[at], state, self._named)
                     else:
                         fits = value is None or refuted[at] != version
                     if fits:
@@ -481,7 +477,7 @@ class Search:
         return _Node(pending, following, after, used, (trail, row))
 
     def _next(self, node: _Node) -> list[_Move]:
-        """What can come next, the most promising last."""
+        """The possible moves, with the most promising last."""
         pending, state, used = node.pending, node.state, node.used
         form, rows, finishes, sees, calls = self._form, self._rows, self._finishes, self._sees, self._calls
         urgent = min(pending, key=finishes.__getitem__)
@@ -497,7 +493,7 @@ class Search:
             self._stuck[state.value] = None
         best: dict[tuple[bool, tuple[object, ...]], int] = {}
         for at in pending:
-            # A delete that was refused can look like one that was not: both found, or left, nothing at that version.
+            # A refused delete can have the same fields as a successful one.
             call = sees[at], calls[at]
             rival = best.get(call)
             if rival is None or finishes[at] < finishes[rival]:
@@ -554,8 +550,9 @@ class Search:
         return True
 
     def _may_leave(self, node: _Node, needy: list[int], after: State, used: int, mover: int) -> bool:
-        """Whether nobody who is still to come needs what would be gone for good. `needy`: whoever is open and needs the
-        value that the node has.
+        """Whether moving to `after` loses no value or version that an unplaced operation needs.
+
+        `needy` lists the pending operations that require the current value.
         """
         pending, following, state, _, _ = node
         if self._lowest_version[0] < math.inf:
@@ -582,7 +579,7 @@ class Search:
         return False
 
     def _explain(self, states: int) -> Finding:
-        """What every order stumbles over first."""
+        """Describe the conflict at the furthest point reached."""
         say, rows = self._say, self._rows
         assert self._urgent is not None
         stuck = rows[self._urgent]

@@ -14,7 +14,7 @@ INTEGER_MIN: Final = -(2**63)
 INTEGER_MAX: Final = 2**63 - 1
 
 REFUSED: Final = object()
-"""What `effect` answers where the operation cannot have taken effect, or not with that result."""
+"""Returned by `effect` if the operation, or its result, is impossible."""
 
 
 def number_of(value: Value) -> int | None:
@@ -27,7 +27,7 @@ def number_of(value: Value) -> int | None:
         number = int(value)
     except ValueError:
         return None
-    # Python also reads what nobody writes: +1, 01, 1_0.
+    # int() also accepts non-canonical forms: +1, 01, 1_0.
     return number if b"%d" % number == value and INTEGER_MIN <= number <= INTEGER_MAX else None
 
 
@@ -39,17 +39,17 @@ def text_of(number: int) -> bytes:
 def effect(
     kind: int, argument: Argument, condition: Argument, result: Answer, told: bool, value: Value, version: int | None
 ) -> object:
-    """The value after a mutation that took effect on `value`, or REFUSED.
+    """The value after a mutation takes effect on `value`, or REFUSED.
 
-    `version` is that of `value`, None if it is not known; a demand for a version above 0 is then refused. `told`:
-    `result` is an answer and binds; otherwise nobody was answered.
+    `version` is the current version. If it is None, a condition on a version above 0 fails. `result` is checked only if
+    `told` is true.
     """
     if kind == PUT:
         if condition is None:
             return argument
         return argument if condition == (0 if value is None else version) else REFUSED
     if kind == DELETE:
-        # A delete that finds nothing has no effect; one whose store does not tell may have found nothing.
+        # Only an unconditional delete without a result can count as a mutation of an absent key.
         if value is None and not (told and result is None and condition is None):
             return REFUSED
         return None if condition is None or (condition != 0 and condition == version) else REFUSED
@@ -73,7 +73,7 @@ def effect(
 
 
 def can_make(kind: int, argument: Argument, result: Answer, value: Value) -> bool:
-    """Whether a mutation can leave `value` behind, from some state. `result`: what it answered, None if nothing."""
+    """Whether a mutation can produce `value` from some state. `result` is None if it reported none."""
     if kind == DELETE:
         return value is None
     if value is None:

@@ -1,4 +1,4 @@
-"""Operations and values, in words."""
+"""Formats operations and values for messages."""
 
 from paxoskv.check.history import Columns, Fault, Operation, Value
 from paxoskv.check.model import ModelOperation
@@ -7,7 +7,7 @@ _TEXT_CHARACTERS_MAX = 40
 
 
 def quote(value: Value) -> str:
-    """A value as people read it: quoted text, or hex for what is no text, cut where it is long."""
+    """A value as quoted text, or as hex if it is binary. Long values are shortened."""
     if value is None:
         return "nothing"
     try:
@@ -38,7 +38,7 @@ def name(client: int | str) -> str:
 
 
 def seconds(time: float, unit: str = "s") -> str:
-    """A time, to the microsecond where there is something to show beyond the millisecond."""
+    """A time with three decimals, or six if it needs them."""
     if unit == "line":
         return f"line {_line(time)}"
     # A float format would round integers above 2**53.
@@ -51,7 +51,7 @@ def _line(time: float) -> str:
 
 
 def call(operation: Operation) -> str:
-    """What was called, without who did and what came of it."""
+    """The operation's kind and arguments."""
     kind, argument, condition = operation.kind, operation.argument, operation.condition
     if isinstance(argument, bytes):
         if kind == "cas":
@@ -67,7 +67,7 @@ def call(operation: Operation) -> str:
 
 
 def answer(operation: Operation) -> str:
-    """What came of it, as a verb with its object."""
+    """The operation's outcome as a verb phrase."""
     kind, result, version, outcome = operation.kind, operation.result, operation.version, operation.outcome
     condition = operation.condition
     if outcome == "unknown":
@@ -93,7 +93,7 @@ def answer(operation: Operation) -> str:
 
 
 def when(operation: Operation | ModelOperation | Fault, unit: str = "s") -> str:
-    """From when until when it ran."""
+    """The time interval."""
     start = seconds(operation.start, unit)
     if operation.finish is None:
         return f"from {start} on"
@@ -103,27 +103,27 @@ def when(operation: Operation | ModelOperation | Fault, unit: str = "s") -> str:
 
 
 def describe(operation: Operation, unit: str = "s") -> str:
-    """All of an operation but its key."""
+    """The call, client, time interval and outcome."""
     return f"{call(operation)} by client {name(operation.client)} ({when(operation, unit)}) {answer(operation)}"
 
 
 class Speaker:
-    """Says what the operations of one key did."""
+    """Describes the operations of one key by row."""
 
     def __init__(self, columns: Columns, unit: str = "s") -> None:
         self._columns = columns
         self._unit = unit
 
     def who(self, row: int) -> str:
-        """The call, by whom and when: what a person needs to find it."""
+        """The call, client and time interval."""
         operation = self._columns.operation(b"", row)
         unknown = ", outcome unknown" if operation.outcome == "unknown" else ""
         return f"{call(operation)} by client {name(operation.client)} ({when(operation, self._unit)}{unknown})"
 
     def saw(self, row: int) -> str:
-        """That, and what came of it."""
+        """The call, client, time interval and outcome."""
         return describe(self._columns.operation(b"", row), self._unit)
 
     def time(self, time: float) -> str:
-        """A moment."""
+        """A time in the history's unit."""
         return seconds(time, self._unit)

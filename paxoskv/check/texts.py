@@ -1,9 +1,8 @@
-"""Texts that are written and appended to, as registers: what an append replaced, the texts that were seen tell.
+"""Rewrites a key with writes and distinguishable appends as a register, which `zones` checks without a search.
 
-A text that somebody saw is some value that was written and what was appended to it since. So where appends can be told
-apart, each one that is part of a text seen is the replacement of one known text by another, which is a cas. What was
-appended and never seen was followed by no text that anybody saw, until the next write; so it can be taken for a write
-itself, of a text that nobody saw. In this form `zones` decides about the key, without a search.
+An observed value is a written value followed by appends. Each of those appends replaced one known value by another, so
+it becomes a cas. No read falls between an unobserved append and the next write, so that append becomes a put of an
+unobserved value.
 """
 
 import itertools
@@ -18,20 +17,20 @@ from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX
 from paxoskv.check.zones import NotRecognisable
 
 _WORK_BYTES_MAX: Final = 1 << 30
-"""Of texts taken apart; beyond it another way is quicker."""
+"""Maximum number of bytes to split before falling back to the search."""
 
 
 class Texts:
-    """A key whose text was appended to, and its `register`, in which every row stands for what it does there.
+    """Builds `register`, the equivalent register history with the same rows.
 
-    Raises NotRecognisable where appends cannot be told apart, and Violated where one would have happened twice.
+    Raises NotRecognisable if appends are ambiguous, and Violated if one must have taken effect twice.
     """
 
     def __init__(self, form: NormalForm, speaker: Speaker) -> None:
         self._form = form
         self._say = speaker
         self._shown_by: dict[int, int] = {}
-        """By append: somebody who saw a text with it, or wrote in its place."""
+        """For each append, an operation that observed a value containing it."""
         self._appended = self._tell_apart()
         self._lengths = sorted({len(suffix) for suffix in self._appended})
         self._origins = self._written()
@@ -42,7 +41,7 @@ class Texts:
         self.register = self._rewritten()
 
     def proof(self, witness: tuple[int, ...]) -> tuple[int, ...]:
-        """A witness with those who saw the texts that its appends are known from."""
+        """Extend a witness with the operations that observed its appends."""
         shown = [self._shown_by[row] for row in witness if row in self._shown_by]
         return tuple(dict.fromkeys([*witness, *shown]))[:WITNESS_OPERATIONS_MAX]
 
@@ -64,7 +63,7 @@ class Texts:
         return appended
 
     def _written(self) -> set[bytes]:
-        """The texts that an append can have been the first to be added to."""
+        """The initial and written values, to which appends can be added."""
         form, columns = self._form, self._form.columns
         written: set[bytes] = set()
         for row in (*form.mutations, *form.unknowns):
@@ -88,7 +87,7 @@ class Texts:
         return 0
 
     def _seen(self) -> Iterable[tuple[int, bytes]]:
-        """Every row that tells what the text was at some time, and the text."""
+        """Each row that observed a value, with that value."""
         form, columns = self._form, self._form.columns
         for row in form.sightings:
             value = columns.results[row]
@@ -114,7 +113,7 @@ class Texts:
                     raise NotRecognisable("the texts are too long to be taken apart")
             absent = not rest and self._form.initial != b"" and rest not in self._origins
             if not (absent or rest in met or rest in self._origins):
-                # Nobody wrote what it began with, which zones will say of the whole text.
+                # The prefix was never written; `zones` will report the whole value.
                 continue
             met.update(text for _, text in added)
             before: Value = None if absent else rest
@@ -152,7 +151,7 @@ class Texts:
                 raise NotRecognisable("appends tell lengths of texts that nobody saw")
             register.results[row] = None
             if after is None:
-                # What it left is unlike anything that was seen, and like nothing that another append left.
+                # Choose a value that differs from all observed values and from those of other appends.
                 unseen = suffix
                 while unseen in seen:
                     unseen = b"?" + unseen
@@ -164,6 +163,6 @@ class Texts:
 
 
 def is_text(form: NormalForm) -> bool:
-    """Whether it was appended to, and neither deleted nor counted with."""
+    """Whether the key has appends but no deletes or increments."""
     kinds = kinds_of(form)
     return APPEND in kinds and INCR not in kinds and DELETE not in kinds

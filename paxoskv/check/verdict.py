@@ -1,4 +1,4 @@
-"""What the checker says."""
+"""The results of a check."""
 
 import enum
 from dataclasses import dataclass, field
@@ -8,7 +8,7 @@ from paxoskv.check.history import Operation
 
 
 class Verdict(enum.Enum):
-    """Of a key or a whole history."""
+    """The verdict on a key or a whole history."""
 
     OK = "ok"
     """Linearizable: there is an order that explains every answer."""
@@ -19,10 +19,10 @@ class Verdict(enum.Enum):
 
 
 class Way(enum.Enum):
-    """How a key was decided."""
+    """The algorithm that decided a key."""
 
     ANSWER = "answer"
-    """One answer contradicts itself, and no other needs to be looked at."""
+    """A single response contradicts itself."""
     CHAIN = "chain"
     """Versions put the writes in order; checked in one pass."""
     ZONES = "zones"
@@ -46,11 +46,11 @@ class KeyVerdict:
     verdict: Verdict
     way: Way
     why: str
-    """Why the key was decided in that way, as half a sentence."""
+    """The reason for the choice of algorithm, or for stopping early."""
     operations: int
     """How many operations the key had."""
     sentence: str = ""
-    """If illegal: what is impossible, for people. If unknown: how far the search got."""
+    """The explanation of an illegal or unknown verdict."""
     witness: tuple[Operation, ...] = ()
     """If illegal: the operations, six at most, that prove it; the first is the one that the sentence is about."""
     order: list[int] | None = None
@@ -85,7 +85,7 @@ class Result:
 
     @property
     def answered(self) -> int:
-        """How many calls were told something."""
+        """The number of calls that neither failed nor went unanswered."""
         outcomes = [count for kind in self.outcomes.values() for count in kind.items()]
         return sum([count for outcome, count in outcomes if outcome not in ("failed", "unknown")])
 

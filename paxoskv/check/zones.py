@@ -1,14 +1,16 @@
-"""Registers in which every write is recognisable by its value: an order is found or excluded without a search.
+"""Checks a register with unique written values, without a search.
 
-The cluster of a value is its writer and whoever saw it. A mutation that also tells what it replaced ties its cluster to
-another, and tied clusters follow each other directly, whatever the order: they are a block. Of a block only two times
-matter, the earliest finish and the latest start: whatever comes after it must not end before the latter, whatever
-comes before it must not begin after the former. A block whose earliest finish lies before its latest start occupies
-the time between (Gibbons and Korach, Testing Shared Memories, 1997, call it a forward zone): two such must not
-overlap, and no block may fit wholly inside one. Nothing else can go wrong.
+A value's cluster is its writer and its readers. A mutation that reports the value it replaced ties its cluster directly
+after that value's. Tied clusters form a block. If a block's earliest finish precedes its latest start, it occupies the
+interval between them: a forward zone (Gibbons and Korach, Testing Shared Memories, 1997). The history is linearizable
+exactly if:
+- Rule 1: every observed value was written.
+- Rule 2: no read finishes before its writer starts.
+- Rule 3: no value is replaced twice.
+- Rule 4: ties are acyclic and agree with real time.
+- Rule 5: forward zones do not overlap, and no other block's zone lies inside one.
 
-A mutation of unknown outcome counts from its start to infinity if anybody saw its value, and otherwise as never having
-happened.
+An unanswered mutation lasts from its start to infinity if its value was observed, and is dropped otherwise.
 """
 
 import itertools
@@ -25,19 +27,16 @@ from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, Verdict, Way
 _NONE: Final = -1
 _INITIAL: Final = 0
 _ZERO: Final = b""
-"""What an increment from 0 found, until it is known whether that was "0" or an absent key."""
+"""Placeholder for the value before an increment from 0, which is either "0" or absent."""
 _WRITES: Final = frozenset((PUT, CAS, SWAP))
 
 
 class NotRecognisable(Exception):
-    """Why zones do not apply to a key, as half a sentence."""
+    """Values do not identify this key's writes. The message gives the reason."""
 
 
 class Zones:
-    """The check of one key, with `orders` also an order if there is one.
-
-    Raises NotRecognisable where it does not apply.
-    """
+    """Checks one key, and with `orders` also builds the order. Raises NotRecognisable if zones do not apply."""
 
     def __init__(self, form: NormalForm, speaker: Speaker, orders: bool) -> None:
         self._form = form
@@ -47,12 +46,12 @@ class Zones:
         self.exact = True
         """Whether ILLEGAL is a proof: unknown mutations that no value identifies are left out. OK always is one."""
         self._sources: dict[int, Value] = {}
-        """What a mutation replaced, by row, where it tells."""
+        """The value that each mutation replaced, if known, by row."""
         self._writers: list[int] = [_NONE]
         """Row by cluster; cluster 0 is the initial value's."""
         self._clusters: dict[Value, int] = {form.initial: _INITIAL}
-        self._seers: list[int] = []
-        """Rows that only look, and beside them the clusters at which they look."""
+        self._readers: list[int] = []
+        """Read-only rows. `_seen` holds the cluster of each."""
         self._seen: list[int] = []
         self._earliest: list[float] = []
         self._latest: list[float] = []
@@ -71,7 +70,7 @@ class Zones:
             return Finding(Verdict.ILLEGAL, Way.ZONES, None, violated.sentence, violated.witness)
         return Finding(Verdict.OK, Way.ZONES, order)
 
-    # Who wrote what.
+    # Match values to writers.
 
     def _recognise(self) -> None:
         form, columns = self._form, self._columns
@@ -119,7 +118,7 @@ class Zones:
         self._admit_unknown()
 
     def _admit_unknown(self) -> None:
-        """Take in the mutations of unknown outcome that somebody saw."""
+        """Include the unanswered mutations whose values were observed."""
         form, columns = self._form, self._columns
         kinds, arguments, conditions = columns.kinds, columns.arguments, columns.conditions
         if not form.unknowns:
@@ -157,18 +156,18 @@ class Zones:
         form, columns = self._form, self._columns
         starts, finishes, results = columns.starts, columns.finishes, columns.results
         clusters, writers = self._clusters, self._writers
-        seers = form.sightings + form.absences
+        readers = form.sightings + form.absences
         values: list[Value] = list(map(results.__getitem__, form.sightings))  # type: ignore[arg-type]
         values += [None] * len(form.absences)
         seen = list(map(clusters.get, values))
         if None in seen:
             at = seen.index(None)
-            self._explain_unwritten(seers[at], values[at])
-        self._seers, self._seen = seers, seen  # type: ignore[assignment]
+            self._explain_unwritten(readers[at], values[at])
+        self._readers, self._seen = readers, seen  # type: ignore[assignment]
         earliest = [-math.inf, *map(finishes.__getitem__, writers[1:])]
         latest = [-math.inf, *map(starts.__getitem__, writers[1:])]
         begun = latest.copy()
-        times = zip(map(starts.__getitem__, seers), map(finishes.__getitem__, seers), self._seen, strict=True)
+        times = zip(map(starts.__getitem__, readers), map(finishes.__getitem__, readers), self._seen, strict=True)
         for start, finish, cluster in times:
             if start > latest[cluster]:
                 latest[cluster] = start
@@ -180,7 +179,7 @@ class Zones:
 
     def _explain_future(self, begun: list[float]) -> None:
         finishes = self._columns.finishes
-        for row, cluster in zip(self._seers, self._seen, strict=True):
+        for row, cluster in zip(self._readers, self._seen, strict=True):
             if finishes[row] < begun[cluster]:
                 writer = self._writers[cluster]
                 raise Violated(
@@ -237,7 +236,7 @@ class Zones:
         """The first clusters of the blocks, in order."""
         earliest, latest, before, after = self._earliest, self._latest, self._before, self._after
         roots = [cluster for cluster, tied in enumerate(before) if tied == _NONE]
-        # Of a whole block, where that is more than one cluster.
+        # The earliest finish and latest start of each block.
         finishes, starts = list(map(earliest.__getitem__, roots)), list(map(latest.__getitem__, roots))
         met = len(roots)
         for at, root in enumerate(roots):
@@ -255,14 +254,14 @@ class Zones:
             finishes[at], starts[at] = finish, start
         if met < len(before):
             self._explain_circle()
-        # By the earliest finish of those that are forward, by the latest start of those that are not, and these first
-        # where that is the same: then every block comes after those that ended something before it began something.
+        # Sort forward zones by earliest finish and other blocks by latest start, the latter first on ties. This order
+        # respects real time if any does.
         keys = list(map(min, finishes, starts))
         is_forward = list(map(operator.lt, finishes, starts))
         places = [at for at, forward in enumerate(is_forward) if not forward]
         places += itertools.compress(range(len(roots)), is_forward)
         places.sort(key=keys.__getitem__)
-        # Unless one that comes earlier in this order began something after one that comes later ended something.
+        # It fails if an operation starts after one in a later block has finished.
         begun = list(itertools.accumulate(map(starts.__getitem__, places), max))
         ended = list(map(finishes.__getitem__, places))
         if any(map(operator.gt, begun, ended[1:])):
@@ -283,21 +282,21 @@ class Zones:
         for place, cluster in enumerate(clusters):
             places[cluster] = place
         starts, finishes = self._columns.starts, self._columns.finishes
-        seers = sorted(zip(self._seers, self._seen, strict=True), key=lambda pair: starts[pair[0]])
+        readers = sorted(zip(self._readers, self._seen, strict=True), key=lambda pair: starts[pair[0]])
         keys = dict(zip(writers[1:], places[1:], strict=True))
-        keys.update((row, places[cluster]) for row, cluster in seers)
-        # Stable: of one cluster first who wrote, then who saw, by start.
+        keys.update((row, places[cluster]) for row, cluster in readers)
+        # The stable sort keeps each writer before its readers, which are in start order.
         order = sorted(keys, key=keys.__getitem__)
         latest = itertools.accumulate(map(starts.__getitem__, order), max)
         assert not any(map(operator.gt, latest, map(finishes.__getitem__, order))), "an order against real time"
         return order
 
-    # Why not.
+    # Explanations.
 
     def _members(self, clusters: list[int]) -> list[int]:
         wanted = set(clusters)
         rows = [self._writers[cluster] for cluster in clusters if cluster != _INITIAL]
-        return rows + [row for row, cluster in zip(self._seers, self._seen, strict=True) if cluster in wanted]
+        return rows + [row for row, cluster in zip(self._readers, self._seen, strict=True) if cluster in wanted]
 
     def _chain_of(self, cluster: int) -> list[int]:
         chain = [cluster]
@@ -316,7 +315,7 @@ class Zones:
         return result if isinstance(result, bytes) else None
 
     def _explain_chain(self, root: int, cluster: int) -> None:
-        """Something of a later cluster finished before something of an earlier one, tied to it, began."""
+        """Report tied clusters whose order contradicts real time."""
         starts, finishes, say = self._columns.starts, self._columns.finishes, self._say
         earlier = self._chain_of(root)
         earlier = earlier[: earlier.index(cluster)]
@@ -352,13 +351,13 @@ class Zones:
         raise Violated(f"{says}{more}: each replaced what another of them wrote, so none can have been first.", *shown)
 
     def _explain_overlap(self, one: int, other: int) -> None:
-        """Each of two blocks has something that ended before something of the other began."""
+        """Report two blocks that must each precede the other."""
         starts, finishes, say = self._columns.starts, self._columns.finishes, self._say
         members = [self._members(self._chain_of(root)) for root in (one, other)]
         if max(map(starts.__getitem__, members[1])) > max(map(starts.__getitem__, members[0])):
             one, other = other, one
             members.reverse()
-        # Now `one` has the latest start: whoever that was saw a value of the past.
+        # `one` now has the operation that starts last, which observed a stale value.
         late = max(members[0], key=starts.__getitem__)
         newer = min(members[1], key=finishes.__getitem__)
         witness = [late, newer]

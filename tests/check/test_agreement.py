@@ -60,7 +60,7 @@ def judged_otherwise(history: History, seed: int) -> tuple[str, str]:
     return way, ""
 
 
-def test_every_verdict_is_that_of_a_model_that_tries_every_order() -> None:
+def test_verdicts_match_brute_force() -> None:
     ways: collections.Counter[str] = collections.Counter()
     for seed in range(SEEDS):
         way, wrong = seen_otherwise(seed)
@@ -70,7 +70,7 @@ def test_every_verdict_is_that_of_a_model_that_tries_every_order() -> None:
         assert min(ways[f"{way} ok"], ways[f"{way} illegal"]) >= 3, ways
 
 
-def test_what_no_store_would_answer_is_judged_as_the_model_judges_it() -> None:
+def test_arbitrary_responses_match_brute_force() -> None:
     """Also where versions contradict each other in ways that no defect of a store leads to."""
     for seed in range(4000):
         _, wrong = judged_otherwise(invented_history(random.Random(f"invented {seed}")), seed)
@@ -89,7 +89,7 @@ def has_order_among_all(operations: list[Operation], initial: model.State) -> bo
     )
 
 
-def test_the_model_says_what_the_definition_says() -> None:
+def test_the_oracle_matches_the_definition_of_linearizability() -> None:
     verdicts: collections.Counter[bool] = collections.Counter()
     for seed in range(1500):
         rng = random.Random(f"definition {seed}")
@@ -249,7 +249,7 @@ def test_a_version_that_was_refused_is_not_told_later_of_the_same_value() -> Non
     assert check(before).verdict is Verdict.ILLEGAL
 
 
-def test_what_was_read_later_tells_which_unanswered_appends_came_in_between() -> None:
+def test_later_reads_identify_the_unanswered_appends_that_took_effect() -> None:
     """Of thirty of one length, five came before each append that told the length: some 10^14 ways to choose them."""
     value = b""
     calls: list[dict[str, object]] = []
@@ -291,7 +291,7 @@ def after_lost_writes(*answered: Operation, kinds: Sequence[str] = ("put", "swap
     return History([*lost, *(replace(each, number=at, client=at) for at, each in enumerate(answered, 100))])
 
 
-def test_lost_writes_that_nobody_can_tell_apart_are_not_tried_one_by_one() -> None:
+def test_equivalent_unanswered_writes_are_not_tried_separately() -> None:
     """A delete without a version leaves room for any of them, and the length alone says that there was one."""
     put = Operation(0, 0, "put", KEY, 1.0, 2.0, "ok", b"first", None, None, 1)
     delete = Operation(0, 0, "delete", KEY, 3.0, 4.0, "ok", None, None, True, None)
@@ -334,7 +334,7 @@ def test_lost_writes_that_nobody_saw_do_not_hide_a_stale_read_behind_a_delete() 
         assert model.replay(history.operations(KEY), found.order, model.initial_state(None, None)) == ""
 
 
-def test_a_version_that_only_a_lost_put_names_is_one_that_there_was() -> None:
+def test_a_version_expected_only_by_an_unanswered_put_can_exist() -> None:
     """Who asked for it may not have been recorded, but what was written on that condition was seen."""
     first = Operation(0, 0, "put", KEY, 1.0, 2.0, "ok", b"first", None, None, 1)
     lost = Operation(0, 0, "put", KEY, 3.0, None, "unknown", b"new", 3)
@@ -353,7 +353,7 @@ def test_a_version_that_only_a_lost_put_names_is_one_that_there_was() -> None:
     assert (found.way, found.verdict) == (Way.CHAIN, Verdict.ILLEGAL)
 
 
-def test_of_two_lost_puts_that_name_a_version_the_one_that_was_seen_is_shown() -> None:
+def test_the_witness_names_the_unanswered_put_that_was_observed() -> None:
     lost = [Operation(at, at, "put", KEY, at, None, "unknown", value, 7) for at, value in ((1, b"a"), (2, b"b"))]
     get = Operation(3, 3, "get", KEY, 3.0, 4.0, "ok", None, None, b"b", 8)
     [found] = check(History([*lost, get])).keys
@@ -365,7 +365,7 @@ def test_of_two_lost_puts_that_name_a_version_the_one_that_was_seen_is_shown() -
     ("kind", "argument", "result", "found"),
     [("put", b"1", None, b"1"), ("incr", 1, 1, b"1"), ("append", b"1", 1, b"1"), ("delete", None, True, None)],
 )
-def test_of_a_version_that_nobody_made_it_is_not_said_that_nobody_wrote_its_value(
+def test_an_unwritten_version_is_not_reported_as_an_unwritten_value(
     kind: str, argument: bytes | int | None, result: int | None, found: bytes | None
 ) -> None:
     history = History(
@@ -429,7 +429,7 @@ def test_hundreds_of_unanswered_mutations_of_all_kinds_leave_an_order_to_be_foun
     assert model.replay(list(history), found.order, model.initial_state(None, None)) == ""
 
 
-def test_a_gap_does_not_cost_a_look_at_each_unanswered_mutation() -> None:
+def test_a_gap_does_not_scan_all_unanswered_mutations() -> None:
     short, long = (check(crowded_history(("get", "put", "cas"), 20, 1, calls)).keys[0] for calls in (2000, 16_000))
     assert short.verdict is long.verdict is Verdict.OK
     assert long.states < 12 * short.states
@@ -457,7 +457,7 @@ def peak_of(history: History, budget: int) -> tuple[KeyVerdict, int]:
         tracemalloc.stop()
 
 
-def test_what_a_search_did_not_try_takes_no_memory() -> None:
+def test_untried_moves_allocate_no_nodes() -> None:
     """A right history, at each step of which any of many lost increments could come next."""
     calls = [("put", b"1000", None), ("get", None, b"1000"), ("delete", None, True)] * 200
     history = History(
@@ -490,7 +490,7 @@ def test_without_memory_the_verdict_is_unknown(monkeypatch: pytest.MonkeyPatch) 
     assert check(History([Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a")])).verdict is Verdict.UNKNOWN
 
 
-def test_what_disagrees_is_noticed() -> None:
+def test_the_comparison_detects_a_disagreement() -> None:
     history = History()
     history.add(Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, None))
     history.add(Operation(2, 1, "get", KEY, 2.0, 3.0, "ok", None, None, None, None))

@@ -156,13 +156,13 @@ def test_a_history_in_which_nothing_was_recorded_is_no_pass(tmp_path: Path) -> N
     assert "the history is empty" in done.stdout
 
 
-def test_both_fixtures_introduce_themselves(tmp_path: Path) -> None:
+def test_the_fixtures_have_help_texts(tmp_path: Path) -> None:
     done = run_pytest(tmp_path, "--fixtures")
     assert "A recorder of calls" in done.stdout
     assert "fails with a sentence" in done.stdout
 
 
-def test_what_a_key_held_before_the_test_is_told_to_the_recorder() -> None:
+def test_the_recorder_accepts_initial_values() -> None:
     recorder = Recorder()
     with recorder.call(client=1, kind="get", key="x") as call:
         call.returned("old", version=7)
@@ -184,7 +184,7 @@ def test_a_history_of_which_nothing_was_answered_is_no_pass() -> None:
     assert_linearizable(recorder)
 
 
-def test_of_many_keys_that_are_wrong_the_first_are_told(tmp_path: Path) -> None:
+def test_the_message_lists_only_the_first_failing_keys(tmp_path: Path) -> None:
     recorder = Recorder()
     for number in range(300):
         with recorder.call(client=1, kind="get", key=f"k{number}") as call:
@@ -202,7 +202,7 @@ def test_a_name_that_cannot_be_written_hides_no_verdict(tmp_path: Path) -> None:
         assert_linearizable(History([read]), tmp_path)
 
 
-def test_what_came_of_a_call_is_refused_outside_of_its_block() -> None:
+def test_an_outcome_outside_its_block_is_rejected() -> None:
     """It would be lost, and a history of which nothing was answered is always linearizable."""
     recorder = Recorder()
     with recorder.call(client=1, kind="get", key="x") as call:
@@ -228,21 +228,21 @@ def test_what_came_of_a_call_is_refused_outside_of_its_block() -> None:
         ({"kind": "incr", "by": "1"}, "by must be an integer, not '1'"),
     ],
 )
-def test_what_no_history_can_hold_is_refused_when_it_is_recorded(arguments: dict[str, Any], said: str) -> None:
+def test_invalid_arguments_are_rejected_when_recorded(arguments: dict[str, Any], said: str) -> None:
     recorder = Recorder()
     with pytest.raises((TypeError, ValueError), match=re.escape(said)):
         recorder.call(**{"client": 1, "kind": "put", "key": "x", **arguments})
     assert not len(recorder.history())
 
 
-def test_a_refusal_for_a_reason_that_cannot_be_names_those_that_can() -> None:
+def test_an_invalid_refusal_reason_lists_the_valid_ones() -> None:
     with Recorder().call(client=1, kind="incr", key="x") as call:
         with pytest.raises(ValueError, match="it is because='not-an-integer' or 'integer-overflow'; or call"):
             call.refused("z")
         call.refused("z", because="not-an-integer")
 
 
-def test_an_answer_that_no_call_can_have_is_refused_when_it_is_said() -> None:
+def test_an_invalid_result_is_rejected_when_recorded() -> None:
     recorder = Recorder()
     with recorder.call(client=1, kind="get") as call:
         for wrong in (5, 1.5, [b"a"]):

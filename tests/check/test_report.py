@@ -131,7 +131,7 @@ def test_rows_of_a_key_are_by_client_and_then_by_start(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("value", HOSTILE)
-def test_what_clients_wrote_stays_data(tmp_path: Path, value: bytes) -> None:
+def test_client_data_is_escaped(tmp_path: Path, value: bytes) -> None:
     name = value.decode(errors="replace")
     operations = (
         Operation(1, name, "put", value, 0.0, 1.0, "ok", value),
@@ -157,7 +157,7 @@ def test_a_client_whose_name_is_no_text_is_no_problem(tmp_path: Path) -> None:
     assert report.data["client_names"] == ["\ud800"]
 
 
-def test_names_of_clients_are_no_commands_for_a_terminal_and_have_an_end() -> None:
+def test_client_names_are_escaped_and_shortened() -> None:
     read = Operation(1, "a\x1b[31m\n\ud800", "get", b"k", 0.0, 1.0, "ok", None, None, b"v")
     [found] = check(History([read])).keys
     assert "get by client a\\u{1b}[31m\\u{a}\\u{d800} (0.000 to 1.000 s)" in found.sentence.lower()

@@ -99,7 +99,7 @@ def test_the_browser_unpacks_what_was_packed(page: Page, show: Show, tmp_path: P
     assert len(rows) == 4
 
 
-def test_an_operation_tells_everything_when_it_is_pointed_at(page: Page, show: Show) -> None:
+def test_hovering_shows_the_details_of_an_operation(page: Page, show: Show) -> None:
     show(with_others())
     x, y = page.run(
         """(() => {
@@ -122,7 +122,7 @@ def test_an_operation_tells_everything_when_it_is_pointed_at(page: Page, show: S
     assert page.run("byId('tip').hidden")
 
 
-def test_fingers_move_and_zoom_and_a_tap_tells_everything(page: Page, show: Show) -> None:
+def test_touch_pans_zooms_and_shows_details(page: Page, show: Show) -> None:
     page.size(390, 844, 2, mobile=True)
     try:
         show(with_others())
@@ -243,7 +243,7 @@ def test_texts_are_cut_between_characters(page: Page, show: Show) -> None:
     assert page.run("shortened('\u2026' + '\U0001f600'.repeat(3), 5)") == "\u2026\u2026\U0001f600"
 
 
-def test_of_100_000_operations_a_frame_draws_only_as_much_as_can_be_seen(page: Page, show: Show) -> None:
+def test_a_frame_draws_only_visible_operations(page: Page, show: Show) -> None:
     show(large_history(100_000, 64, 1, versions=True, unknown=0.001))
     page.run(
         """drawn = 0;

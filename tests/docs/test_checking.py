@@ -95,7 +95,11 @@ def test_the_example_fails_for_a_store_that_caches_with_a_sentence_and_a_report(
 
 
 def test_the_model_example_finds_the_race(tmp_path: Path) -> None:
-    done = run_pytest(tmp_path, block("python", "## Find a race"))
+    # The race is real, so a run in which the threads happen not to overlap is correct and passes.
+    for _ in range(10):
+        done = run_pytest(tmp_path, block("python", "## Find a race"))
+        if done.returncode:
+            break
     assert done.returncode == 1, done.stdout
     assert re.search(r"cannot follow:\n +take\(\) -> \d+", done.stdout)
     (report,) = re.findall(r"^report: (.*)$", done.stdout, re.MULTILINE)

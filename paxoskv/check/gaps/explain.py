@@ -1,11 +1,9 @@
-"""Why there is no order, in a sentence: what the walk through gaps, its layout and its proofs end in.
-
-Each raises Violated.
-"""
+"""Builds the messages for violations found in gaps. Each function raises Violated."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
+from paxoskv.check.chain import Chain
 from paxoskv.check.gaps.parts import Loose, UnknownClass
 from paxoskv.check.history import CAS, FAILED, PUT, SWAP, UNKNOWN, Value
 from paxoskv.check.normal import NOBODY, Violated
@@ -13,11 +11,8 @@ from paxoskv.check.semantics import can_make
 from paxoskv.check.sentences import quote
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX
 
-if TYPE_CHECKING:
-    from paxoskv.check.chain import Chain
 
-
-def between(chain: "Chain", loose: Loose) -> NoReturn:
+def between(chain: Chain, loose: Loose) -> NoReturn:
     """Two sightings of one state with a delete or an absent key in between."""
     starts, finishes = chain.columns.starts, chain.columns.finishes
     number = chain.numbers[loose.low]
@@ -35,8 +30,8 @@ def between(chain: "Chain", loose: Loose) -> NoReturn:
     )
 
 
-def orphan(chain: "Chain", classes: Sequence[UnknownClass], number: int) -> NoReturn:
-    """A state that somebody saw, or demanded, and that nobody can have made."""
+def orphan(chain: Chain, classes: Sequence[UnknownClass], number: int) -> NoReturn:
+    """A state was read or expected, but no operation can have written it."""
     columns, say = chain.columns, chain.say
     if number not in chain.seen:
         row = chain.demander_of(number)
@@ -81,7 +76,7 @@ def orphan(chain: "Chain", classes: Sequence[UnknownClass], number: int) -> NoRe
     raise Violated(f"{say.saw(row)}, {text}", *witness)
 
 
-def link(chain: "Chain", classes: Sequence[UnknownClass], gap: int, contents: list[Value]) -> NoReturn:
+def link(chain: Chain, classes: Sequence[UnknownClass], gap: int, contents: list[Value]) -> NoReturn:
     """The next mutation does not fit what the key can have held."""
     say = chain.say
     following = chain.numbers[gap + 1]
@@ -102,8 +97,8 @@ def link(chain: "Chain", classes: Sequence[UnknownClass], gap: int, contents: li
     raise Violated(f"{text}, but the key can only have held {held} just before{source}.", *witness)
 
 
-def stuck(chain: "Chain", members: Sequence[Loose], loose: Loose) -> NoReturn:
-    """A delete found nothing to delete, or a sighting of the absent key nothing that made it absent."""
+def stuck(chain: Chain, members: Sequence[Loose], loose: Loose) -> NoReturn:
+    """A delete had nothing to remove, or no delete explains a read of the absent key."""
     say = chain.say
     lower = chain.maker(loose.low)
     upper = chain.maker(loose.high + 1)

@@ -1,20 +1,16 @@
-"""What was seen later tells which unknown mutations came, and in which order."""
+"""A heuristic that uses later responses to guess which unanswered mutations took effect."""
 
-from typing import TYPE_CHECKING
-
+from paxoskv.check.chain import Chain
 from paxoskv.check.gaps.layout import Layout
 from paxoskv.check.history import APPEND, CAS, INCR, SWAP, Value
 from paxoskv.check.normal import NOBODY
 from paxoskv.check.semantics import text_of
 
-if TYPE_CHECKING:
-    from paxoskv.check.chain import Chain
 
+def hindsight(chain: Chain, layout: Layout) -> list[bytes | None]:
+    """For each gap, a value that probably extends the value at the gap's end, or None.
 
-def hindsight(chain: "Chain", layout: Layout) -> list[bytes | None]:
-    """By gap, what the value that the next mutation finds is the beginning of, None if that is not known.
-
-    It is a guess: something that nobody saw may have replaced what was appended to.
+    It is only a hint, because an unobserved write may have replaced the value.
     """
     columns, seen, numbers = chain.columns, chain.seen, chain.numbers
     only_appends = all(each.kind == APPEND for each in layout.classes)
@@ -44,7 +40,7 @@ def hindsight(chain: "Chain", layout: Layout) -> list[bytes | None]:
 
 
 class _UnknownCas:
-    """Unknown cas: where one has taken effect, its condition tells what was there."""
+    """Unanswered cas operations. If one took effect, its condition reveals the previous value."""
 
     def __init__(self, layout: Layout) -> None:
         self._conditions = {
@@ -55,16 +51,16 @@ class _UnknownCas:
         self._lengths = sorted({len(value) for value in self._conditions}, reverse=True)
 
     def replaced_by(self, value: Value) -> Value:
-        """The condition of one that wrote what `value` begins with; None if none did."""
+        """The condition of a cas that wrote a prefix of `value`, or None."""
         beginnings = [value[:length] for length in self._lengths] if value else []
         return next((self._conditions[each] for each in beginnings if each in self._conditions), None)
 
 
 def _before(after: Value, added: object, length: object, exact: bool) -> Value:
-    """What was there before an append, if `after` is what came of it, or, unless that is `exact`, begins with that."""
+    """The value before an append. `after` is its new value or, unless `exact`, an extension of it."""
     if after is None or not (exact or isinstance(length, int)):
         return after
     assert isinstance(added, bytes)
     before = max(0, (len(after) if exact or not isinstance(length, int) else length) - len(added))
-    # If it does not hold there what was added, something replaced that.
+    # If the suffix is not at that position, the value was overwritten.
     return after[:before] or None if after.startswith(added, before) else None

@@ -1,4 +1,4 @@
-"""Which mutations of unknown outcome can matter to a value, without a look at each: there can be as many as gaps."""
+"""Indexes unanswered mutations by value, to avoid scanning all of them in every gap."""
 
 import bisect
 import operator
@@ -13,7 +13,7 @@ _offset = operator.attrgetter("offset")
 
 
 class Makers:
-    """Classes by what they can leave behind."""
+    """Classes by the values that they can produce."""
 
     def __init__(self, classes: Iterable[UnknownClass]) -> None:
         self._writing: dict[Argument, list[UnknownClass]] = defaultdict(list)
@@ -29,7 +29,7 @@ class Makers:
         self._lengths = {len(added) for added in self._appending if isinstance(added, bytes)}
 
     def of(self, value: Value) -> list[UnknownClass]:
-        """Those that some state lets lead to `value`, in the order of their bits."""
+        """The classes that can produce `value` from some state, in bit order."""
         found = list(self._writing.get(value, ()))
         if value is not None:
             if self._adding and number_of(value) is not None:
@@ -41,27 +41,27 @@ class Makers:
 
 
 class Takers:
-    """Classes by what they demand."""
+    """Classes by their conditions."""
 
     def __init__(self, classes: Iterable[UnknownClass]) -> None:
         self._demanding: dict[Argument, list[UnknownClass]] = defaultdict(list)
-        """A value, or a version; 0 for a key that is absent, None for nothing."""
+        """Keyed by expected value or version; 0 means absent and None means unconditional."""
         for each in classes:
             self._demanding[0 if each.kind == CAS and each.condition is None else each.condition].append(each)
 
     def of(self, value: Value, version: int | None) -> list[UnknownClass]:
-        """At least those that can take effect on `value`, which has that version if it is known."""
+        """A superset of the classes that can take effect on `value` at `version`."""
         demands: set[Argument] = {None, 0 if value is None else value, version}
         return sorted([each for demand in demands for each in self._demanding.get(demand, ())], key=_offset)
 
 
 class Conditions:
-    """The values that unknown cas demand."""
+    """The values that unanswered cas operations expect."""
 
     def __init__(self, classes: Iterable[UnknownClass]) -> None:
         self._sorted = sorted({each.condition for each in classes if isinstance(each.condition, bytes)})
 
     def begin_with(self, value: bytes) -> bool:
-        """Whether an unknown cas may turn a value, or what grows from it, into something else."""
+        """Whether `value` is a prefix of an expected value."""
         at = bisect.bisect_left(self._sorted, value)
         return at < len(self._sorted) and self._sorted[at].startswith(value)

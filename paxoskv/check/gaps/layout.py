@@ -1,19 +1,16 @@
-"""What has to be placed in gaps, and where it can go: known before the walk begins."""
+"""Precomputes the operations to place and the gaps that each can use."""
 
 import bisect
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from paxoskv.check.alike import Alike
+from paxoskv.check.chain import Chain
 from paxoskv.check.gaps import explain
 from paxoskv.check.gaps.index import Makers
 from paxoskv.check.gaps.parts import Loose, UnknownClass
 from paxoskv.check.history import CAS, DELETE, INCR, OK, PUT, SWAP
 from paxoskv.check.normal import NOBODY, NOT_SEEN
 from paxoskv.check.semantics import REFUSED, effect, text_of
-
-if TYPE_CHECKING:
-    from paxoskv.check.chain import Chain
 
 
 class Layout:
@@ -22,12 +19,12 @@ class Layout:
     Raises Violated where they alone show that there is no order.
     """
 
-    def __init__(self, chain: "Chain") -> None:
+    def __init__(self, chain: Chain) -> None:
         self.components: list[tuple[int, int, list[Loose]]] = []
         """Loose operations whose intervals overlap: first gap, last gap, members by first gap."""
         self.classes: list[UnknownClass] = []
         self.telling = 0
-        """Bits of the unknown mutations that a later answer may still call for."""
+        """Bits of the unanswered mutations that a later response may depend on."""
         self.alike = Alike(chain.columns, chain.form.unknowns)
         self._chain = chain
         self._columns = chain.columns
@@ -42,7 +39,7 @@ class Layout:
         self._from_absent = {
             effect(each.kind, each.argument, each.condition, None, False, None, None) for each in self.classes
         }
-        """What one unknown mutation can make of the absent key."""
+        """The values that one unanswered mutation can produce from an absent key."""
 
     def _place_loose(self) -> None:
         """Give each loose operation its gaps, and join those whose gaps overlap into components."""
@@ -92,7 +89,7 @@ class Layout:
             offset += len(rows)
 
     def _reserve(self) -> None:
-        """Keep unknown mutations for the states that nothing else can have made."""
+        """Reserve unanswered mutations for the states that nothing else can have written."""
         orphans = self._seen.keys() - self._writers.keys()
         orphans.discard(self._numbers[0])
         for number in sorted(orphans):
@@ -141,8 +138,10 @@ class Layout:
         return self.components[at][2] if at >= 0 and self.components[at][1] >= gap else []
 
     def narrowed(self, loose: Loose) -> Loose:
-        """A delete that demanded a version is due in the gap after that. Its first gap stays: it is pending from there
-        on, so that nothing that began after its end is placed before it."""
+        """End a conditional delete's interval at the gap after its expected version.
+
+        The interval's start is kept, so that the delete still blocks operations that follow it in real time.
+        """
         demanded = self._columns.conditions[loose.row]
         if not loose.is_delete or not isinstance(demanded, int):
             return loose

@@ -1,10 +1,11 @@
-"""What can happen in one gap, and on the way to the next."""
+"""Expands configurations within one gap and into the next."""
 
 import collections
 import math
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from paxoskv.check.chain import Chain
 from paxoskv.check.gaps.index import Conditions, Takers
 from paxoskv.check.gaps.layout import Layout
 from paxoskv.check.gaps.parts import Antichain, Configuration, Loose, UnknownClass
@@ -13,45 +14,41 @@ from paxoskv.check.history import APPEND, CAS, DELETE, INCR, PUT, SWAP, Answer, 
 from paxoskv.check.normal import NOBODY, NOT_SEEN, OutOfBudget, Tick
 from paxoskv.check.semantics import REFUSED, effect, number_of, text_of
 
-if TYPE_CHECKING:
-    from paxoskv.check.chain import Chain
-
 _VISITS_PER_CONFIGURATION: Final = 1000
 _WANTED_MAX: Final = 10_000
 _EFFECTIVE_MAX: Final = 1_000_000
 _LOOKS_OF_A_STATE: Final = 100
-"""So many looks at a mutation, or at another configuration, take about as long as a state, and count as one. Else a
-budget that takes half a minute where few outcomes are unknown would take hours where hundreds are."""
+"""This many comparisons take about as long as one state and count as one, so that the budget also limits time."""
 
 Wanted = frozenset[bytes] | range | None
-"""Values, or lengths, that unknown mutations may have to bring about; None: any."""
+"""The values or lengths that unanswered mutations may need to produce; None means any."""
 Effective = list[tuple[UnknownClass, Value, bool]]
-"""Unknown mutations with what they make of a value, and whether that is a stopgap: there only to be deleted."""
+"""Unanswered mutations, each with its new value and whether that is a stopgap, written only to be deleted."""
 
 
 @dataclass(slots=True, eq=False)
 class Hidden:
-    """What unknown mutations that nobody saw can do in one gap."""
+    """The useful effects of unobserved, unanswered mutations in one gap."""
 
     wanted: Wanted
     stopgaps_max: float
-    """How many of them are tried on one configuration."""
+    """Maximum number of stopgaps to try per configuration."""
     effective: dict[tuple[Value, bool, bool], Effective] = field(default_factory=dict)
-    """By value, whether it is the numbered state's, and whether any other will do."""
+    """A cache, keyed by value, whether it is the numbered state's, and whether stopgaps are allowed."""
     kept: int = 0
-    """How many mutations these are together."""
+    """The total number of cached mutations."""
 
 
 class Moves:
     """From configurations in a gap to those at the beginning of the next. Raises OutOfBudget past its budget."""
 
-    def __init__(self, chain: "Chain", layout: Layout, budget: int, tick: Tick) -> None:
+    def __init__(self, chain: Chain, layout: Layout, budget: int, tick: Tick) -> None:
         self.states = 0
         """States visited so far."""
         self.dead: list[Configuration] = []
-        """What was in the last gap that was walked into."""
+        """The configurations visited in the most recent gap."""
         self.grows_to: list[bytes | None] = []
-        """By gap, while only that is followed: what the value that the next mutation finds begins, see `hindsight`."""
+        """The hints from `hindsight` by gap, or empty when they are not in use."""
         self._chain = chain
         self._layout = layout
         self._classes = layout.classes
@@ -59,7 +56,7 @@ class Moves:
         self._shortest_grown = 22 if any(each.kind == INCR for each in layout.classes) else 0
         self._conditions = Conditions(layout.classes)
         self._takers = Takers([each for each in layout.classes if each.only_for < 0])
-        """Of those that are kept for no state."""
+        """Covers only unreserved classes."""
         self._unknowns = sum([len(each.rows) for each in layout.classes])
         self._columns = chain.columns
         self._numbers = chain.numbers
@@ -68,20 +65,20 @@ class Moves:
         self._budget = budget
         self._left = budget
         self._looks = 0
-        """That are not counted as states yet."""
+        """Comparisons not yet charged to the budget."""
         self._tick = tick
 
-    def begin_again(self) -> None:
-        """The whole budget is there again."""
+    def reset_budget(self) -> None:
+        """Restore the full budget."""
         self._left, self._looks = self._budget, 0
 
-    def pass_on(
+    def advance(
         self, gap: int, content: Value, stop: int, *, careful: bool = False, present: bool = False
     ) -> tuple[int, Value]:
-        """Go on to `stop` at most, as long as each mutation fits the state before it and nothing else need be asked.
+        """Advance towards `stop` while each mutation fits the previous state.
 
-        With `careful`, stop also before a state whose value unknown mutations may have changed without a trace; with
-        `present`, before the key is absent.
+        `careful` also stops before a state that unanswered mutations may have changed unobserved. `present` also stops
+        before the key becomes absent.
         """
         columns, seen, writers, numbers = self._columns, self._seen, self._writers, self._numbers
         kinds, arguments, conditions, results = columns.kinds, columns.arguments, columns.conditions, columns.results
@@ -120,26 +117,26 @@ class Moves:
             gap += 1
         return gap, content
 
-    def _is_beginning(self, content: object, gap: int) -> bool:
-        """Whether what is seen after a gap can have grown from `content`, as far as that is followed."""
+    def _matches_hint(self, content: object, gap: int) -> bool:
+        """Whether `content` is a prefix of the gap's hint, or there is no hint."""
         whole = self.grows_to[gap] if self.grows_to else None
         return whole is None or content is None or (isinstance(content, bytes) and whole.startswith(content))
 
     def _leads_on(self, value: object, row: int, gap: int) -> bool:
-        """Whether what is seen after a gap can have grown from what a mutation made, as far as that is followed."""
+        """Whether a mutation's new value is consistent with the gap's hint."""
         whole = self.grows_to[gap] if self.grows_to else None
-        if whole is None or self._columns.kinds[row] != APPEND or self._is_beginning(value, gap):
+        if whole is None or self._columns.kinds[row] != APPEND or self._matches_hint(value, gap):
             return True
         added = self._columns.arguments[row]
         assert isinstance(value, bytes)
         assert isinstance(added, bytes)
-        # If it does not hold what was added, something came in between, and what was there before does not matter.
+        # If the hint lacks this suffix, the value was overwritten in between and the hint does not apply.
         return self._columns.results[row] is not None and not whole.startswith(added, len(value) - len(added))
 
     def stride(
         self, gap: int, now: Configuration, pending: list[Loose], wake: int, plan: "Plan", credit: int
     ) -> list[Configuration]:
-        """One gap, by the plan: what gets to the next if nothing is deleted before it has to be."""
+        """Cross one gap according to the plan, deleting as late as possible."""
         self._count()
         until = self._chain.finish_after(gap)
         if now.content is None:
@@ -169,7 +166,7 @@ class Moves:
         return [] if due else self.end(now, gap, min(until, limit))
 
     def _best_delete(self, open_now: list[Loose], limit: float, content: Value, version: int | None) -> Loose | None:
-        """The delete to place: one that demands something while it is to be had, else the first to be answered."""
+        """Choose a delete: a conditional one whose condition holds, or else the one that finished first."""
         conditions, results = self._columns.conditions, self._columns.results
         best = None
         for loose in open_now:
@@ -187,9 +184,9 @@ class Moves:
     def step(
         self, gap: int, frontier: list[Configuration], pending: list[Loose], depth: float, width: int | None
     ) -> list[Configuration]:
-        """Everything that can have happened in one gap: the configurations at the beginning of the next. With `width`,
-        which says how many of them are wanted, perhaps not everything; nor with a finite `depth`, the most mutations
-        that nobody saw.
+        """The configurations that reach the next gap.
+
+        The result may be incomplete with a beam `width`, or with a finite `depth`, which limits unobserved mutations.
         """
         due_deletes = due_absences = 0
         for loose in pending:
@@ -203,7 +200,7 @@ class Moves:
         visited = Antichain(self._layout.alike)
         after = Antichain(self._layout.alike)
         self.dead = []
-        # What took fewer steps comes first: most of what takes more is no better than that, and is not even kept.
+        # Breadth first, because shorter paths dominate most longer ones.
         work: collections.deque[tuple[Configuration, float]] = collections.deque()
         fresh = [(each, depth) for each in frontier]
         columns = self._columns
@@ -232,7 +229,7 @@ class Moves:
                 for reached in self.end(now, gap, min(until, limit)):
                     after.add(reached)
             self.dead.append(now)
-            # Of deletes that do and say the same, the one that was answered first.
+            # Of equal deletes, try only the one that finished first.
             best: dict[tuple[Argument, Answer], Loose] = {}
             for loose in open_now:
                 if loose.is_delete and loose.start <= limit:
@@ -259,7 +256,7 @@ class Moves:
             raise OutOfBudget
 
     def _see_absence(self, now: Configuration, gap: int, pending: list[Loose]) -> Configuration:
-        """Place every sighting of the absent key that can be placed: it changes nothing, and sooner is never worse."""
+        """Greedily place every read of the absent key that real time allows."""
         absences, trail = now.absences, now.trail
         open_now = [loose for loose in pending if not (now.deletes | absences) & loose.bit]
         while open_now:
@@ -276,11 +273,11 @@ class Moves:
         return Configuration(None, now.direct, now.deletes, absences, now.used, trail)
 
     def end(self, now: Configuration, gap: int, until: float) -> list[Configuration]:
-        """Leave a gap; out of the last one there is nothing to be made."""
+        """Leave a gap. No state follows the last one."""
         return [now] if gap + 1 == len(self._numbers) else self._leave(now, gap, until)
 
     def _leave(self, now: Configuration, gap: int, until: float) -> list[Configuration]:
-        """Make the next numbered state, in every way in which it can have been made."""
+        """All ways to produce the next numbered state."""
         following = self._numbers[gap + 1]
         seen = self._seen.get(following, NOT_SEEN)
         version = self._numbers[gap] if now.direct else None
@@ -313,17 +310,17 @@ class Moves:
             if used is None:
                 continue
             value = effect(each.kind, each.argument, each.condition, None, False, now.content, version)
-            # A version that was only demanded is that of a value: an absent key has one only if somebody was told.
+            # A version known only from a condition belongs to a present key.
             if value is REFUSED or (value is None if seen is NOT_SEEN else seen != value):
                 continue
-            if seen is NOT_SEEN and not self._is_beginning(value, gap + 1):
+            if seen is NOT_SEEN and not self._matches_hint(value, gap + 1):
                 continue
             trail = (now.trail, gap, self._row_used(each, now.used))
             reached.append(Configuration(value, True, now.deletes, now.absences, used, trail))  # type: ignore[arg-type]
         return reached
 
     def _use(self, each: UnknownClass, used: int, limit: float) -> int | None:
-        """The bits with one more of a class used, None if none is left that began by `limit`."""
+        """`used` plus the class's next member, or None if no unused member started by `limit`."""
         count = ((used >> each.offset) & each.mask).bit_count()
         if count == len(each.rows) or each.starts[count] > limit:
             return None
@@ -333,21 +330,20 @@ class Moves:
         return each.rows[((used >> each.offset) & each.mask).bit_count()]
 
     def unseen(self, gap: int, depth: float = math.inf) -> Hidden | None:
-        """What `hidden` needs to know of a gap, None if there are no unknown mutations. With a finite `depth`, of what
-        so many of them can do, and one stopgap stands for all."""
+        """Prepare a gap for `hidden`; None without unanswered mutations. A finite `depth` allows only one stopgap."""
         if not self._classes:
             return None
         return Hidden(self._wanted(gap, depth), math.inf if depth == math.inf else 1)
 
     def hidden(self, now: Configuration, gap: int, limit: float, to_place: bool, hidden: Hidden) -> list[Configuration]:
-        """Unknown mutations that nobody saw. `hidden` is one gap's."""
+        """The configurations reached by applying one unobserved, unanswered mutation."""
         content, used = now.content, now.used
         state = content, now.direct, content is None and (to_place or self._is_deleted_after(gap))
         known = hidden.effective.get(state)
         if known is None:
             # Many configurations differ only in what they have used, and hold one of a few values.
             known = self._effective(*state, gap, hidden.wanted)
-            # Or, where sums of increments are tried, nearly all of them differ.
+            # Increments make nearly all values distinct, so the cache needs a limit.
             hidden.kept += len(known)
             if hidden.kept > _EFFECTIVE_MAX:
                 hidden.effective.clear()
@@ -382,7 +378,7 @@ class Moves:
         return self._columns.kinds[row] == DELETE if row >= 0 else self._seen.get(following, NOT_SEEN) is None
 
     def _effective(self, content: Value, direct: bool, any_value: bool, gap: int, wanted: Wanted) -> Effective:
-        """Unknown mutations that would change `content` to something of use. With `any_value` stopgaps follow."""
+        """The unanswered mutations that turn `content` into a useful value, followed by stopgaps if `any_value`."""
         version = self._numbers[gap] if direct else None
         until = self._chain.finish_after(gap)
         effective: Effective = []
@@ -400,22 +396,21 @@ class Moves:
                 effective.append((each, value, False))
             elif any_value:
                 stopgaps.append((each, value, True))
-        # First what will least be missed. What began long ago and has not shown yet hardly will; an increment suits any
-        # later number.
+        # Prefer mutations that are unlikely to be needed later: old ones, and anything but increments.
         stopgaps.sort(key=lambda found: (found[0].kind == INCR, found[0].starts[0]))
         return effective + stopgaps
 
     def _is_wanted(self, value: bytes, gap: int, wanted: Wanted) -> bool:
         """Whether the value may lead to what the next mutation finds."""
         if isinstance(wanted, frozenset):
-            # Hindsight adds nothing to these, and knows nothing of the numbers on the way to another number.
+            # Hints add nothing to an exact set, and do not cover the intermediate sums of increments.
             return value in wanted
-        if (wanted is None or len(value) in wanted) and self._is_beginning(value, gap):
+        if (wanted is None or len(value) in wanted) and self._matches_hint(value, gap):
             return True
         return self._conditions.begin_with(value)
 
     def _wanted(self, gap: int, depth: float) -> Wanted:
-        """Before the next state, by `depth` unknown mutations at the most."""
+        """The useful values before the next state, given at most `depth` unanswered mutations."""
         if gap + 1 == len(self._numbers):
             return frozenset()
         following = self._numbers[gap + 1]
@@ -458,8 +453,7 @@ class Moves:
         return self._leading_to(first, depth - 1)
 
     def _leading_to(self, values: list[Value], depth: float) -> frozenset[bytes] | None:
-        """The values from which up to `depth` unknown mutations can lead to one of `values`, and these; None if they
-        are too many."""
+        """The values that lead to one of `values` in zero to `depth` unanswered mutations; None if too many."""
         wanted = {value for value in values if value is not None}
         fresh = list(wanted)
         rounds = int(min(depth, self._unknowns))
@@ -479,7 +473,7 @@ class Moves:
 
 
 def _source(each: UnknownClass, value: bytes) -> bytes | None:
-    """What a mutation that has made `value` has found, if that has to be a certain value."""
+    """The value that a mutation requires in order to produce `value`, if it requires one."""
     argument = each.argument
     if each.kind == INCR:
         assert isinstance(argument, int)

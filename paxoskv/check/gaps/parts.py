@@ -1,4 +1,4 @@
-"""What is to be placed in gaps, ways in which things can have gone, and which of those to keep."""
+"""The data types of the walk: operations to place, configurations, and dominance between them."""
 
 from dataclasses import dataclass
 
@@ -9,7 +9,7 @@ from paxoskv.check.semantics import can_make
 
 @dataclass(slots=True, eq=False)
 class Loose:
-    """A delete that told no version, or a sighting of the absent key: to be placed in a gap from `low` to `high`."""
+    """A delete, or a read of the absent key, without a version. It belongs in a gap from `low` to `high`."""
 
     row: int
     is_delete: bool
@@ -18,14 +18,14 @@ class Loose:
     start: float
     finish: float
     bit: int = 0
-    """Its place in a configuration, while it is pending."""
+    """Its bit in a configuration, while it is pending."""
     wake: int = 0
-    """The gap at which to look at it, by plan, if it still is pending then."""
+    """The gap at which the plan reconsiders it."""
 
 
 @dataclass(slots=True, eq=False)
 class UnknownClass:
-    """Mutations of unknown outcome that would do the same. The one that started first is always as good as another."""
+    """Equivalent unanswered mutations, which are used in start order."""
 
     kind: int
     argument: Argument
@@ -36,20 +36,20 @@ class UnknownClass:
     """Where its bits begin in a configuration's `used`."""
     mask: int = 0
     only_for: int = -1
-    """The one position that nothing else can have made, if there is one: kept for that."""
+    """The state that this class is reserved for because nothing else can have written it, or -1."""
 
     def can_make(self, value: Value) -> bool:
-        """Whether some state lets one of them lead to `value`."""
+        """Whether a member can produce `value` from some state."""
         return can_make(self.kind, self.argument, None, value)
 
 
 Trail = tuple["Trail | None", int, int]
-"""Operations placed in gaps: what came before, the gap, the row."""
+"""A linked list of placed operations: previous entry, gap, row."""
 
 
 @dataclass(slots=True, eq=False)
 class Configuration:
-    """One way in which things can have gone so far."""
+    """One possible execution up to the current gap."""
 
     content: Value
     direct: bool
@@ -63,16 +63,16 @@ class Configuration:
 
 
 class Antichain:
-    """Configurations of which none is as good as another in every respect."""
+    """A set of configurations in which none dominates another."""
 
     def __init__(self, alike: Alike) -> None:
         self.compared = 0
-        """How many of those at hand new ones were held against, at the most."""
+        """An upper bound on the comparisons made, which are charged to the budget."""
         self._alike = alike
         self._by_state: dict[tuple[Value, bool, int], list[Configuration]] = {}
 
     def add(self, new: Configuration) -> bool:
-        """Keep `new` unless one at hand is as good; drop those that it is as good as."""
+        """Add `new` unless it is dominated, and drop the members that it dominates."""
         state = (self._alike.of(new.content), new.direct, new.deletes)
         rivals = self._by_state.get(state)
         if rivals is None:
@@ -88,5 +88,5 @@ class Antichain:
 
     @property
     def members(self) -> list[Configuration]:
-        """What was kept."""
+        """The current configurations."""
         return [each for rivals in self._by_state.values() for each in rivals]

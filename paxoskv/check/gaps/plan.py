@@ -1,4 +1,4 @@
-"""Where to delete, in one component, if as late as can be."""
+"""A heuristic for placing deletes."""
 
 import heapq
 
@@ -7,7 +7,7 @@ from paxoskv.check.gaps.parts import Loose
 
 
 class Plan:
-    """Where to delete, in one component, if as late as can be: most often right, and never trusted."""
+    """Schedules the deletes of one component as late as possible. The walk verifies the result."""
 
     def __init__(self, layout: Layout, low: int, high: int, members: list[Loose]) -> None:
         self._low = low
@@ -21,7 +21,7 @@ class Plan:
             if gap in chance:
                 at = gap
             self._last_chance.append(at)
-        # Backwards, always the delete that can go least far back: the latest slots that all of them fit into.
+        # Fill the slots backwards, each with the delete whose interval starts last.
         waiting: list[int] = []
         deletes = sorted((loose for loose in members if loose.is_delete), key=lambda loose: loose.high)
         for gap in reversed(chances):
@@ -38,7 +38,7 @@ class Plan:
             self._next_slot.append(following)
 
     def next_slot(self, gap: int) -> int:
-        """The first gap from there on for which there is a plan; the last of all if there is none."""
+        """The first planned slot at or after `gap`, or else the last gap."""
         return self._next_slot[-1 - (gap - self._low)]
 
     def is_slot(self, gap: int) -> bool:
@@ -50,5 +50,5 @@ class Plan:
         return self._last_chance[high - self._low]
 
     def credit(self, gap: int, credit: int, deleted: int) -> int:
-        """The deletes placed earlier than they had to be, when a gap is behind with so many in it."""
+        """The number of deletes ahead of plan after placing `deleted` of them in `gap`."""
         return max(0, credit + deleted - (gap in self._slots))

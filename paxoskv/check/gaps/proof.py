@@ -1,27 +1,26 @@
-"""Proofs that there is no order, from a gap or a few, with everything to be had in each that real time allows."""
+"""Proves violations locally, by giving a gap every operation that real time allows in it."""
 
 import collections
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import Final, NoReturn
 
+from paxoskv.check.chain import Chain
 from paxoskv.check.gaps import explain
 from paxoskv.check.gaps.layout import Layout
 from paxoskv.check.gaps.moves import Moves
 from paxoskv.check.gaps.parts import Antichain, Configuration, Loose
 from paxoskv.check.history import DELETE, Value
-from paxoskv.check.normal import NOT_SEEN
+from paxoskv.check.normal import NOT_SEEN, Tick
 from paxoskv.check.semantics import REFUSED, effect
-
-if TYPE_CHECKING:
-    from paxoskv.check.chain import Chain
 
 _STATES_MAX: Final = 20_000
 _GAPS_MAX: Final = 1_000
 
 
 class Proof:
-    """That a key's history has no order, if that shows where a walk ended."""
+    """Looks for a violation at the gap where a walk failed."""
 
-    def __init__(self, chain: "Chain", layout: Layout, moves: Moves) -> None:
+    def __init__(self, chain: Chain, layout: Layout, moves: Moves, tick: Tick) -> None:
+        self._tick = tick
         self._chain = chain
         self._layout = layout
         self._moves = moves
@@ -45,16 +44,17 @@ class Proof:
                     explain.stuck(self._chain, self._layout.members(loose.low), loose)
 
     def _suits(self, loose: Loose, contents: list[Value]) -> bool:
-        """Whether it can have found one of these."""
+        """Whether `loose` is possible on one of these values."""
         if not loose.is_delete:
             return None in contents
-        # One whose store does not tell may have found nothing.
+        # A delete without a result may have found the key absent.
         tells = self._columns.results[loose.row] is not None or self._columns.conditions[loose.row] is not None
         return not tells or any(value is not None for value in contents)
 
     def _relax(self, gap: int) -> tuple[list[Value], bool] | None:
-        """What a key can at most have held in a gap, and whether the gap can be left, if every delete and every unknown
-        mutation that real time allows were to be had in it. None if that is not known, or takes long to say.
+        """A superset of the key's values in a gap, and whether the next state may be reachable.
+
+        Returns None if the gap's first value is unknown or there are too many states.
         """
         value = self._layout.solid_value(gap)
         if value is NOT_SEEN:
@@ -78,6 +78,8 @@ class Proof:
             kept = [each for each in fresh if visited.add(each)]
             work.extend(kept)
             states += len(kept)
+            # These states are outside the budget, but a timeout must still interrupt them.
+            self._tick(len(kept))
             if states > _STATES_MAX:
                 return None
             if not work:
@@ -95,7 +97,7 @@ class Proof:
         return list(contents), leaves
 
     def of_dead_end(self, gap: int) -> NoReturn:
-        """Nothing gets out of this gap: the next mutation does not fit, or what has to be in it cannot be."""
+        """Raise Violated for a gap that the exhaustive walk could not leave."""
         due = [loose for loose in self._layout.members(gap) if loose.high == gap]
         stuck: collections.Counter[int] = collections.Counter()
         contents: dict[Value, None] = {}

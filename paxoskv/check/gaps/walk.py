@@ -5,8 +5,9 @@ import itertools
 import math
 import operator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from paxoskv.check.chain import Chain
 from paxoskv.check.gaps.hindsight import hindsight
 from paxoskv.check.gaps.layout import Layout
 from paxoskv.check.gaps.moves import Moves
@@ -16,29 +17,25 @@ from paxoskv.check.gaps.proof import Proof
 from paxoskv.check.history import Value
 from paxoskv.check.normal import OutOfBudget, Tick
 
-if TYPE_CHECKING:
-    from paxoskv.check.chain import Chain
-
 _GAPS_BETWEEN_PLACES: Final = 16
 _REPAIRS: Final = ((16, 4), (64, 8), (256, 16), (1024, 32), (4096, 64))
-"""How far back to go when the plan fails, in gaps, and how many configurations then to follow."""
+"""Successive retries when the plan fails: the number of gaps to backtrack, and the beam width."""
 _DEPTHS: Final = {1: (0, 1, 2, 3, 4, 8, math.inf), 4: (1, 2, 3, 4, 8, math.inf), 8: (2, 4, 8, math.inf)}
-"""By the number of configurations that are followed: how many mutations that nobody saw are tried in a gap, until one
-of these leads on. Whoever can do with few should, unless that has led to trouble."""
+"""By beam width, the iterative-deepening limits on unobserved mutations per gap."""
 
 _finish = operator.attrgetter("finish")
 
 
 @dataclass(slots=True, eq=False)
 class _Place:
-    """Where a walk through a component is."""
+    """A backtracking point within a component."""
 
     gap: int
     frontier: list[Configuration]
     pending: list[Loose]
-    """By finish."""
+    """Sorted by finish time."""
     bits: int
-    """In use for what is pending."""
+    """The bits assigned to pending operations."""
     wake: int
     """The first gap in which something that is pending may have to be placed."""
     arriving: int
@@ -48,18 +45,15 @@ class _Place:
 
 
 class Walk:
-    """The walk through the gaps of one key.
+    """The search through one key's gaps. The constructor raises Violated if `Layout` already finds a violation."""
 
-    Raises Violated where it need not even begin, see `Layout`.
-    """
-
-    def __init__(self, chain: "Chain", budget: int, tick: Tick) -> None:
+    def __init__(self, chain: Chain, budget: int, tick: Tick) -> None:
         self._chain = chain
         self._columns = chain.columns
         self._numbers = chain.numbers
         self._layout = Layout(chain)
         self._moves = Moves(chain, self._layout, budget, tick)
-        self._proof = Proof(chain, self._layout, self._moves)
+        self._proof = Proof(chain, self._layout, self._moves, tick)
 
     @property
     def states(self) -> int:
@@ -67,7 +61,7 @@ class Walk:
         return self._moves.states
 
     def find_order(self) -> list[int]:
-        """An order of everything. Raises Violated if there is none, and OutOfBudget if that took too long to see."""
+        """A valid order of all operations. Raises Violated or OutOfBudget."""
         initial = self._chain.form.initial
         followed = self._follow(initial)
         if followed is not None:
@@ -81,7 +75,7 @@ class Walk:
             if found is not None:
                 return self._with_loose(found)
             self._proof.of_one_gap(reached)
-        self._moves.begin_again()
+        self._moves.reset_budget()
         solid = self._layout.last_solid(reached)
         if solid > 0:
             content = self._layout.solid_value(solid)
@@ -95,11 +89,9 @@ class Walk:
         return self._with_loose(found)
 
     def _follow(self, initial: Value) -> Configuration | None:
-        """A configuration at the end, if following what was seen finds one.
+        """A final configuration, if the hints from `hindsight` lead to one.
 
-        What was seen later tells which unknown mutations came, and in which order, where lengths alone leave as much
-        open as there are ways to pick some of them. Whoever fails is told why without that: an explanation looks at one
-        gap, and not ahead.
+        A failure here is not reported, because hints are guesses and explanations must hold without them.
         """
         if not self._layout.classes:
             return None
@@ -110,12 +102,12 @@ class Walk:
             return None
         finally:
             self._moves.grows_to = []
-            self._moves.begin_again()
+            self._moves.reset_budget()
 
     def _run(self, gap: int, content: Value, exact: bool, until: int | None = None) -> tuple[int, Configuration | None]:
-        """Walk from gap to gap; the last gap that was reached, and a configuration at the end, or None.
+        """Return the last gap reached, and a final configuration or None.
 
-        Unless it is `exact`, finding none means little. With `until`, stop when past that gap.
+        None proves a violation only if `exact` is set. The walk stops once it is past `until`.
         """
         last = len(self._numbers) - 1
         frontier = [Configuration(content, True, 0, 0, 0, None)]
@@ -125,7 +117,7 @@ class Walk:
             low, high, members = components[component] if component < len(components) else (last + 1, last + 1, [])
             if gap < low and all(each.content == frontier[0].content for each in frontier):
                 stop = min(low, last)
-                passed, content = self._moves.pass_on(gap, frontier[0].content, stop, careful=exact)
+                passed, content = self._moves.advance(gap, frontier[0].content, stop, careful=exact)
                 if passed > gap:
                     gap = passed
                     for each in frontier:
@@ -176,7 +168,7 @@ class Walk:
             else:
                 if width == 1:
                     coming = members[arriving].low if arriving < len(members) else high
-                    passed = self._hurry(gap, at.frontier[0], min(wake, coming, plan.next_slot(gap)))
+                    passed = self._skip_ahead(gap, at.frontier[0], min(wake, coming, plan.next_slot(gap)))
                     if passed is not None:
                         gap, after = passed
                         at = _Place(gap, after, pending, bits, wake, arriving, at.credit)
@@ -191,7 +183,7 @@ class Walk:
             if not after:
                 if plan is None:
                     return gap, []
-                # Something was decided wrongly a short while ago, or a longer one.
+                # An earlier choice was wrong: backtrack and widen the beam.
                 if gap > trouble:
                     trouble, tries = gap, tries if gap <= narrow else 0
                 if tries == len(_REPAIRS):
@@ -210,7 +202,7 @@ class Walk:
             if plan is not None:
                 deleted = (after[0].deletes & ~at.frontier[0].deletes).bit_count() if width == 1 else 0
                 credit = plan.credit(gap, credit, deleted)
-            # What all of them have placed, and what was due is among that, need not be thought of any more.
+            # Release the bits of operations that every configuration has placed, which includes all that were due.
             placed = bits
             for each in after:
                 placed &= each.deletes | each.absences
@@ -232,23 +224,22 @@ class Walk:
                 places.append(at)
 
     def _cost(self, now: Configuration) -> tuple[int, int]:
-        """By which to choose from configurations: what they used that a later answer may call for, and then whatever
-        they used, less what they placed.
-        """
+        """The beam's ranking: mutations used that may be needed later, then all mutations used minus operations
+        placed."""
         placed = now.absences.bit_count() + now.deletes.bit_count()
         return (now.used & self._layout.telling).bit_count(), now.used.bit_count() - placed
 
-    def _hurry(self, gap: int, now: Configuration, stop: int) -> tuple[int, list[Configuration]] | None:
-        """Up to `stop` at most, while the key is there and nothing need be placed; None if that leads nowhere."""
+    def _skip_ahead(self, gap: int, now: Configuration, stop: int) -> tuple[int, list[Configuration]] | None:
+        """Skip towards `stop` while the key is present and there is no choice; None if no gap can be skipped."""
         if stop <= gap or now.content is None:
             return None
-        passed, content = self._moves.pass_on(gap, now.content, stop, present=True)
+        passed, content = self._moves.advance(gap, now.content, stop, present=True)
         if passed == gap:
             return None
         return passed, [Configuration(content, True, now.deletes, now.absences, now.used, now.trail)]
 
     def _with_loose(self, found: Configuration) -> list[int]:
-        """The whole order: what has a number, with what was placed in the gaps."""
+        """Merge the numbered operations with those placed in gaps."""
         placed: list[tuple[int, int]] = []
         trail = found.trail
         while trail is not None:

@@ -1,9 +1,8 @@
-"""The report: one HTML file that needs nothing else, to look at a history and at what is wrong with it.
+"""Writes a history and its violations as one self-contained HTML file.
 
-The page is page.html with the style sheets and scripts of this folder put into it, and with the data: a JSON object
-about the whole, and chunks of columns (`paxoskv.check.report.chunks`), which the browser unpacks when a key is looked
-at. Nothing in the file is fetched from anywhere, and its content security policy forbids that anything were, or that
-a script ran which is not ours: what clients wrote into keys and values is data in every sense.
+The key-value report is page.html with inlined styles, scripts, a JSON summary and compressed `chunks` of operations,
+which the browser unpacks on demand. Its content security policy blocks network requests and all other scripts.
+`model_page` renders the report for a `ModelHistory`.
 """
 
 import html
@@ -56,11 +55,10 @@ def write_html(
     source: str = "",
     operations_max: int = OPERATIONS_MAX,
 ) -> None:
-    """Write the report on `result`, which is what `check(history)` said, to a file. Raises OSError.
+    """Write the report for `result`, the return value of `check(history)`. Raises OSError.
 
-    `source` says where the history is from, a file's name for example. Of more than `operations_max` operations only so
-    many get into the report: those of keys that are wrong first, and where these are too large, those around what is
-    wrong, whose own are always there. The report for a `ModelHistory` has fixed limits instead.
+    `source` labels the history, for example with a file name. Beyond `operations_max` operations, those near violations
+    are kept, and witnesses always are. The report for a `ModelHistory` has fixed limits instead.
     """
     with open(path, "w", encoding="utf-8", newline="\n") as target:
         if isinstance(history, ModelHistory):
@@ -113,7 +111,7 @@ def _data(
     shown: list[tuple[KeyVerdict, Shown | None]],
     chunks: Chunks,
 ) -> dict[str, Any]:
-    """What data.js calls the report."""
+    """The `report` object of data.js."""
     faults = sorted((fault for fault in history.faults if math.isfinite(fault.start)), key=lambda fault: fault.start)
     if chunks.origin:
         source = f"{source} (timeline relative to {chunks.origin})".lstrip()
@@ -176,7 +174,7 @@ def _key(history: History, verdict: KeyVerdict, rows: Shown | None) -> dict[str,
 
 
 def _ranked(result: Result) -> list[KeyVerdict]:
-    """Those first that one looks for."""
+    """Violations first, then undecided keys."""
     return sorted(result.keys, key=lambda each: _WORST_FIRST.index(each.verdict))
 
 

@@ -37,14 +37,14 @@ from paxoskv.check.history import Answer, Argument, Columns, History
 from paxoskv.check.verdict import KeyVerdict
 
 CHUNK_ROWS: Final = 20_000
-"""A chunk is closed once it has so many, at the end of a key."""
+"""A chunk is closed at the end of the key that brings it to this many rows."""
 TEXT_BYTES_MAX: Final = 24 * 1024 * 1024
-"""All values of a report together; where they are more, they are cut, all at the same length."""
+"""Total size of a report's values. Beyond it, long values are truncated."""
 WITNESS_TEXT_BYTES_MAX: Final = 256 * 1024
-"""The length at which values are cut that belong to a violation."""
+"""Values in a witness are truncated only at this length."""
 _TEXT_BYTES_STEPS: Final = (16_384, 4096, 1024, 256, 64)
 _SAFE_INTEGER: Final = 2**53
-"""Beyond it numbers of JavaScript are not exact."""
+"""JavaScript numbers are exact up to here."""
 
 Text = None | bool | int | str | list[str | int]
 
@@ -88,7 +88,7 @@ class Shown:
 
 
 class Chunks:
-    """Packs keys, as long as there is room: those that are wrong, of which there are `wrong`, must come first."""
+    """Packs keys up to `rows_max` operations. The `wrong` keys with violations must be added first."""
 
     def __init__(self, history: History, rows_max: int, wrong: int) -> None:
         self.rows = 0
@@ -106,10 +106,10 @@ class Chunks:
         self._closed: list[bytes] = []
 
     def add(self, verdict: KeyVerdict) -> Shown | None:
-        """Pack a key; None if there is no room for it.
+        """Pack a key, or return None if there is no room.
 
-        One that is wrong always gets in with the operations that prove it, and with as many others as its equal share
-        of the room allows. Another that is too large for the room gets in only if nothing else did, and then in part.
+        A key with a violation always gets its witness and an equal share of the room. Any other oversized key is
+        included, in part, only if the report would otherwise be empty.
         """
         room = max(0, self._rows_max - self.rows)
         if verdict.witness:
@@ -181,7 +181,7 @@ def _pick(columns: Columns, verdict: KeyVerdict, room: int) -> list[int]:
 
 
 class _Chunk:
-    """One chunk in the making."""
+    """A chunk that is being filled."""
 
     def __init__(self, origin: int) -> None:
         self._origin = origin
@@ -207,7 +207,7 @@ class _Chunk:
     def add(
         self, columns: Columns, rows: Sequence[int], client: Callable[[int | str], int], witness: Sequence[int]
     ) -> None:
-        """Add rows of a key; the values of `witness` are hardly cut."""
+        """Add rows of a key. Values of `witness` rows get the larger length limit."""
         for row in witness:
             for value in (columns.arguments[row], columns.conditions[row], columns.results[row]):
                 self._uncut.add(self._index(value))

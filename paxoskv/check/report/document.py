@@ -1,7 +1,4 @@
-"""One HTML file that needs nothing else: a template with a style sheet, scripts and data put into its {{places}}.
-
-Films (`paxoskv.film`) are such files, too.
-"""
+"""Builds self-contained HTML files from templates with {{placeholders}}. Also used by `paxoskv.film`."""
 
 import base64
 import hashlib
@@ -10,10 +7,10 @@ from importlib import resources
 
 
 def parts(package: str, style: str, scripts: Sequence[str]) -> dict[str, str]:
-    """What fills the places `style`, `script` and `policy`: resources of a package, and a content security policy.
+    """The values of the `style`, `script` and `policy` placeholders.
 
-    The policy forbids that anything were fetched, or a script run that is not one of these. elements.js, beside this
-    module, comes before the package's own scripts.
+    The content security policy blocks network requests and all other scripts. elements.js precedes the package's
+    scripts.
     """
     styles = resource(package, style)
     script = (
@@ -32,7 +29,7 @@ def resource(package: str, name: str) -> str:
 
 
 def filled(template: str, fills: Mapping[str, str]) -> str:
-    """The template with its {{places}} filled. What fills them is not looked at again."""
+    """Substitute the placeholders in one pass, so that inserted text is never expanded."""
     pieces = template.split("{{")
     done = [pieces[0]]
     for piece in pieces[1:]:
