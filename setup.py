@@ -19,7 +19,15 @@ GROUPS = {
     "server": [
         "paxoskv/redis",
         "paxoskv/server/peer_registry.py",
+        "paxoskv/server/checkpointer.py",
+        "paxoskv/server/client_connection.py",
         "paxoskv/server/clients.py",
+        "paxoskv/server/context.py",
+        "paxoskv/server/dispatcher.py",
+        "paxoskv/server/driver.py",
+        "paxoskv/server/loader.py",
+        "paxoskv/server/peer_link.py",
+        "paxoskv/server/peer_listener.py",
         "paxoskv/server/node.py",
         "paxoskv/server/peers.py",
         "paxoskv/server/tracing.py",
@@ -48,6 +56,7 @@ GROUPS = {
 # bodies of its classes, which mypyc does not know; nothing in it is hot. The others are classes of msgspec,
 # which reads their annotations.
 INTERPRETED = {
+    "paxoskv/cluster/id_agreement.py",
     "paxoskv/cluster/membership.py",
     "paxoskv/core/numbers.py",
     "paxoskv/core/errors.py",

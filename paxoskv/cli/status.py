@@ -15,6 +15,8 @@ from paxoskv.client.client import connect
 
 Status = dict[str, Any]
 
+_ID_CHARACTERS = 12
+
 
 def _at(*path: str) -> Callable[[Status], object]:
     def look(status: Status) -> object:
@@ -37,6 +39,8 @@ def _peers(status: Status) -> object:
 _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("node", _at("node")),
     ("incarnation", _at("incarnation")),
+    ("cluster id", lambda status: (status.get("cluster_id") or "")[:_ID_CHARACTERS] or None),
+    ("features", lambda status: " ".join(status.get("features", ())) or None),
     ("build", _at("build")),
     ("up for (s)", _at("uptime_s")),
     ("peers", _peers),
@@ -106,6 +110,8 @@ def status(endpoints: str, timeout: float, as_json: bool) -> None:
         for node in nodes:
             if not node["up"]:
                 click.echo(f"down: {node['error']}", err=True)
+            elif node.get("refusal"):
+                click.echo(f"node {node['node']} is {_printable(node['refusal'])}", err=True)
     if not any(node["up"] for node in nodes):
         raise SystemExit(DEFINITE_ERROR)
 
@@ -140,7 +146,14 @@ def _table(nodes: Sequence[Status]) -> Table:
 def _up(node: Status) -> Text:
     if not node["up"]:
         return Text("NO", "red")
+    if node.get("refusal"):
+        return Text("refused", "red")
     return Text("joining", "yellow") if node.get("joining") else Text("yes")
+
+
+def _printable(text: str) -> str:
+    """Escape control characters in text that came from a peer."""
+    return text if text.isprintable() else ascii(text)
 
 
 def _show(value: object) -> str:

@@ -16,13 +16,13 @@ class Clocks:
         self._offset_ms: int | None = None
         self._ahead: set[int] = set()
 
-    def look(self, wall_ms: int, steady_s: float) -> None:
+    def check(self, wall_ms: int, steady_s: float) -> None:
         """The own clock shows that, when one that nobody sets shows so many seconds."""
         before, self._offset_ms = self._offset_ms, wall_ms - int(steady_s * 1000)
         if before is not None and abs(self._offset_ms - before) > _TOLERANCE_MS:
             self._log.warning("clock jumped", seconds=round((self._offset_ms - before) / 1000), effect=_EFFECT)
 
-    def told(self, peer: int, theirs_ms: int, own_ms: int) -> None:
+    def record_peer_clock(self, peer: int, theirs_ms: int, own_ms: int) -> None:
         """A peer's word of its clock has come. One that seems behind may only be late, and notices it itself if not."""
         ahead_ms = theirs_ms - own_ms
         if ahead_ms > _TOLERANCE_MS and peer not in self._ahead:

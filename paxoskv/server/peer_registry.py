@@ -17,7 +17,7 @@ _BEGIN_S: Final = 10.0
 _LINKS_S: Final = 2.0
 
 
-def listed(nodes: Sequence[int]) -> str:
+def format_nodes(nodes: Sequence[int]) -> str:
     """Ids for a sentence."""
     return ", ".join(map(str, nodes[:_NODES_SHOWN_MAX])) + (", ..." if len(nodes) > _NODES_SHOWN_MAX else "")
 
@@ -35,8 +35,8 @@ class PeerRegistry:
         self._own = own
         self._others = frozenset(own.nodes) - {own.node}
         self._uuids = dict(uuids)
-        self._lives: dict[int, int] = {}
-        self._former_lives: dict[int, int] = {}
+        self._nonces: dict[int, int] = {}
+        self._previous_nonces: dict[int, int] = {}
         """Of the processes before those."""
         self._founding: dict[int, bool] = {}
         """Those to whom there was a link, and whether they take the cluster for the one that it began as."""
@@ -62,7 +62,7 @@ class PeerRegistry:
         if hello.nodes != own.nodes:
             # Majorities of one list need not meet those of another, and a key's home would not be the same.
             raise ProtocolError(
-                f"its cluster.toml has the nodes {listed(hello.nodes)}, this node's {listed(own.nodes)}; give both "
+                f"its cluster.toml has the nodes {format_nodes(hello.nodes)}, this node's {format_nodes(own.nodes)}; give both "
                 "the same"
             )
         for name in ("key_bytes_max", "value_bytes_max"):
@@ -88,20 +88,20 @@ class PeerRegistry:
             raise ProtocolError(
                 f"node {number} has another disk than the one this cluster knows (storage {hello.storage_uuid}, not "
                 f"{known}). A node that lost its disk would break its promises: bring the old disk back, or put a new "
-                "node with an id of its own in its place (docs/operating.md)"
+                "node with an id of its own in its place (docs/guides/replace-a-node.md)"
             )
-        if hello.life == self._former_lives.get(number):
+        if hello.process_nonce == self._previous_nonces.get(number):
             raise ProtocolError(
                 f"node {number} is started twice: another process has come as incarnation {self.incarnations[number]} "
                 f"while the one of incarnation {hello.incarnation} still runs. See docs/operating.md, 'One disk twice'"
             )
         commits = self.commits.get(number, 0)
-        is_another = hello.life != self._lives.get(number)
-        if is_another and hello.kept < commits:
+        is_another = hello.process_nonce != self._nonces.get(number)
+        if is_another and hello.commits < commits:
             raise ProtocolError(
                 f"node {number} has forgotten what it has voted: its disk had {commits} commits and was started with "
-                f"{hello.kept}. Either it was restored from a copy, or loses what it was told to keep. Put a new node "
-                "with an id of its own in its place (docs/operating.md)"
+                f"{hello.commits}. Either it was restored from a copy, or loses what it was told to keep. Put a new node "
+                "with an id of its own in its place (docs/guides/replace-a-node.md)"
             )
         if hello.incarnation < self.incarnations.get(number, 0) + is_another:
             raise ProtocolError(
@@ -110,23 +110,23 @@ class PeerRegistry:
                 "docs/operating.md, 'One disk twice'"
             )
 
-    def heard_of(self, hello: peer.PeerHello) -> tuple[bool, bool]:
+    def record_hello(self, hello: peer.PeerHello) -> tuple[bool, bool]:
         """Take note of a node that was found right. Whether its disk is new here, and whether its incarnation is."""
         number = hello.node
         is_new_disk = number not in self._uuids
         is_new = self.incarnations.get(number) != hello.incarnation
         self._uuids[number] = hello.storage_uuid
-        if self._lives.get(number, hello.life) != hello.life:
-            self._former_lives[number] = self._lives[number]
-        self._lives[number] = hello.life
+        if self._nonces.get(number, hello.process_nonce) != hello.process_nonce:
+            self._previous_nonces[number] = self._nonces[number]
+        self._nonces[number] = hello.process_nonce
         self.incarnations[number] = hello.incarnation
         return is_new_disk, is_new
 
-    def met(self, hello: peer.PeerHello) -> None:
+    def record_connection(self, hello: peer.PeerHello) -> None:
         """That one has taken this node for the one that it knows, if it knew any."""
         self._founding[hello.node] = hello.founding
 
-    def told(self, number: int, commits: int, votes: bool, founder: bool) -> bool:
+    def record_heartbeat(self, number: int, commits: int, votes: bool, founder: bool) -> bool:
         """What a node says of its disk; see `peer.Kept`. Whether it is news that it votes."""
         self.commits[number] = commits
         if founder:

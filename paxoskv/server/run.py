@@ -8,6 +8,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Final, NoReturn
 
 from paxoskv.cluster.membership import Identity
@@ -17,12 +18,11 @@ from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.net import loops
 from paxoskv.net.collector import Collector, give_back_memory
 from paxoskv.server import resources
-from paxoskv.server.clients import ClientPort
 from paxoskv.server.config import ClusterConfig, Options, override
+from paxoskv.server.context import TASK_FAILED
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES, Mode
-from paxoskv.server.node import TASK_FAILED, Node
-from paxoskv.server.peers import PeerConnection
+from paxoskv.server.node import Node
 from paxoskv.server.signals import shutdown_signals
 from paxoskv.server.tracing import TracedNode
 from paxoskv.storage.sqlite import SqliteStorage
@@ -127,8 +127,8 @@ async def _serve_from(
 
     asyncio.get_running_loop().set_exception_handler(on_exception)
     servers = [
-        await _listen(own.listen_client, lambda: ClientPort(node), "client"),
-        await _listen(own.listen_peer, lambda: PeerConnection(node), "peer"),
+        await _listen(own.listen_client, node.clients.accept, "client"),
+        await _listen(own.listen_peer, node.peers.listener.accept, "peer"),
     ]
     bound = [[Address(*each.getsockname()[:2]) for each in server.sockets] for server in servers]
     if is_hidden(config, number, bound[1]):
@@ -139,12 +139,13 @@ async def _serve_from(
             "--listen-client",
         )
     node.start()
-    node.spawn(_collect_garbage(Collector(engine.status()["cached_bytes"]), engine))
-    node.spawn(_give_back_memory())
+    node.context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))
+    node.context.spawn(_give_back_memory())
     _warn_of_little_memory(log, options.cache_bytes, MODES[config.mode])
     if reason := loops.why_slower():
         log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
-    log.info(
+    log_ready = partial(
+        log.info,
         "ready",
         client=own.client,
         peer=own.peer,
@@ -154,8 +155,9 @@ async def _serve_from(
         replayed_rows=rows,
         start_s=time.monotonic() - started,
     )
+    node.context.spawn(node.monitor.report_readiness(log_ready))
     await stop.wanted.wait()
-    log.info("stopping", operations_in_flight=engine.status()["operations_in_flight"])
+    log.info("stopping", operations_in_flight=engine.health().operations_in_flight)
     servers[0].close()
     left = await node.drain(DRAIN_S_MAX)
     servers[1].close()
@@ -241,7 +243,7 @@ async def _listen(address: Address, factory: Callable[[], asyncio.Protocol], wha
 async def _collect_garbage(collector: Collector, engine: Engine[Any]) -> None:
     while True:
         await asyncio.sleep(_COLLECT_S)
-        collector.collect(engine.status()["cached_bytes"])
+        collector.collect(engine.health().cached_bytes)
 
 
 async def _give_back_memory() -> None:

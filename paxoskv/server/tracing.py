@@ -29,7 +29,7 @@ from paxoskv.paxos import describe as paxos
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft import describe as raft
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.server.clients import PageReply
+from paxoskv.server.client_connection import PageReply
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.node import Node
@@ -204,7 +204,7 @@ class TracedNode(Node):
             reason = error.strerror or error
             raise ConfigurationError(f"the trace {options.trace} cannot be written: {reason}") from None
         super().__init__(config, number, options, storage, engine, codec, log)
-        self._engine = cast(Engine[Any], Watched(engine, self, self.recorder))
+        self.driver.engine = cast(Engine[Any], Watched(engine, self, self.recorder))
 
     async def stop(self) -> None:
         await super().stop()
@@ -215,9 +215,9 @@ class TracedNode(Node):
         if not refused:
             self.recorder.tick()
             kind = "heal" if argument is False else "fault"
-            self.recorder.events.event(kind, kind=str(name), node=self.id, peer=None)
+            self.recorder.events.event(kind, kind=str(name), node=self.context.id, peer=None)
             if name == "clock-jump":
-                self.recorder.events.event("heal", kind=str(name), node=self.id, peer=None)
+                self.recorder.events.event("heal", kind=str(name), node=self.context.id, peer=None)
             self.recorder.end_iteration()
         return refused
 
@@ -227,10 +227,11 @@ class Watched:
 
     def __init__(self, engine: Engine[Any], node: Node, recorder: TraceRecorder) -> None:
         self._engine = engine
-        self._driver = node
+        self._codec = node.context.codec
+        self._links = node.peers.links
         self._recorder = recorder
         self._events = recorder.events
-        self._node = node.id
+        self._node = node.context.id
         self._words = _WORDS[type(engine)]
         self._calls: dict[int, int] = {}
         self._numbers = itertools.count(1)
@@ -322,7 +323,7 @@ class Watched:
         """The end of a turn."""
         effects = self._engine.take_effects()
         events = self._events
-        encode = self._driver.codec.encode
+        encode = self._codec.encode
         # The same messages go to several peers, and are looked at once.
         frames: dict[tuple[int, ...], tuple[str, int, list[dict[str, Any]]]] = {}
         for target, messages in effects.sends.items():
@@ -334,7 +335,7 @@ class Watched:
                 frame = frames[identity] = (self._name(messages), size, said)
                 self._touch(messages)
             name, size, said = frame
-            self._left.append((name, target, self._driver.links[target].dropped_frames))
+            self._left.append((name, target, self._links[target].dropped_frames))
             events.frame(name, self._node, target, size, said)
         if effects.journal:
             size = sum(len(encode(message)) for message in effects.journal)
@@ -380,14 +381,14 @@ class Watched:
     def _note_drops(self) -> None:
         left, self._left = self._left, []
         for name, target, dropped in left:
-            link = self._driver.links[target]
+            link = self._links[target]
             if link.dropped_frames > dropped:
                 self._events.dropped(name, self._node, target, "lost" if link.up else "down")
 
     def _name(self, messages: Sequence[Any]) -> str:
         checksum = 0
         for message in messages:
-            checksum = zlib.crc32(self._driver.codec.encode(message), checksum)
+            checksum = zlib.crc32(self._codec.encode(message), checksum)
         return f"{checksum:08x}"
 
     def _touch(self, messages: Sequence[Any]) -> None:

@@ -99,6 +99,26 @@ class Answer(Fields):
     """Until then, by the node's clock."""
 
 
+class ScanRequest(Fields):
+    """A request for one page. The node checks the bounds of the values and reports errors in the page."""
+
+    id: int
+    start: bytes
+    end: bytes | None
+    cursor: bytes | None
+    keys_only: bool
+    timeout_ms: int
+    limit: int | None
+
+
+class Command(Fields):
+    """An administrative command for the engine."""
+
+    id: int
+    name: Annotated[str, Meta(max_length=64)]
+    argument: int | bool | None
+
+
 FULL: Final = "close some, or use another node"
 """How a GOODBYE ends that is for want of room."""
 TOO_MANY: Final = b"-ERR max number of clients reached\r\n"

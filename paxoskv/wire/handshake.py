@@ -21,7 +21,7 @@ class Extensible(Struct, array_like=True, frozen=True):
     """A message whose unknown trailing fields are ignored. New fields need a default, and cannot contain maps."""
 
 
-MessageT = TypeVar("MessageT", bound=Extensible)
+MessageT = TypeVar("MessageT", bound=Struct)
 
 
 class VersionRange(NamedTuple):

@@ -1,35 +1,43 @@
-"""The frames in which replicas send each other messages, whatever the engine.
+"""The peer protocol, common to both engines.
 
-A connection carries messages in one direction. Its first frame is ``[PEER_HELLO, wire_version, mode, cluster, epoch,
-node, incarnation, life, storage_uuid, kept, founding, [node, ...], key_bytes_max, value_bytes_max]`` from who connects,
-answered by the same from who accepts, or by ``[GOODBYE, reason]``. After that every frame is a `Frame`, or now and
-then a `Kept`.
+A connection carries messages in one direction. The dialing node sends ``[PEER_HELLO, newest_version, oldest_version,
+*PeerHello]``, and the other replies in kind or with ``[GOODBYE, reason]``. Every later frame is a `Frame` or a
+`Heartbeat`. Versions before 10 had no negotiation and are refused.
 """
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Annotated, Any, Final, Generic, TypeVar
 
 import msgspec
+from msgspec import Meta
 
 from paxoskv.core.errors import ProtocolError
-from paxoskv.core.message import Fields
+from paxoskv.core.message import Fields, Number
 from paxoskv.wire import framing
+from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
 
 MessageT = TypeVar("MessageT")
 
-WIRE_VERSION: Final = 9
+VERSIONS: Final = VersionRange(10, 10)
+CAPABILITIES: tuple[str, ...] = ()
+"""The optional cluster features that this release supports; see `server.cluster_state`."""
 
 PEER_HELLO: Final = 16
 FRAME: Final = 17
-KEPT: Final = 18
+HEARTBEAT: Final = 18
 GOODBYE: Final = 5
 
 _HEADER_BYTES: Final = 128
-_INTEGERS: Final = frozenset((int,))
-# Of what a stranger says, so much goes into the log, or onto the disk.
-_REASON_CHARACTERS: Final = 500
-_NAME_CHARACTERS: Final = 64
+_REASON_CHARACTERS_MAX: Final = 500
+_UPGRADE: Final = "upgrade the older nodes, one at a time (docs/guides/upgrade.md)"
+
+_Name = Annotated[str, Meta(max_length=64)]
+_NodeId = Annotated[int, Meta(gt=0, lt=256)]
+
+
+class Refused(ProtocolError):
+    """The peer closed the connection with GOODBYE. The message is the peer's reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,27 +51,6 @@ class Codec(Generic[MessageT]):
     """The kind of message that goes to all peers, and to the journal."""
 
 
-class PeerHello(NamedTuple):
-    """How a node introduces itself to another."""
-
-    mode: str
-    cluster: str
-    epoch: int
-    node: int
-    incarnation: int
-    life: int
-    """Drawn when the process started: a copy of its disk can have the same incarnation."""
-    storage_uuid: str
-    kept: int
-    """How many commits its disk had when it was started."""
-    founding: bool
-    """As far as its disk knows, the cluster has the nodes that it began with."""
-    nodes: tuple[int, ...]
-    """All that it takes for the cluster, ascending."""
-    key_bytes_max: int
-    value_bytes_max: int
-
-
 class Header(Fields):
     """What every frame between peers says of itself."""
 
@@ -75,6 +62,44 @@ class Header(Fields):
     """Which the answers in the frame are for: a receiver of another one drops the frame (protocol.md, B9)."""
 
 
+class _VersionOffer(Extensible, frozen=True):
+    """The start of a handshake, which has the same layout in every version."""
+
+    newest: Version
+    oldest: Version | str = ""
+    """Versions without negotiation have the mode in this position."""
+
+
+class PeerHello(Extensible, frozen=True):
+    """A node's identity and configuration."""
+
+    mode: _Name
+    cluster: str
+    epoch: int
+    node: _NodeId
+    incarnation: Annotated[int, Meta(gt=0, lt=2**24)]
+    process_nonce: int
+    """Random for each process, because a copy of a data directory can have the same incarnation."""
+    storage_uuid: _Name
+    commits: int
+    """The number of commits on the disk at startup."""
+    founding: bool
+    """The node knows of no membership change."""
+    nodes: tuple[_NodeId, ...]
+    """All members, in ascending order."""
+    key_bytes_max: int
+    value_bytes_max: int
+    cluster_id: Token = ""
+    capabilities: Capabilities = ()
+    """The features that the node supports."""
+    features: Capabilities = ()
+    """The features that it has enabled."""
+
+    def header_for(self, recipient_incarnation: int) -> Header:
+        """Return the header of this node's frames."""
+        return Header(self.cluster, self.epoch, self.node, self.incarnation, recipient_incarnation)
+
+
 class Frame(Fields, tag=FRAME):
     """Messages of one turn, each as the mode's codec has packed it."""
 
@@ -82,46 +107,43 @@ class Frame(Fields, tag=FRAME):
     messages: list[bytes]
 
 
-class Kept(Fields, tag=KEPT):
-    """How many commits the sender's disk has, and whether it votes; `founder`: it had met all others before it did.
-    Said twice a second, so that it is also a sign of life."""
+class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
+    """The sender's state. It is sent twice a second and after every change."""
 
-    count: int
+    commits: int
     votes: bool
     founder: bool
+    """The sender had contacted all members before it first voted."""
     wall_ms: int
-    """What its clock shows."""
-    hears: bool
-    """Something has come from the recipient of late."""
+    hears_recipient: bool
+    cluster_id: Token
+    id_vote: tuple[Number, Number, Token]
+    """A `cluster.id_agreement.Vote`."""
+    features: Capabilities
 
 
-_DECODER: Final[msgspec.msgpack.Decoder[Frame | Kept]] = msgspec.msgpack.Decoder(Frame | Kept)
+_DECODER: Final[msgspec.msgpack.Decoder[Frame | Heartbeat]] = msgspec.msgpack.Decoder(Frame | Heartbeat)
 
 
 def pack_hello(hello: PeerHello) -> bytes:
-    """The first frame in either direction."""
-    return framing.pack((PEER_HELLO, WIRE_VERSION, *hello))
+    """Encode the first frame of either side."""
+    return framing.pack((PEER_HELLO, VERSIONS.newest, VERSIONS.oldest, *msgspec.structs.astuple(hello)))
 
 
-def parse_hello(body: tuple[Any, ...]) -> PeerHello:
-    """A peer's first frame. Raises ProtocolError with the peer's own words when it said GOODBYE."""
+def parse_hello(body: tuple[Any, ...]) -> tuple[int, PeerHello]:
+    """Return the negotiated version and the peer's handshake. Raises ProtocolError, or Refused for a GOODBYE."""
     if body[0] == GOODBYE and len(body) == 2 and type(body[1]) is str:
-        raise ProtocolError(f"the peer refused: {body[1][:_REASON_CHARACTERS]}")
-    if body[0] != PEER_HELLO or len(body) < 2:
+        reason = body[1][:_REASON_CHARACTERS_MAX]
+        # Nodes without negotiation name no remedy.
+        raise Refused(f"{reason}; {_UPGRADE}" if reason.startswith("the peer speaks version") else reason)
+    if body[0] != PEER_HELLO:
         raise ProtocolError("expected a peer's HELLO")
-    if body[1] != WIRE_VERSION:
-        version = framing.shown(body[1])
-        raise ProtocolError(f"the peer speaks version {version} of the peer protocol, this node {WIRE_VERSION}")
-    if [type(item) for item in body[2:]] != [str, str, int, int, int, int, str, int, bool, tuple, int, int]:
-        raise ProtocolError("malformed peer HELLO")
-    hello = PeerHello(*body[2:])
-    if not 0 < hello.node < 256 or not 0 < hello.incarnation < 2**24:
-        raise ProtocolError("a peer HELLO with an impossible node id or incarnation")
-    if max(len(hello.mode), len(hello.storage_uuid)) > _NAME_CHARACTERS:
-        raise ProtocolError("a peer HELLO with an impossible mode or storage")
-    if not _INTEGERS.issuperset(map(type, hello.nodes)) or not all([0 < node < 256 for node in hello.nodes]):
-        raise ProtocolError("a peer HELLO with impossible node ids")
-    return hello
+    offer = validate(body[1:3], _VersionOffer, "peer HELLO")
+    offered = VersionRange(offer.oldest if isinstance(offer.oldest, int) else offer.newest, offer.newest)
+    version = VERSIONS.highest_common(offered)
+    if version is None:
+        raise ProtocolError(f"no common version of the peer protocol ({offered} and {VERSIONS}); {_UPGRADE}")
+    return version, validate(body[3:], PeerHello, "peer HELLO")
 
 
 def pack_frames(header: Header, encoded: Sequence[bytes], frame_bytes_max: int) -> list[bytes]:
@@ -139,7 +161,7 @@ def pack_frames(header: Header, encoded: Sequence[bytes], frame_bytes_max: int) 
     return frames
 
 
-def parse_frame(body: bytes) -> Frame | Kept:
+def parse_frame(body: bytes) -> Frame | Heartbeat:
     """What a peer sends after its HELLO. Raises ProtocolError."""
     try:
         return _DECODER.decode(body)

@@ -31,7 +31,7 @@ def running_cluster(folder: Path, nodes: int = 3, *options: str, mode: str | Non
 def _wait_until_all_vote(cluster: LocalCluster) -> None:
     """A node that is killed before that does not vote at once when it comes back, as long as others are down."""
     with paxoskv.sync.connect(cluster.endpoints) as kv:
-        while any(node.get("joining", True) for node in kv.status()):
+        while any(node.get("joining", True) or not node["cluster_id"] for node in kv.status()):
             time.sleep(0.002)
 
 

@@ -19,7 +19,7 @@ def test_a_jump_is_told_once_and_a_pause_is_none() -> None:
     log = Log()
     clocks = Clocks(log)  # type: ignore[arg-type]
     for wall_s, steady_s in ((5000, 1), (5060, 61), (1461, 62), (1462, 63), (1473, 64)):
-        clocks.look(1000 * wall_s, steady_s)
+        clocks.check(1000 * wall_s, steady_s)
     assert log.lines == [("clock jumped", -3600), ("clock jumped", 10)]
 
 
@@ -27,5 +27,5 @@ def test_a_peers_clock_is_told_when_it_is_ahead_and_a_word_that_comes_late_means
     log = Log()
     clocks = Clocks(log)  # type: ignore[arg-type]
     for ahead_s in (0, -30, 60, 60, -30, 60, 0, 0):
-        clocks.told(2, 1000 * (100 + ahead_s), 100_000)
+        clocks.record_peer_clock(2, 1000 * (100 + ahead_s), 100_000)
     assert log.lines == [("peer's clock is ahead", 60), ("clocks agree again", None)]

@@ -14,7 +14,6 @@ from paxoskv.core.scan import ScanOperation
 from paxoskv.local.launcher import free_base_port
 from paxoskv.net.collector import Collector
 from paxoskv.server import config
-from paxoskv.server.clients import ClientPort
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES
 from paxoskv.server.node import Node
@@ -67,7 +66,7 @@ async def test_pages_of_scans_do_not_wait_for_a_collection(mode: str, tmp_path: 
     node = Node(loaded, 1, options, storage, engine, MODES[mode].codec, NodeLog(92, "error"))
     await node.recover()
     node.start()
-    server = await asyncio.get_running_loop().create_server(lambda: ClientPort(node), "127.0.0.1", base + 1)
+    server = await asyncio.get_running_loop().create_server(node.clients.accept, "127.0.0.1", base + 1)
     try:
         async with paxoskv.connect(f"127.0.0.1:{base + 1}", timeout=30.0) as kv:
             await kv.put("k", "v")

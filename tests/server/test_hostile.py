@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import msgpack
 import pytest
 from harness.processes import running_cluster
+from msgspec.structs import replace
 
 import paxoskv
 from paxoskv.core import errors, operations
@@ -147,10 +148,10 @@ async def test_hostile_bytes_end_their_connection_and_nothing_else(
         (b"\xff" * 1_000_000, 1),
         (client.HELLO, b"\xff" * 1_000_000),
         (peer.PEER_HELLO, "x" * 1_000_000),
-        (peer.PEER_HELLO, peer.WIRE_VERSION, "paxos", "x" * 1_000_000, 1, 2, 1, 1, "disk", 0, True, (1, 2, 3), 1, 1),
-        (peer.PEER_HELLO, peer.WIRE_VERSION, "x" * 1_000_000, "c", 1, 2, 1, 1, "disk", 0, True, (1, 2, 3), 1, 1),
-        (peer.PEER_HELLO, peer.WIRE_VERSION, "paxos", "c", 1, 2, 1, 1, "disk", 0, True, (1, 2, 255) * 100_000, 1, 1),
-        (peer.PEER_HELLO, peer.WIRE_VERSION, "paxos", "c", 1, 2, 1, 1, "disk", 0, True, ("x" * 1_000_000,), 1, 1),
+        (peer.PEER_HELLO, *peer.VERSIONS, "paxos", "x" * 1_000_000, 1, 2, 1, 1, "disk", 0, True, (1, 2, 3), 1, 1),
+        (peer.PEER_HELLO, *peer.VERSIONS, "x" * 1_000_000, "c", 1, 2, 1, 1, "disk", 0, True, (1, 2, 3), 1, 1),
+        (peer.PEER_HELLO, *peer.VERSIONS, "paxos", "c", 1, 2, 1, 1, "disk", 0, True, (1, 2, 255) * 100_000, 1, 1),
+        (peer.PEER_HELLO, *peer.VERSIONS, "paxos", "c", 1, 2, 1, 1, "disk", 0, True, ("x" * 1_000_000,), 1, 1),
         (peer.GOODBYE, "x" * 1_000_000),
     ],
 )
@@ -201,16 +202,16 @@ async def _refusal(cluster: LocalCluster, hello: peer.PeerHello) -> str:
 async def test_impostors_are_refused_with_a_sentence(cluster: LocalCluster) -> None:
     name = cluster.config.cluster
     right = peer.PeerHello("paxos", name, 1, 2, 1, 7, "not its disk", 0, True, (1, 2, 3), 1024, 1 << 20)
-    assert "belongs to cluster 'other'" in await _refusal(cluster, right._replace(cluster="other"))
-    assert "raft mode" in await _refusal(cluster, right._replace(mode="raft"))
-    assert "epoch 2" in await _refusal(cluster, right._replace(epoch=2))
-    more = await _refusal(cluster, right._replace(nodes=(1, 2, 3, 4)))
+    assert "belongs to cluster 'other'" in await _refusal(cluster, replace(right, cluster="other"))
+    assert "raft mode" in await _refusal(cluster, replace(right, mode="raft"))
+    assert "epoch 2" in await _refusal(cluster, replace(right, epoch=2))
+    more = await _refusal(cluster, replace(right, nodes=(1, 2, 3, 4)))
     assert "its cluster.toml has the nodes 1, 2, 3, 4, this node's 1, 2, 3; give both the same" in more
-    longer = await _refusal(cluster, right._replace(value_bytes_max=2 << 20))
+    longer = await _refusal(cluster, replace(right, value_bytes_max=2 << 20))
     assert "its cluster.toml has value_bytes_max = 2097152, this node's 1048576; give both the same file" in longer
-    assert "key_bytes_max = 7, this node's 1024" in await _refusal(cluster, right._replace(key_bytes_max=7))
-    assert "another process runs as node 1" in await _refusal(cluster, right._replace(node=1))
-    assert "node 9 is not in" in await _refusal(cluster, right._replace(node=9))
+    assert "key_bytes_max = 7, this node's 1024" in await _refusal(cluster, replace(right, key_bytes_max=7))
+    assert "another process runs as node 1" in await _refusal(cluster, replace(right, node=1))
+    assert "node 9 is not in" in await _refusal(cluster, replace(right, node=9))
     assert "another disk" in await _refusal(cluster, right)
 
 

@@ -9,8 +9,10 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core import operations
@@ -23,13 +25,14 @@ from paxoskv.paxos import ballot, register
 from paxoskv.paxos.context import NUMBERS
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Fetched, Proposals, Registers
-from paxoskv.server import clients, config, peers, run
-from paxoskv.server import node as node_module
-from paxoskv.server.clients import ClientConnection
+from paxoskv.server import client_connection, config, monitor, peer_link, run
+from paxoskv.server.checkpointer import slice_limits
+from paxoskv.server.client_connection import ClientConnection
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES
-from paxoskv.server.node import HANGS, Node, slice_limits
-from paxoskv.server.peers import PeerLink, _Outgoing
+from paxoskv.server.monitor import HANGS
+from paxoskv.server.node import Node
+from paxoskv.server.peer_link import PeerLink
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
@@ -71,12 +74,12 @@ def a_write(number: int) -> Proposals:
 @pytest.mark.interpreted
 async def test_a_node_that_did_not_run_does_not_blame_its_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever paused a node, or its machine, read that its disk hung."""
-    monkeypatch.setattr(node_module, "_HOUSEKEEPING_S", 0.02)
+    monkeypatch.setattr(monitor, "_INTERVAL_S", 0.02)
     changing_s = 5.0
     monkeypatch.setattr(SqliteStorage, "changing_s", property(lambda _: changing_s))
     said: list[str] = []
-    monkeypatch.setattr(node, "_log_disk", lambda _, now: said.append(now))
-    node.spawn(node._housekeeping())
+    monkeypatch.setattr(node.monitor, "_log_disk", lambda _, now: said.append(now))
+    node.context.spawn(node.monitor.run())
     await turns()
     time.sleep(0.1)  # noqa: ASYNC251  # The process is paused.
     for _ in range(3):
@@ -92,59 +95,63 @@ async def test_after_months_of_writes_the_next_start_has_higher_numbers_still(
     node: Node, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """They had run into the next incarnation's, whose writes were taken for applied: acknowledged, and lost (B13)."""
-    monkeypatch.setattr(node_module, "_HOUSEKEEPING_S", 0.001)
-    engine = node._engine
+    monkeypatch.setattr(monitor, "_INTERVAL_S", 0.001)
+    engine = node.driver.engine
     assert isinstance(engine, PaxosEngine)
-    node.spawn(node._housekeeping())
+    node.context.spawn(node.monitor.run())
     for count, share in enumerate((0.6, 1.0), 1):
         engine.context._operation_number += int(share * NUMBERS)
         async with asyncio.timeout(60):
-            while node._reserved < count:  # noqa: ASYNC110
+            while node.monitor._reserved < count:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
     await node.stop()
     await node._storage.close()
     storage = await SqliteStorage.open(tmp_path / "node-1", Identity("c", 1, "paxos", (1, 2, 3)))
     await storage.close()
-    successor = MODES["paxos"].build(node.config, 1, node.options, storage)
+    successor = MODES["paxos"].build(node.context.config, 1, node.context.options, storage)
     assert isinstance(successor, PaxosEngine)
     assert successor.context.next_operation() > engine.context.next_operation()
 
 
 async def test_a_node_whose_disk_reserves_no_numbers_ends_before_it_has_none(node: Node) -> None:
-    engine = node._engine
+    engine = node.driver.engine
     assert isinstance(engine, PaxosEngine)
     engine.context._operation_number += int(0.95 * NUMBERS)
-    with pytest.raises(StorageError, match="operations run out of numbers"):
-        node._look_at_numbers()
+    with pytest.raises(StorageError, match="running out of operation numbers"):
+        node.monitor._reserve_operation_numbers()
 
 
-async def test_a_node_with_nothing_to_do_turns_at_once_and_a_busy_one_at_the_end_of_the_round(node: Node) -> None:
-    connection = ClientConnection(node)
-
-    def read(key: bytes) -> None:
-        node.take([operations.Operation(operations.GET, key, None, None, node.now() + 1000, (connection, 1))])
-        node.has_read()
-
+async def test_requests_from_one_pass_of_the_event_loop_form_one_batch(node: Node) -> None:
+    reply = (node.clients.open_native(), 1)
     for number in range(10):
-        read(b"%d" % number)
-    assert node.status()["batches"] == {"turns": 2, "operations_per_turn": 1.0}
+        node.dispatcher.submit(
+            [operations.Operation(operations.GET, b"%d" % number, None, None, node.context.now() + 1000, reply)]
+        )
+    assert node.status()["batches"]["turns"] == 0
     await turns()
-    assert node.status()["batches"]["turns"] == 3
-    node._clock_offset += 2000
-    node._on_timer()
-    await turns()
-    read(b"when all have ended")
-    assert node.status()["batches"]["turns"] == 4
+    assert node.status()["batches"] == {"turns": 1, "operations_per_turn": 10.0}
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("offset_s", [-1e6, 1e6])
+async def test_the_timer_does_not_depend_on_the_origin_of_the_loop_clock(
+    node: Node, monkeypatch: pytest.MonkeyPatch, offset_s: float
+) -> None:
+    """On macOS, uvloop's clock and time.monotonic() diverge during sleep."""
+    monkeypatch.setattr("paxoskv.server.context.time", SimpleNamespace(monotonic=lambda: time.monotonic() + offset_s))
+    monkeypatch.setattr(PaxosEngine, "deadline", lambda _: node.context.now() + 1000)
+    node.driver._set_timer()
+    assert node.driver._timer is not None
+    assert node.driver._timer.when() - asyncio.get_running_loop().time() == pytest.approx(1000, abs=100)
 
 
 async def test_a_commit_counts_that_ends_before_the_node_is_started(node: Node) -> None:
     """The client port is open while the name of the peer port is looked up. A write of that time was never answered."""
-    node.receive(2, [a_write(1)])
-    node.has_read()
+    node.driver.receive(2, [a_write(1)])
     while not node._storage.boundary():  # noqa: ASYNC110
         await asyncio.sleep(0.001)
     await turns()
-    assert node.links[2].dropped_frames == 1, "the acknowledgement"
+    assert node.peers.links[2].dropped_frames == 1, "the acknowledgement"
 
 
 @pytest.mark.interpreted
@@ -153,11 +160,10 @@ async def test_the_journal_is_kept_where_a_checkpoint_does_not_save_all_of_it(
     node: Node, monkeypatch: pytest.MonkeyPatch, may_trim: bool
 ) -> None:
     monkeypatch.setattr(PaxosEngine, "may_trim", may_trim)
-    node.receive(2, [a_write(1)])
-    node.has_read()
-    while not node._committed:  # noqa: ASYNC110
+    node.driver.receive(2, [a_write(1)])
+    while not node.driver._committed:  # noqa: ASYNC110
         await asyncio.sleep(0.001)
-    await node._checkpoint()
+    await node.driver.checkpointer._checkpoint()
     assert node.status()["storage"]["journal_rows"] == (0 if may_trim else 1)
 
 
@@ -167,13 +173,11 @@ async def test_what_a_peer_says_while_the_node_stops_is_not_heard(node: Node) ->
     raised: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context["exception"]))
     node.start()
-    node.receive(2, [a_write(1)])
-    node.has_read()
+    node.driver.receive(2, [a_write(1)])
     await turns()
     assert storage.boundary() or storage.changing_s, "it is journaled"
     await node.stop()
-    node.receive(2, [a_write(2)])
-    node.has_read()
+    node.driver.receive(2, [a_write(2)])
     await storage.close()
     await turns()
     assert not raised
@@ -184,7 +188,9 @@ async def test_the_way_to_a_peer_does_not_outlive_its_silence(node: Node) -> Non
     """Or else TCP would send again after ever longer pauses, long after the network is well again."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         loop = asyncio.get_running_loop()
-        transport, _ = await loop.create_connection(lambda: _Outgoing(node), *server.getsockname())
+        transport, _ = await loop.create_connection(
+            lambda: node.peers.links[2]._new_connection(), *server.getsockname()
+        )
         timeout_ms = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
         transport.abort()
     assert 1000 <= timeout_ms <= 10_000
@@ -214,7 +220,9 @@ def name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
 
 
 def link_by_name(node: Node, port: int) -> PeerLink:
-    return PeerLink(node, dataclasses.replace(node.config.node(2), peer=Address("peer.example", port)))
+    return PeerLink(
+        node.context, node.peers, dataclasses.replace(node.context.config.node(2), peer=Address("peer.example", port))
+    )
 
 
 async def test_a_name_server_that_hangs_is_asked_once_and_named(node: Node, name_server: NameServer) -> None:
@@ -330,8 +338,8 @@ def line() -> Iterator[Line]:
 
 def link_on(node: Node, line: Line) -> PeerLink:
     """The link to node 2, as if that were there."""
-    link = node.links[2]
-    outgoing = _Outgoing(node)
+    link = node.peers.links[2]
+    outgoing = node.peers.links[2]._new_connection()
     outgoing.connection_made(line)
     link._connection = outgoing
     line.written.clear()
@@ -341,11 +349,11 @@ def link_on(node: Node, line: Line) -> PeerLink:
 
 async def test_the_connection_to_a_peer_ends_with_its_incarnation(node: Node, line: Line) -> None:
     """Back from a power cut at another address, a node was answered by nobody for three seconds."""
-    hello = node.hello._replace(node=2, storage_uuid="another")
+    hello = replace(node.peers.hello(), node=2, storage_uuid="another")
     link_on(node, line)._connected(hello)
-    node.heard_of(hello)
+    node.peers.on_accepted(hello)
     assert not line.is_aborted
-    node.heard_of(hello._replace(incarnation=hello.incarnation + 1))
+    node.peers.on_accepted(replace(hello, incarnation=hello.incarnation + 1))
     assert line.is_aborted
 
 
@@ -357,27 +365,27 @@ async def test_a_peer_that_is_back_is_dialed_anew_at_once(node: Node, monkeypatc
         attempts.append(asyncio.get_running_loop().create_future())
         return await attempts[-1]
 
-    monkeypatch.setattr(node.links[2], "_connect", connect)
-    node.spawn(node.links[2].run())
+    monkeypatch.setattr(node.peers.links[2], "_connect", connect)
+    node.context.spawn(node.peers.links[2].run())
     await turns()
-    node.heard_of(node.hello._replace(node=2, storage_uuid="another"))
+    node.peers.on_accepted(replace(node.peers.hello(), node=2, storage_uuid="another"))
     await turns()
     assert [attempt.cancelled() for attempt in attempts] == [True, False]
 
 
 async def test_a_silent_peer_that_takes_a_new_connection_is_silent_still(node: Node, line: Line) -> None:
     """Behind a firewall that let nothing in, a node believed in its majority anew every seven seconds."""
-    engine = node._engine
+    engine = node.driver.engine
     assert isinstance(engine, PaxosEngine)
-    hello = node.hello._replace(node=2, storage_uuid="another")
+    hello = replace(node.peers.hello(), node=2, storage_uuid="another")
     link = link_on(node, line)
     link._connected(hello)
     assert 2 in engine.context.up
     while not line.is_aborted:
-        link.look()
+        link.check_liveness()
     link._connected(hello)
     assert (link.state, engine.context.up) == ("silent", set())
-    incoming = peers.PeerConnection(node)
+    incoming = node.peers.listener.accept()
     incoming.connection_made(line)
     incoming.data_received(peer_wire.pack_hello(hello))
     assert (link.state, engine.context.up) == ("up", {2})
@@ -389,15 +397,15 @@ async def test_what_a_peer_does_not_read_is_dropped_after_a_while(
 ) -> None:
     """All of it would lie in memory, and would be handled first when the peer wakes up, long after it mattered."""
     now = 100.0
-    monkeypatch.setattr(node, "now", lambda: now)
+    monkeypatch.setattr(node.context, "now", lambda: now)
     link = link_on(node, line)
     outgoing = link._connection
     assert outgoing is not None
     outgoing.pause_writing()
-    now += 0.9 * peers._BLOCKED_S_MAX
+    now += 0.9 * peer_link._BLOCKED_S_MAX
     link.send([a_write(1)])
     assert (len(line.written), link.dropped_frames) == (1, 0)
-    now += 0.2 * peers._BLOCKED_S_MAX
+    now += 0.2 * peer_link._BLOCKED_S_MAX
     link.send([a_write(2)])
     assert (len(line.written), link.dropped_frames) == (1, 1)
     outgoing.resume_writing()
@@ -411,7 +419,7 @@ async def test_a_peer_on_a_slow_link_gets_everything(node: Node, line: Line, mon
     """It was given nothing more as soon as something had waited for a tenth of a second, which under steady load is
     always. Writes of 256 KiB took eight seconds then, on links of 100 Mbit/s."""
     now = 100.0
-    monkeypatch.setattr(node, "now", lambda: now)
+    monkeypatch.setattr(node.context, "now", lambda: now)
     link = link_on(node, line)
     outgoing = link._connection
     assert outgoing is not None
@@ -419,12 +427,12 @@ async def test_a_peer_on_a_slow_link_gets_everything(node: Node, line: Line, mon
     outgoing.pause_writing()
     line.taken_at_each_look = 1
     for number in range(20):
-        now += 0.9 * peers._BLOCKED_S_MAX
+        now += 0.9 * peer_link._BLOCKED_S_MAX
         link.send([a_write(number)])
     assert link.dropped_frames == 0
     line.taken_at_each_look = 0
     for number in range(3):
-        now += 0.9 * peers._BLOCKED_S_MAX
+        now += 0.9 * peer_link._BLOCKED_S_MAX
         link.send([a_write(number)])
     assert link.dropped_frames == 2
     link._connection = None
@@ -437,13 +445,13 @@ async def test_who_lags_gets_no_large_proposals_if_the_others_are_a_majority(
 ) -> None:
     """Its votes and what it was asked waited behind seconds of large values, and everybody who asked it with them."""
     now = 100.0
-    monkeypatch.setattr(node, "now", lambda: now)
+    monkeypatch.setattr(node.context, "now", lambda: now)
     link = link_on(node, line)
     assert link._connection is not None
     with socket.socket() as connection:
-        other = node.links[3]
+        other = node.peers.links[3]
         if other_keeps_up:
-            other._connection = _Outgoing(node)
+            other._connection = node.peers.links[2]._new_connection()
             other._connection.connection_made(Line(connection))
         large = a_write(1)
         large.accept_registers = (large.accept_registers[0] + bytes(100_000),)
@@ -467,12 +475,12 @@ async def test_who_lags_gets_no_large_proposals_if_the_others_are_a_majority(
 async def test_what_a_peer_does_not_read_is_dropped_at_once_on_top_of_much(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node, "now", lambda: 100.0)
+    monkeypatch.setattr(node.context, "now", lambda: 100.0)
     link = link_on(node, line)
     outgoing = link._connection
     assert outgoing is not None
     outgoing.pause_writing()
-    line.unread_bytes = peers._QUEUE_BYTES_MAX
+    line.unread_bytes = peer_link._QUEUE_BYTES_MAX
     link.send([a_write(1)])
     assert (len(line.written), link.dropped_frames) == (1, 0)
     link.send([a_write(2)])
@@ -485,7 +493,7 @@ async def test_what_a_peer_does_not_read_is_dropped_at_once_on_top_of_much(
 
 
 def client_on(node: Node, line: Line) -> ClientConnection:
-    client = ClientConnection(node)
+    client = node.clients.open_native()
     client.connection_made(line)
     return client
 
@@ -504,12 +512,12 @@ async def test_the_engine_is_told_what_clients_have_not_taken_yet(
     client = client_on(node, line)
     answer(client, 100_000)
     client.pause_writing()
-    node.submit(())
+    node.dispatcher.submit(())
     await turns()
     assert set(told) == {line.unread_bytes}
     told.clear()
     client.resume_writing()
-    node.submit(())
+    node.dispatcher.submit(())
     await turns()
     assert not told
 
@@ -519,7 +527,7 @@ async def test_a_client_that_reads_nothing_is_owed_no_more_than_so_much(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It had asked for all of it before it was not read from any more."""
-    monkeypatch.setattr(clients, "_UNREAD_BYTES_MAX", 10_000)
+    monkeypatch.setattr(client_connection, "_UNREAD_BYTES_MAX", 10_000)
     client = client_on(node, line)
     answer(client, 20_000)
     assert not line.is_aborted, "it may be reading"
@@ -536,7 +544,7 @@ async def test_a_client_that_reads_nothing_is_owed_no_more_than_so_much(
 async def test_a_client_that_reads_nothing_is_not_read_from_and_closed_after_a_while(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(clients, "UNREAD_S_MAX", 0.0)
+    monkeypatch.setattr(client_connection, "UNREAD_S_MAX", 0.0)
     client = client_on(node, line)
     answer(client, 1000)
     client.pause_writing()
@@ -556,7 +564,7 @@ async def test_a_client_that_reads_nothing_is_not_read_from_and_closed_after_a_w
 async def test_a_frame_is_not_waited_for_without_end(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch, why: str
 ) -> None:
-    monkeypatch.setattr(clients, "TRUNCATED_LOOK_S", 0.0)
+    monkeypatch.setattr(client_connection, "TRUNCATED_LOOK_S", 0.0)
     client = client_on(node, line)
     frame = framing.pack((wire.FAULT, 1, "x" * 100, None))
     client.data_received(frame[:5])
@@ -590,19 +598,19 @@ async def test_where_room_is_short_it_is_taken_from_who_is_owed_most_and_does_no
 
 async def test_one_client_that_leaves_others_too_little_room_is_given_up(node: Node, line: Line) -> None:
     """It was owed just less than the bound, and what others asked for was refused for a minute."""
-    unread = OutputBacklog(line, 1e9, line.abort, node.unread)
-    unread.written_bytes = line.unread_bytes = node.options.capacity.answer_bytes - 1
+    unread = OutputBacklog(line, 1e9, line.abort, node.driver.backlogs)
+    unread.written_bytes = line.unread_bytes = node.context.options.capacity.answer_bytes - 1
     unread.watch()
-    engine = node._engine
+    engine = node.driver.engine
     assert isinstance(engine, PaxosEngine)
     for _ in range(10):
         engine.context.overloaded += 1
-        node._make_room()
+        node.monitor._evict_slow_clients()
     assert not line.is_aborted, "too many operations are not its doing"
     engine.set_output_backlog(line.unread_bytes)
     for _ in range(2):
         engine.context.answer(operations.Operation(operations.GET, b"k"), Result(operations.OK, bytes(1 << 20), 1))
-    node._make_room()
+    node.monitor._evict_slow_clients()
     assert line.is_aborted
 
 
@@ -693,11 +701,10 @@ async def test_keys_that_are_wanted_while_storage_reads_are_asked_for_together(
         return dict.fromkeys(keys[: await answers.get()])
 
     monkeypatch.setattr(node._storage, "load", load)
-    assert isinstance(node._engine, PaxosEngine)
+    assert isinstance(node.driver.engine, PaxosEngine)
     for keys in ([b"a", b"b"], [b"c"], [b"d"]):
-        node._engine._load(keys)
-        node.receive(2, [])
-        node.has_read()
+        node.driver.engine._load(keys)
+        node.driver.receive(2, [])
         await turns()
     assert asked == [[b"a", b"b"]]
     answers.put_nowait(1)
@@ -705,21 +712,21 @@ async def test_keys_that_are_wanted_while_storage_reads_are_asked_for_together(
     assert sorted(asked[1:]) == [[b"b"], [b"c", b"d"]]
 
 
-async def test_a_peer_is_silent_after_so_many_looks_in_a_row_at_which_nothing_had_come(node: Node) -> None:
-    link = node.links[2]
-    link._connection = _Outgoing(node)
-    node.acquaintances.incarnations[2] = 1
-    node.peer_returned(2)
-    reachable = node._engine.context.up  # type: ignore[attr-defined]
+async def test_a_peer_is_silent_after_so_many_looks_in_a_row_at_which_nothing_had_come(node: Node, line: Line) -> None:
+    link = node.peers.links[2]
+    link_on(node, line)
+    node.peers.registry.incarnations[2] = 1
+    node.peers.on_reachable(2)
+    reachable = node.driver.engine.context.up  # type: ignore[attr-defined]
     for _ in range(3):
         for _ in range(4):
-            link.look()
+            link.check_liveness()
         assert (link.state, reachable) == ("up", {2})
-        link.heard()
+        link.record_activity()
     for _ in range(5):
-        link.look()
+        link.check_liveness()
     assert (link.state, reachable) == ("silent", set())
-    link.heard()
+    link.record_activity()
     assert (link.state, reachable) == ("up", {2})
 
 
@@ -728,18 +735,20 @@ async def test_a_connection_is_given_up_when_the_peer_stays_silent_or_hears_noth
     node: Node, says: bool | None, looks: int | None
 ) -> None:
     """Behind a proxy that took everything and passed nothing on, it stood for ever, where a new one would have done."""
-    link = node.links[2]
+    link = node.peers.links[2]
     with socket.create_server(("127.0.0.1", 0)) as server:
         loop = asyncio.get_running_loop()
-        transport, link._connection = await loop.create_connection(lambda: _Outgoing(node), *server.getsockname())
-        link.told(False)  # As who was paused reads.
-        link.told(True)
+        transport, link._connection = await loop.create_connection(
+            lambda: node.peers.links[2]._new_connection(), *server.getsockname()
+        )
+        link.record_heartbeat(False)  # As who was paused reads.
+        link.record_heartbeat(True)
         given_up_at = None
         for look in range(1, 30):
             if says is not None:
-                link.heard()
-                link.told(says)
-            link.look()
+                link.record_activity()
+                link.record_heartbeat(says)
+            link.check_liveness()
             if transport.is_closing():
                 given_up_at = look
                 break

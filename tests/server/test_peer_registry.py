@@ -1,6 +1,7 @@
 """Whom a node takes for whom, and when one that never voted may begin to."""
 
 import pytest
+from msgspec.structs import replace
 
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.peer_registry import PeerRegistry
@@ -10,14 +11,14 @@ OWN = PeerHello("paxos", "c", 1, 1, 1, 100, "disk 1", 0, True, (1, 2, 3), 1024, 
 
 
 def hello(node: int, **changes: object) -> PeerHello:
-    return OWN._replace(node=node, life=100 * node, storage_uuid=f"disk {node}")._replace(**changes)
+    return replace(replace(OWN, node=node, process_nonce=100 * node, storage_uuid=f"disk {node}"), **changes)
 
 
 def meet(known: PeerRegistry, *others: PeerHello) -> None:
     for other in others:
         known.check(other)
-        known.heard_of(other)
-        known.met(other)
+        known.record_hello(other)
+        known.record_connection(other)
 
 
 @pytest.fixture
@@ -45,9 +46,9 @@ def test_who_comes_into_a_cluster_that_changed_has_to_copy(known: PeerRegistry) 
 def test_where_somebody_cannot_be_met_a_founder_vouches_for_the_disk(known: PeerRegistry) -> None:
     """Soon: a node that was killed when its cluster had just begun may be needed, if another one is down."""
     meet(known, hello(2))
-    assert known.told(2, 5, votes=True, founder=False)
+    assert known.record_heartbeat(2, 5, votes=True, founder=False)
     assert not known.may_vote(caught_up=False, uptime_s=1e9), "it may never have met the disk before this one"
-    assert not known.told(2, 6, votes=True, founder=True)
+    assert not known.record_heartbeat(2, 6, votes=True, founder=True)
     # It has met node 3 by now, and this node will in a moment, however long it has waited for the cluster to begin.
     assert not known.may_vote(caught_up=False, uptime_s=100)
     assert not known.may_vote(caught_up=False, uptime_s=101)
@@ -57,24 +58,27 @@ def test_where_somebody_cannot_be_met_a_founder_vouches_for_the_disk(known: Peer
 @pytest.mark.parametrize(
     ("later", "sentence"),
     [
-        ({"incarnation": 2, "life": 7, "kept": 4}, "has forgotten what it has voted: its disk had 5 commits"),
-        ({"incarnation": 1, "life": 7, "kept": 5}, "already here as incarnation 1"),
-        ({"incarnation": 2, "life": 7, "kept": 9, "storage_uuid": "disk 2b"}, "another disk than the one"),
+        (
+            {"incarnation": 2, "process_nonce": 7, "commits": 4},
+            "has forgotten what it has voted: its disk had 5 commits",
+        ),
+        ({"incarnation": 1, "process_nonce": 7, "commits": 5}, "already here as incarnation 1"),
+        ({"incarnation": 2, "process_nonce": 7, "commits": 9, "storage_uuid": "disk 2b"}, "another disk than the one"),
     ],
     ids=["restored", "started twice", "new"],
 )
 def test_another_disk_or_an_older_copy_is_refused(known: PeerRegistry, later: dict[str, object], sentence: str) -> None:
     meet(known, hello(2))
-    known.told(2, 5, votes=True, founder=True)
+    known.record_heartbeat(2, 5, votes=True, founder=True)
     known.check(hello(2))  # The same process connects again.
-    known.check(hello(2, incarnation=2, life=7, kept=5))
+    known.check(hello(2, incarnation=2, process_nonce=7, commits=5))
     with pytest.raises(ProtocolError, match=sentence):
         known.check(hello(2, **later))
 
 
 def test_a_process_that_a_copy_of_its_disk_has_overtaken_is_not_said_to_have_forgotten(known: PeerRegistry) -> None:
     meet(known, hello(2))
-    known.told(2, 5, votes=True, founder=True)
-    meet(known, hello(2, incarnation=2, life=7, kept=5))
+    known.record_heartbeat(2, 5, votes=True, founder=True)
+    meet(known, hello(2, incarnation=2, process_nonce=7, commits=5))
     with pytest.raises(ProtocolError, match="node 2 is started twice: another process has come as incarnation 2"):
         known.check(hello(2))

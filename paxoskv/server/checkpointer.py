@@ -1,0 +1,80 @@
+"""Checkpoints: write dirty records to storage in slices, then truncate the journal."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Any, Final
+
+from paxoskv.core.engine import Engine
+from paxoskv.core.limits import SLICE_BYTES
+from paxoskv.server.context import NodeContext
+from paxoskv.server.loader import Loader
+from paxoskv.server.stall import WriteStall
+from paxoskv.storage.contract import Storage
+
+# Records and bytes written between two commits. A normal slice costs about as much as a commit. Large slices double
+# checkpoint throughput, but make commits two to three times slower.
+_SLICE: Final = (128, SLICE_BYTES)
+_LARGE_SLICE: Final = (1024, 16 * 1024 * 1024)
+
+
+def slice_limits(journal_bytes: int, target_bytes: int, is_urgent: bool) -> tuple[int, int]:
+    """Return the maximum number of records and bytes in the next slice.
+
+    A journal at twice its target size, or an engine short of memory (`is_urgent`), means that checkpoints are falling
+    behind. Bounding memory and recovery time then matters more than commit latency.
+    """
+    return _LARGE_SLICE if is_urgent or journal_bytes > 2 * target_bytes else _SLICE
+
+
+class Checkpointer:
+    """Runs one checkpoint at a time in the background."""
+
+    def __init__(
+        self, context: NodeContext, storage: Storage, engine: Engine[Any], loader: Loader, wake: Callable[[], None]
+    ) -> None:
+        self.running = False
+        self.stall = WriteStall(context.options.capacity)
+        """Holds back client writes while checkpoints are behind."""
+        self._context = context
+        self._storage = storage
+        self._engine = engine
+        self._loader = loader
+        self._wake = wake
+        self._committed = 0
+
+    def record_commit(self, sequence: int) -> None:
+        """Note that the journal is durable up to `sequence`."""
+        self._committed = sequence
+        self.start_if_needed()
+
+    def start_if_needed(self) -> None:
+        """Start a checkpoint if the journal is too long or the engine needs memory."""
+        if not self.running and (
+            self._storage.journal_bytes > self._context.options.journal_bytes or self._engine.wants_checkpoint
+        ):
+            self.running = True
+            self._context.spawn(self._checkpoint())
+
+    async def _checkpoint(self) -> None:
+        context, storage, engine = self._context, self._storage, self._engine
+        started = time.monotonic()
+        boundary = storage.boundary()
+        count = engine.begin_checkpoint(self._committed)
+        self._loader.list_keys_if_needed()
+        for _ in iter(engine.order_checkpoint, False):
+            await asyncio.sleep(0)
+        while records := engine.checkpoint_slice(
+            *slice_limits(storage.journal_bytes, context.options.journal_bytes, engine.wants_checkpoint)
+        ):
+            self.stall.saving(len(records), context.now())
+            await storage.fold(records)
+            engine.folded([key for key, _ in records])
+            self._wake()  # The engine evicts clean records at the end of an iteration.
+        if engine.may_trim:
+            await storage.trim(boundary)
+        self.running = False
+        context.log.debug("checkpoint", records=count, seconds=time.monotonic() - started)
+        if engine.is_under_memory_pressure:
+            # Writes are stalled, so there may be no commit to trigger the next checkpoint.
+            self.start_if_needed()

@@ -1,0 +1,146 @@
+"""Durable cluster-wide state outside the engine: the cluster id and the enabled features.
+
+Both spread through heartbeats and never revert. The id needs a majority (`cluster.id_agreement`). A feature is enabled
+once a node is connected to all members and all support it. From then on, a release without that feature is refused by
+its peers and does not start on this data directory.
+"""
+
+import asyncio
+import contextlib
+import random
+import secrets
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from paxoskv.cluster.id_agreement import IdAgreement, Vote
+from paxoskv.core.errors import ProtocolError, StorageError
+from paxoskv.server.context import NodeContext
+from paxoskv.storage import datafile
+from paxoskv.storage.contract import Storage
+from paxoskv.wire import peer
+
+# Names in the storage metadata.
+_ID: Final = "cluster_id"
+_VOTE: Final = "cluster_id_vote"
+_FEATURES: Final = "features"
+
+# Time without progress before a node starts a higher ballot. It doubles, so that slow disks can finish a ballot.
+_RETRY_S_MIN: Final = 0.5
+_RETRY_S_MAX: Final = 8.0
+
+
+class ClusterState:
+    """One node's copy of the state. `on_change` is called when there is news for peers or clients."""
+
+    def __init__(self, context: NodeContext, storage: Storage, on_change: Callable[[], None]) -> None:
+        """Raises StorageError if the stored state is damaged or needs a newer release."""
+        self.id = storage.metadata.get(_ID, "")
+        """Empty until known. A chosen id is durable on a majority, so it is usable before this node has stored it."""
+        self.capabilities = peer.CAPABILITIES
+        self._context = context
+        self._storage = storage
+        self._on_change = on_change
+        self._agreed_features = set(self.features)
+        self._wakeup = asyncio.Event()
+        if unsupported := self._agreed_features.difference(self.capabilities):
+            raise StorageError(
+                f"{context.data_path} belongs to a cluster that uses features which this release does not support "
+                f"({', '.join(sorted(unsupported))}); upgrade paxoskv on this node"
+            )
+        try:
+            vote = msgspec.json.decode(storage.metadata.get(_VOTE, "[]"), type=Vote)
+        except msgspec.DecodeError as error:
+            raise datafile.refusal(context.data_path / datafile.FILE, f"is damaged ({_VOTE}: {error})") from error
+        self._agreement = IdAgreement(context.id, len(context.config.nodes), vote, secrets.token_hex(16))
+
+    @property
+    def features(self) -> tuple[str, ...]:
+        """The durably enabled features. Check here before using a new message or record format."""
+        return tuple(self._storage.metadata.get(_FEATURES, "").split())
+
+    @property
+    def vote(self) -> Vote:
+        """This node's durable vote on the id."""
+        return self._agreement.vote
+
+    @property
+    def has_stored_id(self) -> bool:
+        """Whether the id is on this node's disk."""
+        return _ID in self._storage.metadata
+
+    def check_peer(self, hello: peer.PeerHello, cluster_id: str, features: Collection[str]) -> None:
+        """Raise ProtocolError unless a peer that reports this id and these enabled features is compatible."""
+        own = self._context.id
+        if cluster_id and self.id and cluster_id != self.id:
+            raise ProtocolError(
+                f"node {hello.node} has cluster id {cluster_id} and node {own} has {self.id}, so they belong to "
+                "different clusters; check the addresses and data directories in cluster.toml"
+            )
+        for node, capabilities in ((hello.node, hello.capabilities), (own, self.capabilities)):
+            if missing := self._agreed_features.union(features).difference(capabilities):
+                raise ProtocolError(
+                    f"the cluster uses the feature {min(missing)}, which node {node} does not support; "
+                    f"upgrade paxoskv on node {node}"
+                )
+
+    def record_heartbeat(self, hello: peer.PeerHello, heartbeat: peer.Heartbeat) -> None:
+        """Learn from a peer. Unlike a handshake, a heartbeat proves that the peer has accepted this node."""
+        self.check_peer(hello, heartbeat.cluster_id, heartbeat.features)
+        self._agreed_features.update(heartbeat.features)
+        self._agreement.record_vote(hello.node, Vote(*heartbeat.id_vote))
+        self._learn_id(heartbeat.cluster_id or self._agreement.chosen())
+        self.wake()
+
+    def enable_common_features(self, peer_capabilities: Sequence[Collection[str]]) -> None:
+        """Enable what all members support, given the capabilities of each connected peer."""
+        if len(peer_capabilities) == len(self._context.config.nodes) - 1:
+            self._agreed_features.update(set(self.capabilities).intersection(*peer_capabilities))
+            self.wake()
+
+    def wake(self) -> None:
+        """Make `run` check whether there is something to vote on or to store."""
+        self._wakeup.set()
+
+    async def run(self) -> None:
+        """Agree on the id, then store it and every newly enabled feature."""
+        await self._agree_on_id()
+        while True:
+            self._wakeup.clear()
+            state = {_ID: self.id, _FEATURES: " ".join(sorted(self._agreed_features))}
+            await self._store_if_changed(state)
+            await self._wakeup.wait()
+
+    async def _store_if_changed(self, state: Mapping[str, str]) -> None:
+        if any(self._storage.metadata.get(name) != value for name, value in state.items()):
+            await self._storage.save_metadata(state)
+            self._context.log.info("cluster state stored", **state)
+            self._on_change()
+
+    async def _agree_on_id(self) -> None:
+        context, agreement = self._context, self._agreement
+        retry_s = _RETRY_S_MIN
+        retry_at = context.now() + retry_s
+        self._learn_id(agreement.chosen())
+        while not self.id:
+            self._wakeup.clear()
+            timed_out = context.now() >= retry_at
+            vote = agreement.next_vote(timed_out)
+            if self._storage.membership.joining or vote == agreement.vote:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_RETRY_S_MIN):
+                        await self._wakeup.wait()
+                continue
+            await self._storage.save_metadata({_VOTE: msgspec.json.encode(vote).decode()})
+            agreement.record_vote(context.id, vote)
+            self._on_change()
+            self._learn_id(agreement.chosen())
+            if timed_out:
+                retry_s = min(2 * retry_s, _RETRY_S_MAX)
+            retry_at = context.now() + retry_s * random.uniform(1, 2)
+
+    def _learn_id(self, cluster_id: str) -> None:
+        if cluster_id and not self.id:
+            self.id = cluster_id
+            self._on_change()

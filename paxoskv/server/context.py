@@ -1,0 +1,63 @@
+"""What all components of a node share: configuration, log, clocks and background tasks."""
+
+import asyncio
+import time
+from typing import Any, Final
+
+from paxoskv.server.config import ClusterConfig, Options
+from paxoskv.server.logs import NodeLog
+from paxoskv.wire import peer
+
+TASK_FAILED: Final = "a task of the node failed"
+"""The message passed to the loop's exception handler when a background task raises."""
+
+
+class NodeContext:
+    """The environment of one running node."""
+
+    def __init__(
+        self, config: ClusterConfig, number: int, options: Options, codec: peer.Codec[Any], log: NodeLog
+    ) -> None:
+        self.id = number
+        self.config = config
+        self.options = options
+        self.codec = codec
+        self.log = log
+        self.data_path = config.node(number).data
+        self.loop = asyncio.get_running_loop()
+        self.stopped = False
+        """Storage is about to close, so no more input may be processed."""
+        self.clock_offset = 0.0
+        """Seconds added to `now` by fault injection."""
+        self._started_at = time.monotonic()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def now(self) -> float:
+        """Monotonic seconds. The loop's clock is coarser and may have another origin: pass the loop only delays."""
+        return time.monotonic() + self.clock_offset
+
+    def wall_ms(self) -> int:
+        """Wall-clock milliseconds since the Unix epoch, used for expiry."""
+        return time.time_ns() // 1_000_000
+
+    def uptime_s(self) -> float:
+        """Seconds since the node started."""
+        return time.monotonic() - self._started_at
+
+    def spawn(self, coroutine: Any) -> None:
+        """Run a background task until the node stops. An exception in it terminates the node."""
+        task = self.loop.create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._on_task_done)
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self.loop.call_exception_handler({"message": TASK_FAILED, "exception": error})
+
+    async def stop(self) -> None:
+        """Cancel all background tasks and wait for them."""
+        self.stopped = True
+        for task in list(self._tasks):
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -1,0 +1,45 @@
+"""The interface through which peer connections reach the rest of the node."""
+
+from typing import Any, Protocol
+
+from paxoskv.wire import peer
+
+
+class PeerHost(Protocol):
+    """Implemented by `peers.Peers`."""
+
+    def hello(self) -> peer.PeerHello:
+        """Return this node's current handshake."""
+
+    def check_hello(self, hello: peer.PeerHello, expected: int | None = None) -> None:
+        """Raise ProtocolError unless the handshake is from a compatible member of this cluster."""
+
+    def incarnation_of(self, node: int) -> int:
+        """Return a peer's latest known incarnation, or 0."""
+
+    def can_skip(self, node: int) -> bool:
+        """Whether large proposals to a lagging peer may be dropped."""
+
+    def on_connected(self, hello: peer.PeerHello) -> None:
+        """An outgoing connection completed its handshake."""
+
+    def on_accepted(self, hello: peer.PeerHello) -> None:
+        """An incoming connection completed its handshake."""
+
+    def on_reachable(self, node: int) -> None:
+        """A silent peer is sending again."""
+
+    def on_unreachable(self, node: int) -> None:
+        """A peer disconnected or became silent."""
+
+    def on_data(self, node: int) -> None:
+        """Bytes arrived from a peer."""
+
+    def on_partial_frame(self, node: int) -> None:
+        """A peer is still sending a large frame."""
+
+    def on_heartbeat(self, hello: peer.PeerHello, heartbeat: peer.Heartbeat) -> None:
+        """A heartbeat arrived. Raises ProtocolError if it shows that the peer is incompatible."""
+
+    def on_messages(self, node: int, messages: list[Any]) -> None:
+        """Engine messages arrived."""

@@ -1,0 +1,353 @@
+"""The outgoing connection to one peer: reconnection, failure detection and backpressure."""
+
+import asyncio
+import contextlib
+import os
+import random
+from typing import Any, Final, cast
+
+from paxoskv.core.errors import ProtocolError
+from paxoskv.net.names import Name
+from paxoskv.net.sockets import give_up_soon, keep_alive, keep_little
+from paxoskv.server.config import NodeConfig
+from paxoskv.server.context import NodeContext
+from paxoskv.server.peer_host import PeerHost
+from paxoskv.wire import framing, peer
+
+_BACKOFF_S_MIN: Final = 0.05
+_BACKOFF_S_MAX: Final = 2.0
+_CONNECT_TIMEOUT_S: Final = 2.0
+# A peer that takes nothing for so long, or has so much to take: what comes on top is dropped. Paxos allows loss, the
+# quorum goes on; and a node that was paused has less to catch up with when it wakes, while its repair runs beside the
+# load. The kernel takes what it can send in gulps, on a link of 100 Mbit/s some tenths of a second apart.
+_BLOCKED_S_MAX: Final = 0.5
+_BLOCKED_BYTES: Final = 256 * 1024
+_QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
+# A leaderless cluster goes on without who is so far behind, if the others are a majority. Large proposals would only
+# make its votes and answers later still: what it misses it gets as its link allows.
+_LAG_S_MAX: Final = 0.25
+_SMALL_BYTES: Final = 4096
+# What it has taken in less time says nothing of how fast it is.
+_RATE_SAMPLE_S: Final = 0.05
+# Counted in looks and not in seconds, so that a node which did not run itself blames nobody for that.
+_SUSPECT_CHECKS: Final = 4
+# After so many the connection is given up for a new one, which may find a way where this one is stuck.
+_RECONNECT_CHECKS: Final = 14
+# The same where the peer says that nothing comes. Not at once: who was paused reads that of the past.
+_UNHEARD_CHECKS: Final = 3
+_LONG_SILENT: Final = "nothing has come from it for long; see that it can reach this node's peer port"
+_UNACKNOWLEDGED: Final = (
+    "it takes nothing of what is sent; if that recurs while new connections succeed, see that large packets pass (MTU)"
+)
+
+
+class PeerLink:
+    """The way to one peer: connects, says HELLO, sends, and connects again."""
+
+    def __init__(self, context: NodeContext, host: PeerHost, target: NodeConfig) -> None:
+        self._context = context
+        self._host = host
+        self.target = target
+        self._name = Name(target.peer.host)
+        self._connection: _Outgoing | None = None
+        self._incarnation = 0
+        """Of the peer, to which the connection leads."""
+        self._dialing: asyncio.Timeout | None = None
+        """Ends the attempt to connect that is under way."""
+        self._wakeup = asyncio.Event()
+        self._frame_bytes_max = context.config.limits.frame_bytes_max
+        self._header: peer.Header | None = None
+        """Of the last frame; the next one's is mostly the same."""
+        self.dropped_frames = 0
+        self.sent_frames = 0
+        self.reason = "not connected yet"
+        self.refusal = ""
+        """The peer's reason, if it refused the latest handshake."""
+        self.attempted = asyncio.Event()
+        """Set once the first connection attempt has succeeded or failed."""
+        self.version = 0
+        self.capabilities: tuple[str, ...] = ()
+        """The negotiated protocol version and the peer's capabilities, as of the latest handshake."""
+        self.silent_checks = 0
+        """How often `check_liveness` was called since anything came from the peer;"""
+        self._unheard_checks: int | None = None
+        """and since it says that nothing comes from here, if it does."""
+
+    @property
+    def state(self) -> str:
+        """One of "up", "down" and "silent", which is: connected, and nothing comes from it."""
+        return "down" if self._connection is None else "silent" if self.silent_checks > _SUSPECT_CHECKS else "up"
+
+    @property
+    def up(self) -> bool:
+        """Connected, introduced to each other, and heard of."""
+        return self.state == "up"
+
+    def check_liveness(self) -> None:
+        """To be called as often as peers say `Kept`. TCP knows nothing of a paused peer, or of a stuck tunnel."""
+        connection = self._connection
+        if connection is None:
+            return
+        self.silent_checks += 1
+        if self._unheard_checks is not None:
+            self._unheard_checks += 1
+            if self._unheard_checks > _UNHEARD_CHECKS:
+                connection.abort("it hears nothing from this node")
+                return
+        if self.silent_checks > _RECONNECT_CHECKS:
+            connection.abort(_LONG_SILENT)
+        elif self.silent_checks == _SUSPECT_CHECKS + 1:
+            self.reason = "nothing comes from it, though the connection stands"
+            self._context.log.warning("peer silent", peer=self.target.id, address=self.target.peer, reason=self.reason)
+            self._host.on_unreachable(self.target.id)
+
+    def record_heartbeat(self, hears: bool) -> None:
+        """The peer says whether anything comes from this node."""
+        self._unheard_checks = None if hears else self._unheard_checks or 0
+        if self._connection is None:
+            self.wake()
+
+    def record_activity(self) -> None:
+        """Something has come from the peer."""
+        was_silent = self.state == "silent"
+        self.silent_checks = 0
+        if was_silent:
+            self.reason = ""
+            self._context.log.info("peer heard again", peer=self.target.id)
+            self._host.on_reachable(self.target.id)
+
+    @property
+    def is_writable(self) -> bool:
+        """What is sent now leaves now."""
+        return self._connection is not None and not self._connection.is_blocked
+
+    def send(self, messages: list[Any]) -> None:
+        """Send one turn's messages, or drop them when the peer is not there or does not keep up."""
+        connection = self._connection
+        if connection is None:
+            self.dropped_frames += 1
+            return
+        context = self._context
+        incarnation = self._host.incarnation_of(self.target.id)
+        header = self._header
+        if header is None or header.recipient_incarnation != incarnation:
+            header = self._host.hello().header_for(incarnation)
+            self._header = header
+        transport = connection.transport
+        encoded = [context.codec.encode(message) for message in messages]
+        if (
+            connection.is_blocked
+            and connection.lag_s(context.now()) > _LAG_S_MAX
+            and self._host.can_skip(self.target.id)
+        ):
+            kept = [
+                each
+                for message, each in zip(messages, encoded, strict=True)
+                if len(each) <= _SMALL_BYTES or type(message) is not context.codec.shared
+            ]
+            self.dropped_frames += len(kept) < len(encoded)
+            if not kept:
+                return
+            encoded = kept
+        for frame in peer.pack_frames(header, encoded, self._frame_bytes_max):
+            # A write can find the connection broken, long before the loop calls connection_lost; uvloop raises at the
+            # next write then.
+            if transport.is_closing() or (connection.is_blocked and connection.is_stuck(context.now())):
+                self.dropped_frames += 1
+            else:
+                self.sent_frames += 1
+                connection.written_bytes += len(frame)
+                transport.write(frame)
+
+    def send_heartbeat(self, frame: bytes) -> None:
+        """Send something that only matters if it comes at once."""
+        if self.is_writable and self._connection is not None and not self._connection.transport.is_closing():
+            self._connection.transport.write(frame)
+
+    def wake(self) -> None:
+        """The peer was heard of: connect now rather than when the back-off ends."""
+        self._wakeup.set()
+
+    def record_restart(self, incarnation: int) -> None:
+        """The peer was started anew. After a power cut TCP does not know that, nor that it may be elsewhere now: what
+        leads to its former self, or was dialed while it was gone, would keep its answers from it for seconds."""
+        if self._connection is not None:
+            if self._incarnation != incarnation:
+                self._connection.abort("it was started again")
+        elif self._dialing is not None and not self._dialing.expired():
+            self._dialing.reschedule(0)
+
+    async def run(self) -> None:
+        """Keep the link up, for ever."""
+        backoff = _BACKOFF_S_MIN
+        while True:
+            self._wakeup.clear()
+            reason = refusal = ""
+            connection: _Outgoing | None = None
+            try:
+                connection = await self._dial()
+                async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                    self.version, hello = await connection.handshake
+                self._host.check_hello(hello, expected=self.target.id)
+                self._connection = connection
+                backoff = _BACKOFF_S_MIN
+                self._connected(hello)
+                reason = await connection.lost
+            except TimeoutError:
+                reason = f"no answer within {_CONNECT_TIMEOUT_S:.0f} s"
+            except peer.Refused as error:
+                refusal = str(error)
+                reason = f"the peer refused: {refusal}"
+            except ProtocolError as error:
+                reason = str(error)
+            except OSError as error:
+                reason = error.strerror or str(error)
+            self.refusal = refusal
+            self.attempted.set()
+            was_up = self._connection is not None
+            self._connection = None
+            if connection is not None:
+                connection.transport.abort()
+            if was_up:
+                self._host.on_unreachable(self.target.id)
+            if reason != self.reason:
+                # Once for each new reason, not for every try.
+                self.reason = reason
+                self._context.log.warning(
+                    "peer lost" if was_up else "peer not connected",
+                    peer=self.target.id,
+                    address=self.target.peer,
+                    reason=reason,
+                )
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(backoff * random.uniform(0.5, 1.0)):
+                    await self._wakeup.wait()
+            backoff = min(backoff * 2, _BACKOFF_S_MAX)
+
+    def _connected(self, hello: peer.PeerHello) -> None:
+        self._incarnation, self._unheard_checks = hello.incarnation, None
+        self.capabilities, self.refusal = hello.capabilities, ""
+        self.attempted.set()
+        if self.state == "silent":
+            # That the way there works says nothing of the way back, which is another connection.
+            self.silent_checks = _SUSPECT_CHECKS + 1
+            self.reason = _LONG_SILENT
+        else:
+            self.silent_checks = 0
+            self.reason = ""
+            self._context.log.info("peer connected", peer=hello.node, incarnation=hello.incarnation)
+        self._host.on_connected(hello)
+
+    def close(self) -> None:
+        """Close the connection after flushing its output."""
+        if self._connection is not None:
+            self._connection.transport.close()
+
+    def _new_connection(self) -> "_Outgoing":
+        return _Outgoing(self._context, self._host.hello())
+
+    async def _dial(self) -> "_Outgoing":
+        """As `_connect`, which begins anew when the peer is `record_restart`."""
+        while True:
+            dialing = self._dialing = asyncio.timeout(None)
+            try:
+                async with dialing:
+                    return await self._connect()
+            except TimeoutError:
+                if not dialing.expired():
+                    raise
+            finally:
+                self._dialing = None
+
+    async def _connect(self) -> "_Outgoing":
+        """To one of the addresses that the peer's host has. Raises OSError with the reason."""
+        loop = asyncio.get_running_loop()
+        name, port = self.target.peer
+        reasons: list[str] = []
+        for host, seconds in await self._name.attempts(_CONNECT_TIMEOUT_S):
+            try:
+                async with asyncio.timeout(seconds):
+                    return (await loop.create_connection(self._new_connection, host, port))[1]
+            except OSError as error:
+                reason = os.strerror(error.errno) if error.errno else "no answer"
+                reasons.append(reason if host == name else f"{host}: {reason}")
+        # Sorted, since name servers shuffle, and each new reason is logged.
+        raise OSError("; ".join(sorted(reasons)))
+
+
+class _Outgoing(asyncio.Protocol):
+    """A connection that this node made. Nothing comes on it but the answer to HELLO, or GOODBYE."""
+
+    def __init__(self, context: NodeContext, hello: peer.PeerHello) -> None:
+        self._context = context
+        self._hello = hello
+        loop = asyncio.get_running_loop()
+        self.handshake: asyncio.Future[tuple[int, peer.PeerHello]] = loop.create_future()
+        self.lost: asyncio.Future[str] = loop.create_future()
+        self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
+        self._error = ProtocolError("the connection was closed")
+        self.is_blocked = False
+        """The peer does not read as fast as it is written to."""
+        self.written_bytes = 0
+        self._taken_bytes = 0
+        self._taken_at = 0.0
+        """When the peer had taken something since the last look, while it is blocked."""
+        self._blocked_at = 0.0
+        self._taken_before = 0
+        """What it had taken by then."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        keep_alive(transport)
+        give_up_soon(transport)
+        keep_little(transport)
+        self.transport.set_write_buffer_limits(high=_BLOCKED_BYTES)
+        self.transport.write(peer.pack_hello(self._hello))
+
+    def pause_writing(self) -> None:
+        self.is_blocked = True
+        self._taken_at = self._blocked_at = self._context.now()
+        self._taken_before = self.written_bytes - self.transport.get_write_buffer_size()
+
+    def resume_writing(self) -> None:
+        self.is_blocked = False
+
+    def lag_s(self, now: float) -> float:
+        """How long what is written now will wait here, while it is blocked, going by what the peer has taken since."""
+        waiting_bytes = self.transport.get_write_buffer_size()
+        taken_bytes = self.written_bytes - waiting_bytes - self._taken_before
+        seconds = now - self._blocked_at
+        return waiting_bytes * seconds / max(taken_bytes, 1) if seconds > _RATE_SAMPLE_S else 0.0
+
+    def is_stuck(self, now: float) -> bool:
+        """Whether a peer that is blocked has taken nothing for too long, or too much waits for it."""
+        waiting_bytes = self.transport.get_write_buffer_size()
+        taken_bytes = self.written_bytes - waiting_bytes
+        if taken_bytes > self._taken_bytes:
+            self._taken_bytes = taken_bytes
+            self._taken_at = now
+        return now - self._taken_at > _BLOCKED_S_MAX or waiting_bytes > _QUEUE_BYTES_MAX
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            for body in self._frames.feed(data):
+                hello = peer.parse_hello(framing.unpack(body))
+                if not self.handshake.done():
+                    self.handshake.set_result(hello)
+        except ProtocolError as error:
+            self._error = error
+            self.transport.abort()
+
+    def abort(self, reason: str) -> None:
+        """Break the connection."""
+        self._error = ProtocolError(reason)
+        self.transport.abort()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if exc is not None:
+            self._error = ProtocolError(_UNACKNOWLEDGED if isinstance(exc, TimeoutError) else str(exc))
+        if not self.handshake.done():
+            self.handshake.set_exception(self._error)
+            self.handshake.exception()  # It may be that nobody waits for it any more.
+        if not self.lost.done():
+            self.lost.set_result(str(self._error))

@@ -1,0 +1,37 @@
+"""Journal replay at startup."""
+
+from typing import Any, Final
+
+import msgpack
+import msgspec
+
+from paxoskv.core.engine import Engine
+from paxoskv.core.errors import ProtocolError
+from paxoskv.server.context import NodeContext
+from paxoskv.storage import datafile
+from paxoskv.storage.contract import Storage
+
+_BATCH_ROWS: Final = 64
+_ROW: Final = msgspec.msgpack.Decoder(list[bytes])
+
+
+async def replay_journal(context: NodeContext, storage: Storage, engine: Engine[Any]) -> int:
+    """Feed the journal to the engine and return the number of rows. Raises StorageError if it is damaged."""
+
+    async def replay(rows: list[bytes]) -> None:
+        messages = [context.codec.decode(encoded) for row in rows for encoded in _ROW.decode(row)]
+        while missing := engine.recover(messages):
+            engine.loaded(await storage.load(missing), context.now())
+
+    count = 0
+    try:
+        await replay([])  # The engine loads its own records even if the journal is empty.
+        async for rows in storage.replay():
+            for start in range(0, len(rows), _BATCH_ROWS):
+                await replay(rows[start : start + _BATCH_ROWS])
+            count += len(rows)
+    except (ProtocolError, ValueError, TypeError, msgspec.DecodeError, msgpack.UnpackException) as error:
+        # Rows have checksums, so this one was written by a bug or by another version.
+        problem = f"is damaged (its journal or its records cannot be read: {str(error) or type(error).__name__})"
+        raise datafile.refusal(context.data_path / datafile.FILE, problem) from error
+    return count
