@@ -62,7 +62,8 @@ class PeerRegistry:
         if hello.nodes != own.nodes:
             # Majorities of one list need not meet those of another, and a key's home would not be the same.
             raise ProtocolError(
-                f"its cluster.toml has the nodes {format_nodes(hello.nodes)}, this node's {format_nodes(own.nodes)}; give both "
+                f"its cluster.toml has the nodes {format_nodes(hello.nodes)}, this node's "
+                f"{format_nodes(own.nodes)}; give both "
                 "the same"
             )
         for name in ("key_bytes_max", "value_bytes_max"):
@@ -100,7 +101,8 @@ class PeerRegistry:
         if is_another and hello.commits < commits:
             raise ProtocolError(
                 f"node {number} has forgotten what it has voted: its disk had {commits} commits and was started with "
-                f"{hello.commits}. Either it was restored from a copy, or loses what it was told to keep. Put a new node "
+                f"{hello.commits}. Either it was restored from a copy, or loses what it was told to "
+                "keep. Put a new node "
                 "with an id of its own in its place (docs/guides/replace-a-node.md)"
             )
         if hello.incarnation < self.incarnations.get(number, 0) + is_another:

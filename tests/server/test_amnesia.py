@@ -2,6 +2,9 @@
 
 import asyncio
 import shutil
+import subprocess
+import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -67,6 +70,38 @@ async def test_two_empty_disks_of_three_are_no_new_cluster(tmp_path: Path, mode:
                 await kv.get("k", timeout=2.0)
             assert [node["joining"] for node in await kv.status()] == [False, True, True]
         assert "node 2 has another disk than the one this cluster knows" in logged(cluster, 1)
+
+
+@MODES
+def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_path: Path, mode: str) -> None:
+    def status() -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "paxoskv", "status", "--endpoints", ",".join(cluster.endpoints)]
+        return subprocess.run(command, capture_output=True, text=True, check=True)
+
+    def start_and_wait_for(event: str) -> str:
+        begin = cluster.start(3).log_begin
+        deadline = time.monotonic() + 60
+        while event not in (log := logged(cluster, 3)[begin:]):
+            assert time.monotonic() < deadline, log
+            time.sleep(0.01)
+        return log
+
+    with running_cluster(tmp_path / "data", mode=mode) as cluster:
+        cluster.stop(3)
+        data = cluster.config.node(3).data
+        data.rename(tmp_path / "disk")
+        log = start_and_wait_for("event=refused")
+        assert "event=ready" not in log
+        assert "replace-a-node.md" in log
+        shown = status()
+        assert shown.stdout.count("refused") == 1
+        assert "joining" not in shown.stdout
+        assert "replace-a-node.md" in shown.stderr
+        cluster.stop(3)
+        shutil.rmtree(data)
+        (tmp_path / "disk").rename(data)
+        start_and_wait_for("event=ready")
+        assert "refused" not in status().stdout
 
 
 async def test_a_cluster_begins_although_two_of_its_nodes_cannot_reach_each_other(tmp_path: Path) -> None:

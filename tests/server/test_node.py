@@ -51,6 +51,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     path.write_text(config.render("c", "paxos", entries))
     loaded = config.load(path)
     storage = await SqliteStorage.open(tmp_path / "node-1", Identity("c", 1, "paxos", (1, 2, 3)))
+    await storage.remember(lambda membership: membership.joined(True))
     options = config.Options()
     engine = MODES["paxos"].build(loaded, 1, options, storage)
     made = Node(loaded, 1, options, storage, engine, MODES["paxos"].codec, NodeLog(91, "info"))  # Of nobody else.

@@ -63,12 +63,14 @@ async def test_nothing_is_lost_when_every_disk_is(tmp_path: Path, mode: str) -> 
         async with paxoskv.connect(cluster.endpoints) as kv:
             await asyncio.gather(*[kv.put(b"key-%d" % n, b"%d" % n) for n in range(1000)])
             await asyncio.gather(*[kv.delete(b"key-%d" % n) for n in range(0, 1000, 3)])
+            [cluster_id] = {node["cluster_id"] for node in await kv.status()}
             writers = [asyncio.create_task(write(kv, writer)) for writer in added]
             for number in (1, 2, 3):
                 await replace(cluster, number)
             stopping = True
             await asyncio.gather(*writers)
             assert set(cluster.nodes) == {4, 5, 6}
+            assert [node["cluster_id"] for node in await kv.status()] == [cluster_id] * 3
             found = [key async for key, _, _ in kv.scan(b"key-")]
             assert sorted(found) == sorted(b"key-%d" % n for n in range(1000) if n % 3)
             for writer, acknowledged in added.items():

@@ -1,0 +1,159 @@
+"""Cluster ids and features, on nodes that run in this process with real disks and sockets."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from paxoskv.cluster.membership import Identity
+from paxoskv.core import errors, operations
+from paxoskv.local.launcher import free_base_port, prepare
+from paxoskv.server.config import Options
+from paxoskv.server.logs import NodeLog
+from paxoskv.server.modes import MODES
+from paxoskv.server.node import Node
+from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.wire import client as wire
+from paxoskv.wire import framing, peer
+
+
+class Cluster:
+    def __init__(self, folder: Path, mode: str) -> None:
+        self.config = prepare(folder, 3, free_base_port(3), mode)
+        self.running: dict[int, contextlib.AsyncExitStack] = {}
+
+    async def open_storage(self, number: int) -> SqliteStorage:
+        identity = Identity(self.config.cluster, number, self.config.mode, (1, 2, 3))
+        return await SqliteStorage.open(self.config.node(number).data, identity)
+
+    async def create_voter(self, number: int, **metadata: str) -> None:
+        """Create the disk of an established member. Without metadata it predates cluster ids."""
+        storage = await self.open_storage(number)
+        await storage.remember(lambda membership: membership.joined(False))
+        await storage.save_metadata(metadata)
+        await storage.close()
+
+    async def start(self, number: int, *capabilities: str) -> Node:
+        stack = self.running[number] = contextlib.AsyncExitStack()
+        storage = await self.open_storage(number)
+        stack.push_async_callback(storage.close)
+        mode, own = MODES[self.config.mode], self.config.node(number)
+        engine = mode.build(self.config, number, Options(), storage)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(peer, "CAPABILITIES", capabilities)
+            node = Node(self.config, number, Options(), storage, engine, mode.codec, NodeLog(number, "error"))
+        stack.push_async_callback(node.stop)
+        await node.recover()
+        for accept, address in ((node.clients.accept, own.client), (node.peers.listener.accept, own.peer)):
+            stack.callback((await asyncio.get_running_loop().create_server(accept, *address)).close)
+        node.start()
+        return node
+
+    async def stop(self, *numbers: int) -> None:
+        for number in numbers:
+            await self.running.pop(number).aclose()
+
+
+@pytest.fixture(params=MODES)
+async def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Cluster]:
+    made = Cluster(tmp_path, request.param)
+    yield made
+    await made.stop(*made.running)
+
+
+async def until(condition: Callable[[], object]) -> None:
+    async with asyncio.timeout(60):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.005)
+
+
+async def read_frame(reader: asyncio.StreamReader, kind: int) -> tuple[Any, ...]:
+    async with asyncio.timeout(60):
+        while True:
+            body = framing.unpack(await reader.readexactly(int.from_bytes(await reader.readexactly(4))))
+            if body[0] == kind:
+                return body
+
+
+async def test_a_new_cluster_gets_one_durable_id(cluster: Cluster) -> None:
+    nodes = await asyncio.gather(*map(cluster.start, (1, 2, 3)))
+    await until(lambda: all(node.cluster.has_stored_id for node in nodes))
+    [cluster_id] = {node.status()["cluster_id"] for node in nodes}
+    await cluster.stop(1, 2, 3)
+    assert (await cluster.start(2)).status()["cluster_id"] == cluster_id
+
+
+async def test_a_majority_of_an_existing_cluster_chooses_the_id_for_all(cluster: Cluster) -> None:
+    for number in (1, 2, 3):
+        await cluster.create_voter(number)
+    two, three = await cluster.start(2), await cluster.start(3)
+    await until(lambda: two.cluster.id and three.cluster.id)
+    await cluster.stop(3)
+    one = await cluster.start(1)
+    await until(lambda: one.cluster.id)
+    assert one.cluster.id == two.cluster.id == three.cluster.id
+
+
+async def test_a_replacement_node_cannot_overturn_an_id_that_its_predecessor_accepted(cluster: Cluster) -> None:
+    await cluster.create_voter(1, cluster_id_vote='[257, 257, "chosen"]')
+    await cluster.create_voter(2)
+    two, new = await cluster.start(2), await cluster.start(3)
+    await until(lambda: two.cluster.id or two.cluster.vote.promised > 2 * 256)  # The first ballot has timed out.
+    assert (two.cluster.id, new.cluster.vote.promised) == ("", 0)
+    await cluster.start(1)
+    await until(lambda: not new.status()["joining"])
+    assert new.cluster.has_stored_id
+    assert new.cluster.id == "chosen"
+
+
+async def test_only_the_node_from_another_cluster_is_refused(cluster: Cluster) -> None:
+    for number, cluster_id in ((1, "ours"), (2, "ours"), (3, "theirs")):
+        await cluster.create_voter(number, cluster_id=cluster_id)
+    nodes = [await cluster.start(number) for number in (1, 2, 3)]
+    await until(lambda: nodes[0].peers.links[3].refusal)
+    await until(lambda: [node.status()["state"] for node in nodes] == ["ready", "ready", "refused"])
+    assert "node 3 has cluster id theirs" in nodes[2].status()["refusal"]
+
+
+async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cluster) -> None:
+    node = await cluster.start(1)
+    reader, writer = await asyncio.open_connection(*cluster.config.node(1).client)
+
+    async def statuses() -> set[int]:
+        writer.write(wire.pack_requests([wire.Request(1, operations.PUT, b"k", b"v", None, 1000)]))
+        [answer] = (await read_frame(reader, wire.ANSWERS))[1]
+        writer.write(framing.pack((wire.SCAN, 2, b"", None, None, False, 1000, None)))
+        return {answer[1], (await read_frame(reader, wire.PAGE))[2]}
+
+    with contextlib.closing(writer):
+        writer.write(wire.pack_hello("previous"))
+        assert wire.parse_node_hello(await read_frame(reader, wire.HELLO)).cluster_id == ""
+        assert await statuses() == {errors.Unavailable.status}
+        await asyncio.gather(cluster.start(2), cluster.start(3))
+        assert wire.parse_node_hello(await read_frame(reader, wire.HELLO)).cluster_id == node.cluster.id != ""
+        assert await statuses() == {errors.BadRequest.status}
+    assert node.driver.batched_operations == 0
+
+
+async def test_a_feature_needs_all_members_and_then_stays_on(cluster: Cluster) -> None:
+    nodes = [await cluster.start(1, "a", "b"), await cluster.start(2, "a", "b"), await cluster.start(3, "a")]
+    await until(lambda: all(node.cluster.features for node in nodes))
+    assert [node.status()["features"] for node in nodes] == [["a"]] * 3
+    await cluster.stop(3)
+    nodes[2] = await cluster.start(3, "a", "b")
+    await until(lambda: all(node.cluster.features == ("a", "b") for node in nodes))
+    await cluster.stop(1, 2, 3)
+    assert (await cluster.start(1, "a", "b")).cluster.features == ("a", "b")
+    with pytest.raises(errors.StorageError, match=r"does not support \(b\); upgrade"):
+        await cluster.start(2, "a")
+
+
+async def test_a_peer_without_an_enabled_feature_is_refused(cluster: Cluster) -> None:
+    await cluster.create_voter(1, cluster_id="ours", features="a")
+    await cluster.start(1, "a")
+    old = await cluster.start(2)
+    await until(old.peers.refusal)
+    assert "upgrade paxoskv on node 2" in old.peers.refusal()

@@ -1,0 +1,54 @@
+"""Version negotiation with older and newer releases."""
+
+import pytest
+from msgspec.structs import astuple, replace
+
+from paxoskv.core.errors import ProtocolError
+from paxoskv.wire import client, framing, peer
+
+PEER = peer.PeerHello("paxos", "c", 1, 2, 1, 7, "disk", 0, True, (1, 2, 3), 1024, 1 << 20, "ab12", ("future",))
+NODE = client.NodeHello("c", 1, 1024, 2048, "ab12", (client.CLUSTER_ID,))
+
+
+def test_a_version_3_client_gets_a_version_3_reply() -> None:
+    version = client.parse_hello((client.HELLO, 3)).negotiate_version()
+    assert client.pack_node_hello(NODE, version) == framing.pack((client.HELLO, 3, "c", 1, 1024, 2048))
+
+
+def test_a_version_3_node_has_no_cluster_id() -> None:
+    assert client.parse_node_hello((client.HELLO, 3, "c", 1, 1024, 2048)).cluster_id is None
+
+
+def test_newer_releases_may_offer_more_versions_fields_and_capabilities() -> None:
+    assert client.parse_hello((client.HELLO, 99, 1, ("future",), "", "new")).negotiate_version() == client.WIRE_VERSION
+    assert client.parse_node_hello((client.HELLO, client.WIRE_VERSION, *astuple(NODE), "new")) == NODE
+    assert peer.parse_hello((peer.PEER_HELLO, 99, 1, *astuple(PEER), "new")) == (peer.VERSIONS.newest, PEER)
+    heartbeat = peer.Heartbeat(1, True, True, 0, True, "ab12", (0, 0, ""), ())
+    assert peer.parse_frame(framing.encode((peer.HEARTBEAT, *astuple(heartbeat), "new"))) == heartbeat
+
+
+@pytest.mark.parametrize("offer", [(2,), (99, 98), (3, 4)])
+def test_a_client_without_a_common_version_is_refused(offer: tuple[int, ...]) -> None:
+    with pytest.raises(ProtocolError, match="upgrade the older side"):
+        client.parse_hello((client.HELLO, *offer)).negotiate_version()
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        (peer.PEER_HELLO, 9, *astuple(PEER)[:12]),
+        (peer.PEER_HELLO, 99, 98, "another layout"),
+        (peer.GOODBYE, "the peer speaks version 10 of the peer protocol, this node 9"),
+    ],
+)
+def test_a_peer_version_mismatch_names_the_remedy(body: tuple[object, ...]) -> None:
+    with pytest.raises(ProtocolError, match="upgrade the older nodes"):
+        peer.parse_hello(body)
+
+
+@pytest.mark.parametrize(
+    "change", [{"node": 0}, {"incarnation": 2**24}, {"cluster_id": "a\n"}, {"features": ("a b",)}, {"epoch": "1"}]
+)
+def test_invalid_fields_are_refused(change: dict[str, object]) -> None:
+    with pytest.raises(ProtocolError, match="malformed peer HELLO"):
+        peer.parse_hello(framing.unpack(peer.pack_hello(replace(PEER, **change))[framing.LENGTH_BYTES :]))
