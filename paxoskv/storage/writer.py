@@ -5,7 +5,6 @@ through a task, a coroutine and futures a commit took a third more of the proces
 """
 
 import asyncio
-import os
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -22,12 +21,6 @@ from paxoskv.storage.journal import Journal
 
 GROUP_BYTES_MAX = 1 << 20
 """Bounds a group, and with it what is written at a time. One row beyond it still is a group of its own."""
-GATHER_ROUNDS = 3
-"""So many rounds of the event loop pass between a row and its commit. What has arrived by then reaches the engine, and
-what that makes of it goes into the same commit rather than wait for it. With two cores for three nodes that is some
-5 % of the throughput."""
-GATHER_TRIES = 8
-"""So many times in a row nothing may come of it; then rows are committed at once, until two of them meet again."""
 SAMPLES = 1024
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -69,8 +62,6 @@ class Writer:
         self._parts: Sequence[bytes] = ()
         self._part = 0
         self._began: float | None = None
-        self._gather_tries = GATHER_TRIES
-        self._rounds = 0
 
         self._commits = 0
         self._rows_committed = 0
@@ -133,25 +124,7 @@ class Writer:
             self._rested.set()
         elif self._rows:
             self._busy = True
-            self._rounds = GATHER_ROUNDS if self._gather_tries else 0
-            self._gather()
-
-    def _gather(self) -> None:
-        if self._rounds:
-            if self._rounds == GATHER_ROUNDS - 1:
-                # The turn has sent all by now. Peers on this core have nothing to add unless they get to run.
-                os.sched_yield()
-            self._rounds -= 1
-            self._loop.call_soon(self._gather)
-        elif self._rows:
-            if len(self._rows) > 1:
-                self._gather_tries = GATHER_TRIES
-            elif self._gather_tries:
-                self._gather_tries -= 1
             self._commit()
-        else:  # The disk has failed meanwhile.
-            self._busy = False
-            self._go_on()
 
     def _commit(self) -> None:
         rows, sequences, size = self._rows, self._sequences, self._rows_bytes

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from paxoskv.cluster.membership import Identity
-from paxoskv.storage import changes, journal, sqlite, writer
+from paxoskv.storage import changes, journal, sqlite
 from paxoskv.storage.connection import Connection
 from paxoskv.storage.sqlite import SqliteStorage
 
@@ -100,8 +100,6 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
     if end == "killed":
         # With a commit on its way, which the next life may find, and then has to keep.
         storage.append(row + 1, b"%d " % (row + 1))
-        for _ in range(writer.GATHER_ROUNDS + 2):
-            await asyncio.sleep(0)
         os._exit(KILLED)
     await tidying
     # Now the journal is empty, and has to remember where it was.
@@ -116,9 +114,6 @@ if __name__ == "__main__":
     sqlite.WAL_EXTENT_BYTES = 1 << 18
     sqlite.WAL_BYTES_KEPT = 1 << 20
     data, told_path, seed_text, rounds_text, how, kind = sys.argv[1:]
-    if int(seed_text) % 2:
-        # Each commit begins at once, before anybody is told of the last one.
-        writer.GATHER_TRIES = 0
     descriptor = os.open(told_path, os.O_WRONLY | os.O_CREAT, 0o644)
     chosen = Unsynced if kind == "unsynced changes" else SqliteStorage
     if kind == "unsynced commits":

@@ -17,7 +17,7 @@ import pytest
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import changes, datafile, health, journal, sqlite, writer
+from paxoskv.storage import changes, datafile, health, journal, sqlite
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
@@ -58,52 +58,22 @@ async def test_a_large_queue_is_committed_in_bounded_groups(
     assert await read_journal(await sqlite_kit.open()) == [b"", *rows]
 
 
-async def test_what_comes_within_a_few_rounds_of_the_loop_goes_into_the_same_commit(
-    sqlite_kit: Any, told: Any, read_journal: Any
-) -> None:
-    """It was only what came in the same round."""
+async def test_a_row_is_committed_at_once_and_those_behind_it_share_a_commit(sqlite_kit: Any, told: Any) -> None:
     storage = await sqlite_kit.open()
     heard = told(storage)
-    for sequence in (1, 2):
-        storage.append(sequence, b"%d" % sequence)
-        await asyncio.sleep(0)
-        await asyncio.sleep(0)
-    await heard.until_committed(2)
-    assert heard.committed == [2]
-    await storage.close()
-    assert await read_journal(await sqlite_kit.open()) == [b"1", b"2"]
-
-
-async def test_lonely_rows_are_committed_at_once_until_two_meet(sqlite_kit: Any, told: Any) -> None:
-    """Waiting for company that never comes is a tenth of what one client alone waits for a write."""
-    storage = await sqlite_kit.open()
-    heard = told(storage)
-
-    async def append(sequence: int, rows: int, apart: int) -> None:
-        for number in range(rows):
-            storage.append(sequence + number, b"row")
-            for _ in range(apart):
-                await asyncio.sleep(0)
-        await heard.until_committed(sequence + rows - 1)
-
-    for sequence in range(1, writer.GATHER_TRIES + 1):
-        await append(sequence, rows=1, apart=0)
-    heard.committed.clear()
-    await append(100, rows=2, apart=2)
-    assert heard.committed == [100, 101]
-    await append(200, rows=3, apart=0)
-    assert heard.committed == [100, 101, 200, 202]
-    await append(300, rows=2, apart=2)
-    assert heard.committed == [100, 101, 200, 202, 301]
+    for sequence in (1, 2, 3):
+        storage.append(sequence, b"row")
+    await heard.until_committed(3)
+    assert heard.committed == [1, 3]
 
 
 async def test_rows_that_wait_for_their_commit_are_not_written_after_a_failure(sqlite_kit: Any, told: Any) -> None:
     storage = await sqlite_kit.open()
     heard = told(storage)
     writes: list[int] = []
+    storage.append(0, b"in flight")
     storage.writer._file.write = lambda offset, head, body: writes.append(offset)
     storage.append(1, b"row")
-    await asyncio.sleep(0)
     storage._health.fail(StorageError("the file has vanished"))
     # Before the driver has heard of it.
     storage.append(2, b"row")
