@@ -1,1 +1,1 @@
-"""Durability: one contract, SQLite behind it, and a twin in memory for tests."""
+"""Durable storage: the interface (`contract`), its implementation (`sqlite`) and a reference model (`memory`)."""

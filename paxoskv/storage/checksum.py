@@ -1,7 +1,7 @@
-"""Checksums of what is kept, since SQLite has none of its own outside the WAL.
+"""Row checksums. SQLite has none outside its WAL.
 
-CRC-32 finds every change of up to 32 bits in a row. What names a row is part of its sum, so that the content of one
-row is not taken for that of another.
+CRC-32 detects every burst error of up to 32 bits. Each checksum covers the row's key, so one row's content cannot pass
+for another's.
 """
 
 import zlib
@@ -11,31 +11,31 @@ from paxoskv.core.limits import HEAD_BYTES
 
 
 def of_key(key: bytes) -> int:
-    """Of a key alone."""
+    """Return the checksum of a key."""
     return zlib.crc32(key)
 
 
 def of_record(key: bytes, record: bytes) -> int:
-    """Of a key and its record."""
+    """Return the checksum of a key and its record."""
     return zlib.crc32(record, zlib.crc32(key))
 
 
 def head_of(key: bytes, record: bytes) -> bytes:
-    """What a scan that needs no more reads of a long record: its first HEAD_BYTES, and their checksum."""
+    """Return a record's first HEAD_BYTES followed by their checksum, for scans that do not need the value."""
     head = record[:HEAD_BYTES]
     return head + of_record(key, head).to_bytes(4, "big")
 
 
-def of_fact(name: str, value: int | str) -> int:
-    """Of a row of the table `meta`."""
+def of_meta(name: str, value: int | str) -> int:
+    """Return the checksum of a row of the `meta` table."""
     return zlib.crc32(repr((name, value)).encode())
 
 
 def is_record(key: Any, record: Any, crc: Any) -> bool:
-    """Whether what was read is a record as it was written, whatever types it has come to have."""
+    """Return whether a `records` row is intact. Corruption can also change the types of its columns."""
     return type(key) is bytes and type(record) is bytes and of_record(key, record) == crc
 
 
-def is_fact(name: Any, value: Any, crc: Any) -> bool:
-    """The same of a row of `meta`."""
-    return type(name) is str and type(value) in (int, str) and of_fact(name, value) == crc
+def is_meta(name: Any, value: Any, crc: Any) -> bool:
+    """Return whether a `meta` row is intact."""
+    return type(name) is str and type(value) in (int, str) and of_meta(name, value) == crc

@@ -1,5 +1,6 @@
-"""A connection to the data file, through aiosqlite, in a thread of its own."""
+"""A SQLite connection that runs on its own thread, through aiosqlite."""
 
+import itertools
 import sqlite3
 import threading
 from collections.abc import Callable, Sequence
@@ -8,14 +9,14 @@ from typing import Any, Final
 
 import aiosqlite
 
-from paxoskv.storage import datafile
+from paxoskv.storage import schema
 
 _ROWS_AT_ONCE: Final = 64
 _STATEMENTS: Final = 16
 
 
 class Gate:
-    """Fault injection: while it is shut, what begins on the disk hangs, as on one that does not answer."""
+    """Fault injection: while the gate is shut, new disk operations hang."""
 
     def __init__(self) -> None:
         self.is_shut = False
@@ -23,8 +24,8 @@ class Gate:
         self._opened.set()
         self._held: list[Callable[[], None]] = []
 
-    def turn(self, shut: bool) -> None:
-        """Shut it, or let go of all that wait."""
+    def set_shut(self, shut: bool) -> None:
+        """Shut the gate, or open it and release all waiting operations."""
         self.is_shut = shut
         if shut:
             self._opened.clear()
@@ -35,11 +36,11 @@ class Gate:
                 begin()
 
     def wait(self) -> None:
-        """Wait in a connection's thread until it is open."""
+        """Block the calling worker thread until the gate is open."""
         self._opened.wait()
 
     def when_open(self, begin: Callable[[], None]) -> None:
-        """Call `begin` now, or when it is open."""
+        """Call `begin` as soon as the gate is open."""
         if self.is_shut:
             self._held.append(begin)
         else:
@@ -47,56 +48,77 @@ class Gate:
 
 
 class Connection:
-    """One connection; SQLite looks at its statements one after the other."""
+    """A connection in autocommit mode. Statements run in the order of submission."""
 
     def __init__(self, path: Path, timeout_s: float, gate: Gate, statements: int = _STATEMENTS) -> None:
-        """`timeout_s`: so long a foreign lock is waited for. `statements`: as many are kept compiled, each with what it
-        was given last, until it is used again."""
-        # mode=rw: the file is there, and if it is not any more it must not be made anew.
-        self._uri = f"{datafile.uri(path)}?mode=rw"
+        """`timeout_s` is SQLite's busy timeout. `statements` is the size of the prepared statement cache, where each
+        entry keeps its last parameters in memory."""
+        # With mode=rw, a missing file is an error and is not recreated.
+        self._uri = f"{schema.uri(path)}?mode=rw"
         self._timeout_s = timeout_s
         self._statements = statements
         self._gate = gate
-        self._through = aiosqlite.Connection(self._connect, _ROWS_AT_ONCE)
-        # Python waits at its exit for every thread that is no daemon, so one that hangs in a hung disk would keep the
-        # process alive for ever. Nothing is lost with it: what was committed is synced.
-        self._through._thread.daemon = True
+        self._call_numbers = itertools.count()
+        self._calls: dict[int, Callable[[], None]] = {}
+        self._call_errors: dict[int, Exception] = {}
+        self._async = aiosqlite.Connection(self._connect, _ROWS_AT_ONCE)
+        # Python joins non-daemon threads at exit, so a hung disk would keep the process alive. aiosqlite has no public
+        # way to set this, which is why its version is capped.
+        self._async._thread.daemon = True
 
     def _connect(self) -> sqlite3.Connection:
-        self.bare = sqlite3.connect(
+        self.raw = sqlite3.connect(
             self._uri,
             uri=True,
             isolation_level=None,
             timeout=self._timeout_s,
             cached_statements=self._statements,
-            # Commits have a thread of their own, and take turns with all else: see `Writer`.
+            # The event loop reads `total_changes` and `in_transaction` between statements.
             check_same_thread=False,
         )
-        return self.bare
+        return self.raw
 
     async def open(self) -> None:
         """Connect. Raises sqlite3.Error."""
-        await self._through
-        await self._through.create_function("paxoskv_gate", 0, self._gate.wait)
+        await self._async
+        await self._async.create_function("paxoskv_gate", 0, self._gate.wait)
+        await self._async.create_function("paxoskv_call", 1, self._run_call)
 
     async def run(self, sql: str, parameters: Sequence[Any] = ()) -> list[Any]:
-        """One statement and all its rows, after whatever hangs there. Raises sqlite3.Error."""
+        """Execute a statement and return all its rows. Raises sqlite3.Error."""
         if self._gate.is_shut:
-            await self._through.execute_fetchall("SELECT paxoskv_gate()")
+            await self._async.execute_fetchall("SELECT paxoskv_gate()")
         try:
-            return await self._through.execute_fetchall(sql, parameters)  # type: ignore[return-value]
+            return await self._async.execute_fetchall(sql, parameters)  # type: ignore[return-value]
         except sqlite3.Error as error:
-            # What aiosqlite raises and its traceback hold each other, and with them the parameters, until the garbage
-            # collector comes by. Tries on a full disk would pile up.
+            # The traceback forms a reference cycle that holds the parameters. Retries on a full disk would accumulate
+            # them until the next garbage collection.
             raise error.with_traceback(None) from None
 
-    async def define(self, name: str, function: Any) -> None:
-        """Have SQL call `function`, which takes nothing, in the connection's thread."""
-        await self._through.create_function(name, 0, function)
+    async def call(self, function: Callable[[], None]) -> None:
+        """Run a blocking function on the connection's thread, and raise what it raises.
+
+        Unlike an executor's threads, this one already exists and cannot keep the process alive if the disk hangs.
+        """
+        number = next(self._call_numbers)
+        self._calls[number] = function
+        try:
+            await self.run("SELECT paxoskv_call(?)", (number,))
+        finally:
+            del self._calls[number]
+        if number in self._call_errors:
+            raise self._call_errors.pop(number)
+
+    def _run_call(self, number: int) -> None:
+        try:
+            self._calls[number]()
+        except Exception as error:
+            # SQLite would replace it with a generic error.
+            self._call_errors[number] = error.with_traceback(None)
 
     async def close(self) -> None:
-        """Close it and end its thread."""
-        # Not aiosqlite's close(): when cancelled, that waits for the thread all the same.
-        stopped = self._through.stop()
+        """Close the connection and stop its thread."""
+        # aiosqlite's close() waits for the thread even when it is cancelled.
+        stopped = self._async.stop()
         if stopped is not None:
             await stopped

@@ -1,8 +1,9 @@
-"""What a driver asks of a disk.
+"""The interface between a node and its disk.
 
-Three things are kept, and none of them means anything to the storage: a **journal** of opaque rows, appended
-in order by group commit and replayed at the start; **records**, one blob a key, written and removed by checkpoints in
-slices; and the node's **identity** with its incarnation.
+Storage keeps three things:
+- a journal of opaque rows, appended by group commit and replayed at startup;
+- one opaque record per key, written by checkpoints (`fold`), after which the journal is trimmed;
+- metadata: the node's identity, incarnation, membership and peers, and named values of the server.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -11,124 +12,124 @@ from typing import Any, Protocol
 from paxoskv.cluster.membership import Identity, Membership
 
 Saved = tuple[bytes, bytes | None]
-"""A key and its record, None to have none any more."""
+"""A key and its record. None deletes the record."""
 
 
 class Storage(Protocol):
-    """One node's disk. All calls are made on the event loop's thread, all callbacks come there.
+    """One node's disk. All calls and callbacks happen on the event loop's thread.
 
-    A failed commit, or a failed fsync in any place, is reported once to `on_failed`, after which nothing is
-    ever committed again: the driver ends the process (D2). A full disk is no failed commit: nothing was
-    written, the rows stay queued and are tried again until there is room; meanwhile `disk_full` is true.
+    A failed write or fsync is reported once to `on_failed`. Nothing is committed after that, and the driver must end
+    the process. A full disk is not a failure: writes stay queued and are retried, and `disk_full` is true meanwhile.
     """
 
     identity: Identity
     uuid: str
-    """Drawn when the file was created; tells a disk from its successor under the same node id."""
+    """Random id chosen at creation. It distinguishes a disk from a replacement under the same node id."""
     incarnation: int
-    """Durably one more at every open than the last that was begun or `reserve`d, 1 at the first."""
+    """1 at the first open. Each later open durably takes the number after the highest one used or reserved."""
     on_committed: Callable[[int], None]
-    """Called after each commit with the highest sequence that is on disk, ascending. Nobody listens at first."""
+    """Called after each commit with the highest durable sequence number. The default does nothing."""
     on_failed: Callable[[BaseException], None]
-    """Called once, from the loop itself. At first it raises, so that a failure is at least logged."""
-    record_count: int
-    """How many keys have a record on disk."""
+    """Called once, directly from the event loop. The default raises, so that the failure is logged."""
     peers: Mapping[int, str]
-    """The uuid of every peer's storage, as far as remembered."""
+    """The storage uuid of each known peer, by node id."""
     metadata: Mapping[str, str]
     """Everything stored with `save_metadata`. Empty on a new disk."""
-    membership: "Membership"
-    """The cluster's nodes, and whether this one votes."""
+    membership: Membership
+    """The cluster's members, and whether this node votes."""
+
+    @property
+    def record_count(self) -> int:
+        """The number of keys that have a record on disk."""
+        ...
 
     @property
     def disk_full(self) -> bool:
-        """Something waits for room."""
+        """Whether a write is waiting for disk space."""
         ...
 
     @property
     def journal_bytes(self) -> int:
-        """Size of all rows that are journaled and not yet trimmed."""
+        """The size of the untrimmed journal."""
         ...
 
     @property
     def changing_s(self) -> float:
-        """For so long the change that is on its way to the disk has been, 0.0 when none is."""
+        """The age in seconds of the oldest write in flight, or 0.0 if there is none."""
         ...
 
     def append(self, sequence: int, row: bytes) -> None:
-        """Queue a row; sequences ascend. While one commit is on its way, rows gather for the next; each is one fsync.
+        """Queue a journal row. Sequence numbers must increase. Rows queued during one commit share the next.
 
-        After a failure the row is dropped without a word: the driver has been told. After `close` StorageError.
+        After a failure the row is dropped, since `on_failed` has reported it. After `close`, raises StorageError.
         """
 
     async def replay(self) -> AsyncIterator[list[bytes]]:
-        """All rows, oldest first, in handy chunks, exactly as appended. Before the first `append` only."""
+        """Yield all untrimmed rows in chunks, oldest first, in the current encoding. Call it before any `append`."""
         yield []
 
     async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """The records of `keys`, None for those that have none. Not delayed by commits. Of large ones perhaps not all,
-        so that they need not fit into memory together; those that are left out are to be asked for again.
+        """Return the record of each key, or None if it has none. Commits do not delay reads.
 
-        Raises StorageError when the file is found damaged.
+        To bound memory, the result may omit keys; request those again. Raises StorageError on corruption.
         """
         ...
 
     async def list_keys(self) -> AsyncIterator[list[bytes]]:
-        """All keys that have a record, some at a time, in their order. Those that get one meanwhile may be missing.
+        """Yield all keys that have a record, in sorted chunks. Keys added meanwhile may be missed.
 
-        Raises StorageError when the file is found damaged.
+        Raises StorageError on corruption.
         """
         yield []
 
     async def scan(
         self, start: bytes, end: bytes | None, floor: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        """Records whose bytes compare at least as high as `floor`, in the order of their keys, from `start` on and
-        before `end` (None: to the last one); never that of the empty key. With `heads`, their first HEAD_BYTES, or
-        more.
+        """Return one page of records in key order, and the last key examined (None at the end of the range).
 
-        Answers some 256 KiB of them with their keys, or one, or none if a good many in a row are lower, having looked
-        at no more than `limit`, which is 1 or above; and the last key that was looked at, None at the end. Not delayed
-        by commits. Raises StorageError when the file is found damaged.
+        The range includes `start` and excludes `end` (None for no bound) and the empty key. Records that compare below
+        `floor` are filtered out, so a page can be empty. With `heads`, records may be truncated to HEAD_BYTES.
+
+        A page examines at most `limit` keys (1 or more) and holds about 256 KiB, or one larger record. Raises
+        StorageError on corruption.
         """
         ...
 
     async def fold(self, records: Sequence[Saved]) -> None:
-        """Write one slice of records, durably, in place of the former ones, between two group commits.
+        """Durably write or delete one slice of a checkpoint's records.
 
-        This, `trim`, `remember_peer` and `remember` wait while the disk is full or hangs; StorageError once it has
-        failed or is closing.
+        Like every asynchronous write below, this waits while the disk is full or hung, and raises StorageError once the
+        storage has failed or is closing.
         """
 
     def boundary(self) -> int:
-        """The newest committed journal row. Everything appended later, or not yet committed, is beyond it. Never
-        decreases in a disk's life."""
+        """Return the journal position of the last commit. It never decreases, even across restarts."""
         ...
 
     async def trim(self, boundary: int) -> None:
-        """Forget the journal up to `boundary`, a former result of `boundary()`, in slices between group commits."""
+        """Discard the journal up to `boundary`, an earlier result of `boundary()`."""
 
     async def reserve(self, incarnation: int) -> None:
-        """Durably have every later open come to an incarnation beyond that one, which is beyond all so far."""
+        """Durably make later opens start above `incarnation`, which must be the highest so far."""
 
     async def remember_peer(self, node: int, uuid: str) -> None:
-        """Durably note whose storage was first seen under a node id."""
+        """Durably record the storage uuid first seen for a node id."""
 
-    async def remember(self, change: "Callable[[Membership], Membership]") -> None:
-        """Durably note what has changed about the nodes."""
+    async def remember(self, change: Callable[[Membership], Membership]) -> None:
+        """Durably replace `membership` with the result of `change`."""
 
     async def save_metadata(self, values: Mapping[str, str]) -> None:
         """Merge `values` into `metadata`, atomically. They become visible only once they are durable."""
 
     def stall(self, stalled: bool) -> None:
-        """Fault injection: what begins from now on hangs, until told otherwise."""
+        """Fault injection: make new disk operations hang, or release them."""
 
     def status(self) -> dict[str, Any]:
-        """JSON-compatible: journal_rows, journal_bytes, commits, commit_p50_ms, commit_p99_ms, batch sizes."""
+        """Return JSON-compatible statistics: journal size, commit count and latency, and batch sizes."""
         ...
 
     async def close(self) -> None:
-        """Commit what is queued, then close. Waiting for a hung or full disk is the caller's to bound, by cancelling.
+        """Commit queued writes and close. Cancel the call to stop waiting for a hung or full disk.
 
-        After a failure nothing is touched: files and lock stay as they are until the process ends.
+        After a failure, the files and the lock are left as they are until the process exits.
         """

@@ -1,14 +1,11 @@
-"""Durable writes in place, one at a time, that nobody has to wait for.
+"""Asynchronous, durable, in-place writes to the journal, one at a time.
 
-**Linux** has them without a thread of ours: an io_uring takes a write that goes past the page cache (O_DIRECT) and is
-on the disk when it ends (O_DSYNC), and then becomes readable, which wakes the loop. What a file system cannot begin
-without waiting, the kernel gives to a thread of its own. One of ours would have to be woken, to win the interpreter's
-lock, to write, to sync, to win the lock again and to wake the loop, all of it on cores that have other things to do.
-Refused: `io_submit(2)`, which is as quick, but a killed process keeps its connections for up to 70 ms then, and its
-peers wait for as long.
+On Linux, an io_uring performs an O_DIRECT | O_DSYNC write and wakes the event loop when it is durable. This saves two
+thread wakeups and two GIL handoffs per commit. `io_submit(2)` is as fast, but keeps a killed process's sockets open for
+up to 70 ms, which delays failover.
 
-**Elsewhere** a thread does it: on other systems, where the file system knows no O_DIRECT, and where io_uring is
-forbidden, as in containers by default.
+A thread does the writes on other systems, on file systems without O_DIRECT, and where io_uring is disabled, as it is by
+default in containers.
 """
 
 import asyncio
@@ -29,13 +26,13 @@ from paxoskv.storage import fsync
 from paxoskv.storage.connection import Gate
 from paxoskv.storage.journal import BLOCK_BYTES, PART_BYTES
 
-# The same on all architectures but alpha.
+# System call numbers, the same on all architectures except Alpha.
 _SETUP: Final = 425
 _ENTER: Final = 426
 _REGISTER: Final = 427
 _FILES: Final = ctypes.c_long(2)
 _NO_FILES: Final = ctypes.c_long(3)
-# One mapping for both rings, and IORING_OP_WRITE.
+# Required kernel features: a single mapping for both rings, and IORING_OP_WRITE.
 _FEATURES: Final = 1 | 8
 _ENTRIES_AT: Final = 0x10000000
 _ENTRY: Final = struct.Struct("<B3xiQQI36x")
@@ -44,32 +41,34 @@ _COMPLETION: Final = struct.Struct("<QiI")
 _NUMBER: Final = struct.Struct("<I")
 
 IO_URING = sys.platform == "linux" and sys.byteorder == "little"
-"""Whether to try."""
-_GIVEN_UP: list[Any] = []
-"""Writers with a write on its way that nobody waits for any more: its memory must not become another's."""
+"""Whether to try io_uring first."""
+_ABANDONED: list[Any] = []
+"""Files closed with a write in flight. The kernel may still read their buffers, so they are never freed."""
 
 
 class DurableFile(Protocol):
-    """A file that is written to in place."""
+    """A preallocated file that is overwritten in place."""
 
-    way: str
-    """How, for who asks why it is slow."""
+    backend: str
+    """The name of the implementation, for the node's status."""
 
     def write(self, offset: int, head: bytes, body: bytes) -> None:
-        """Begin to write both, one after the other, from a block's beginning. `ended` hears when they are on the disk,
-        or what went wrong. Only one write at a time."""
+        """Start writing `head` and `body` at a block-aligned offset. Only one write may be in flight.
+
+        The completion callback gets None once the data is durable, or the error.
+        """
 
     def close(self) -> None:
-        """Take nothing more. What is on its way is written all the same, if the process lives on."""
+        """Stop accepting writes. A write in flight still completes."""
 
 
-Ended = Callable[[OSError | None], None]
+OnComplete = Callable[[OSError | None], None]
 
 
-def open_file(path: Path, lock: int, gate: Gate, ended: Ended) -> DurableFile:
-    """The file at `path`, by the quickest way that there is. `ended` is called in the running loop. Raises OSError.
+def open_file(path: Path, lock: int, gate: Gate, ended: OnComplete) -> DurableFile:
+    """Open `path` with the fastest available backend. `ended` is called on the running loop. Raises OSError.
 
-    As long as a write is on its way, the lock on the file descriptor `lock` stays, whatever becomes of the process.
+    The lock on the descriptor `lock` stays held while a write is in flight, even if the process is killed.
     """
     if IO_URING:
         with contextlib.suppress(OSError):
@@ -78,17 +77,17 @@ def open_file(path: Path, lock: int, gate: Gate, ended: Ended) -> DurableFile:
 
 
 class DirectFile:
-    """By an io_uring with room for one write."""
+    """Writes through an io_uring with a single submission entry."""
 
-    way = "io_uring"
+    backend = "io_uring"
 
-    def __init__(self, path: Path, lock: int, gate: Gate, ended: Ended) -> None:
+    def __init__(self, path: Path, lock: int, gate: Gate, ended: OnComplete) -> None:
         self._path = path
         self._gate = gate
         self._ended = ended
         self._busy = False
         self._size = 0
-        """Of the write that is on its way."""
+        """Length of the write in flight."""
         self._syscall = ctypes.CDLL(None, use_errno=True).syscall
         self._syscall.restype = ctypes.c_long
         parameters = ctypes.create_string_buffer(120)
@@ -99,10 +98,10 @@ class DirectFile:
             words = struct.unpack("<30I", parameters.raw)
             if words[5] & _FEATURES != _FEATURES:
                 raise self._error(errno.ENOSYS)
-            # A killed process is gone before the disk has its last write. The ring is not, nor what it was told of.
+            # A write can outlive a killed process. Registering the lock with the ring keeps it held until then.
             kept = ctypes.c_int(lock)
             self._call(ctypes.c_long(_REGISTER), ctypes.c_long(self._ring), _FILES, ctypes.byref(kept), one)
-            # Left to the ring, it would keep the disk from being unmounted for a while after an orderly end, too.
+            # Ring teardown is asynchronous, so a file left registered would briefly block unmounting.
             opened.callback(self._syscall, ctypes.c_long(_REGISTER), ctypes.c_long(self._ring), _NO_FILES, None, none)
             self._file = os.open(path, os.O_WRONLY | os.O_DIRECT | os.O_DSYNC | os.O_CLOEXEC)
             opened.callback(os.close, self._file)
@@ -113,13 +112,13 @@ class DirectFile:
             self._rings = opened.enter_context(mmap.mmap(self._ring, size))
             self._entry = opened.enter_context(mmap.mmap(self._ring, _ENTRY.size, offset=_ENTRIES_AT))
             self._opened = opened.pop_all()
-        # The only entry there is.
+        # Every submission uses entry 0.
         _NUMBER.pack_into(self._rings, array_at, 0)
         self._written = 0
-        """How many writes there have been."""
+        """The number of completed writes."""
         self._buffer = mmap.mmap(-1, PART_BYTES + BLOCK_BYTES)
         self._address = ctypes.addressof(ctypes.c_char.from_buffer(self._buffer))
-        # Made once, since it is the same for each write.
+        # The arguments of io_uring_enter are the same for every write.
         self._entering = (ctypes.c_long(_ENTER), ctypes.c_long(self._ring), one, none, none, None, none)
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(self._ring, self._on_event)
@@ -130,7 +129,7 @@ class DirectFile:
         begin, end = len(head), len(head) + len(body)
         self._buffer[:begin] = head
         self._buffer[begin:end] = body
-        # Behind the end lies what was there before, up to the block's end.
+        # The last block is padded with whatever the buffer held before.
         self._size = size = -(-end // BLOCK_BYTES) * BLOCK_BYTES
         _ENTRY.pack_into(self._entry, 0, _WRITE, self._file, offset, self._address, size)
         self._gate.when_open(self._begin)
@@ -138,19 +137,19 @@ class DirectFile:
     def close(self) -> None:
         self._loop.remove_reader(self._ring)
         if self._busy:
-            _GIVEN_UP.append(self)
+            _ABANDONED.append(self)
             return
         self._opened.close()
 
     def _begin(self) -> None:
         _NUMBER.pack_into(self._rings, self._tail_at, self._written + 1 & 0xFFFFFFFF)
         if self._syscall(*self._entering) != 1:
-            # Not taken: the next one is the same entry again.
+            # The kernel did not consume the entry, so the next write reuses it.
             self._loop.call_soon(self._end, self._error(ctypes.get_errno()))
 
     def _on_event(self) -> None:
         if _NUMBER.unpack_from(self._rings, self._end_at)[0] == self._written & 0xFFFFFFFF:
-            return  # Woken for nothing.
+            return  # Spurious wakeup.
         at = self._completions_at + (self._written & self._mask) * _COMPLETION.size
         _, result, _ = _COMPLETION.unpack_from(self._rings, at)
         self._written += 1
@@ -158,7 +157,7 @@ class DirectFile:
         if result == self._size:
             self._end(None)
         elif result == -errno.ECANCELED:
-            reason = "the kernel could start no thread for it; the disk is well, the limit on tasks is too low"
+            reason = "the kernel could not start an I/O thread; the limit on tasks is too low"
             self._end(OSError(errno.ECANCELED, reason, str(self._path)))
         elif result < 0:
             self._end(self._error(-result))
@@ -180,18 +179,18 @@ class DirectFile:
 
 
 class ThreadedFile:
-    """By a thread that writes and syncs."""
+    """Writes and syncs on a worker thread."""
 
-    way = "thread"
+    backend = "thread"
 
-    def __init__(self, path: Path, gate: Gate, ended: Ended) -> None:
+    def __init__(self, path: Path, gate: Gate, ended: OnComplete) -> None:
         self._path = path
         self._gate = gate
         self._ended = ended
         self._loop = asyncio.get_running_loop()
         self._file = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
         self._writes: SimpleQueue[tuple[int, bytes] | None] = SimpleQueue()
-        # A daemon, since Python waits at its exit for every thread that is none, and this one may hang in a hung disk.
+        # A daemon thread, so that a hung disk cannot keep the process alive.
         threading.Thread(target=self._serve, name="journal", daemon=True).start()
 
     def write(self, offset: int, head: bytes, body: bytes) -> None:
@@ -211,12 +210,12 @@ class ThreadedFile:
                 fsync.sync_data(self._file)
             except OSError as error:
                 error.filename = str(self._path)
-                # Its traceback would hold the data.
+                # The traceback would keep the data in memory.
                 failure = error.with_traceback(None)
-            # Up to a megabyte, which the next one may be long in coming to replace.
+            # Free up to a megabyte before waiting for the next write.
             del write, data
             try:
                 self._loop.call_soon_threadsafe(self._ended, failure)
             except RuntimeError:
-                break  # The loop is closed, and nobody waits any more.
+                break  # The event loop is closed.
         os.close(self._file)

@@ -3,6 +3,7 @@
 import errno
 import fcntl
 import os
+from pathlib import Path
 from typing import Final
 
 _UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
@@ -18,6 +19,15 @@ def sync_data(descriptor: int) -> None:
     """Flush a file's data, skipping its timestamps where the platform can. Raises OSError."""
     if not _try_full_fsync(descriptor):
         getattr(os, "fdatasync", os.fsync)(descriptor)
+
+
+def sync_path(path: Path) -> None:
+    """Open a file or directory and flush it. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        sync_all(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _try_full_fsync(descriptor: int) -> bool:

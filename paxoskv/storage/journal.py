@@ -1,16 +1,14 @@
-"""The journal: groups of rows in a file of their own, whose blocks the file system gave it before they are needed.
+"""The journal's file format, space allocation and recovery.
 
-**Why not a table.** SQLite writes four to seven pages for a group, by a dozen calls, and all of it between two fights
-for the interpreter's lock. Here a group is one write of whole blocks in place, which needs no thread (`durable`).
+The journal is a preallocated file, so a group commit is a single in-place write of whole blocks. A SQLite table would
+need four to seven pages and a dozen system calls.
 
-**The file** consists of extents, each written from its beginning. A *record* begins with a block and holds a group of
-rows, or one part of a large group; their ids are consecutive. An extent of which nothing is needed any more is written
-over; where none is left, the file grows. What is needed begins behind `trimmed`, a fact of the data file, so a record
-has to say nothing but which one it is.
+The file is divided into extents, each filled from its start. A record is block-aligned and holds a group of rows, or
+one part of a large group. Record ids are consecutive. Records above `trimmed`, which is stored in the database, are
+live. An extent without live records is reused; if there is none, the file grows.
 
-**A start** looks at all blocks. One record is on its way at a time, and the next one begins when it is on the disk. So
-only the newest can be torn, and was reported to nobody; where an older one is missing, the disk has forgotten
-something. A new file has a record 0, without rows, so one without any record has been wiped.
+Recovery scans every block. Only one record is in flight at a time, so only the newest can be torn, and it was never
+acknowledged. Any other gap is data loss. A new file has an empty record 0, so a file with no record has been wiped.
 """
 
 import os
@@ -26,26 +24,26 @@ import msgpack
 from paxoskv.storage import fsync
 
 BLOCK_BYTES: Final = 4096
-"""What a write in place can begin and end with on any disk. Smaller ones would wait for each other in ext4."""
+"""Write alignment that suits any disk. On ext4, smaller writes would wait for each other."""
 EXTENT_BYTES = 4 << 20
 EXTENTS = 4
-"""So many the file has at first."""
+"""The initial and minimum number of extents."""
 PART_BYTES: Final = 1 << 20
-"""A group is written in parts of this size."""
+"""Maximum payload of a record. Larger groups are split."""
 
 _MAGIC: Final = b"PXKJ"
-# Checksum, magic, id, length, which part of its group, and of how many.
+# Checksum, magic, id, payload length, part index, part count.
 _HEAD: Final = struct.Struct("<I4sQIHH")
 _CHECKED: Final = 4
 
 
-def _room(size: int) -> int:
-    """What a record with so many bytes in it takes."""
+def _padded_size(size: int) -> int:
+    """Return the space on disk of a record with `size` bytes of payload."""
     return -(-(_HEAD.size + size) // BLOCK_BYTES) * BLOCK_BYTES
 
 
 class Record(NamedTuple):
-    """Where one lies."""
+    """The location and payload size of a record."""
 
     id: int
     offset: int
@@ -53,102 +51,101 @@ class Record(NamedTuple):
 
 
 class Journal:
-    """Which records the file has, and where the next one goes."""
+    """Tracks the live records and chooses where the next record goes."""
 
     def __init__(self, salt: int, trimmed: int, extents: int) -> None:
-        """`salt` tells the records of one disk from those of another."""
+        """`salt` seeds the checksums, so that another disk's records are invalid here."""
         self.salt = salt
         self.trimmed = trimmed
         self.last_id = trimmed
-        """Of the newest record; where there is none, of the one before it."""
+        """The id of the newest record."""
         self.found: list[Record] = []
-        """Those that were needed at the start, oldest first, until they are replayed."""
+        """The live records found at startup, oldest first. Replay clears this list."""
         self.newest: Record | None = None
-        """The last one that was found, needed or not."""
+        """The newest record found at startup, live or not."""
         self.bytes = 0
-        """What is in the records that are needed."""
+        """Total payload of the live records."""
         self._blocks_bytes = 0
         self._sizes = array("I")
-        # Of each extent, the newest record in it.
+        # The id of the newest record in each extent.
         self._newest = [0] * extents
         self._extent = 0
         self._at = 0
-        self._most = extents
-        """So many were needed at once of late."""
-        self.is_short = extents < 2
-        """The present extent is the last one that can be written to."""
+        self._peak_extents = extents
+        """The most extents in use at once since the last `shrink`."""
+        self.needs_extent = extents < 2
+        """Whether no free extent remains beyond the current one."""
 
     @property
     def rows(self) -> int:
-        """How many records are needed."""
+        """The number of live records."""
         return len(self._sizes)
 
     @property
     def weight(self) -> int:
-        """`bytes`; or half of the blocks that these take, if that is more, as with small groups."""
+        """The size that triggers checkpoints: the live payload, or half its padded size if that is larger."""
         return max(self.bytes, self._blocks_bytes // 2)
 
     @property
     def extents(self) -> int:
-        """How many the file has."""
+        """The number of extents in the file."""
         return len(self._newest)
 
     def facts(self) -> dict[str, int]:
-        """What the data file has to know of this one, to tell at a start whether it has lost something."""
+        """Return the `meta` rows with which the next start detects a truncated or stale journal."""
         return {"journal_bytes": self.extents * EXTENT_BYTES, "journaled": self.last_id}
 
     def place(self, size: int) -> int | None:
-        """The offset for the next record with so many bytes in it; None if there is no room until `trim` or `grown`."""
+        """Return the offset for a record of `size` bytes, or None if it must wait for `trim` or `add_extent`."""
         if self._at + _HEAD.size + size > EXTENT_BYTES:
-            assert _room(size) <= EXTENT_BYTES, "a part fits into an extent"
+            assert _padded_size(size) <= EXTENT_BYTES, "a part fits into an extent"
             free = self._free()
             if free is None:
                 return None
             self._extent, self._at = free, 0
-            self._most = max(self._most, self._needed())
-            self.is_short = self._free() is None
+            self._peak_extents = max(self._peak_extents, self._needed())
+            self.needs_extent = self._free() is None
         return self._extent * EXTENT_BYTES + self._at
 
     def _free(self) -> int | None:
-        """An extent that can be written over."""
+        """Return a reusable extent, if there is one."""
         for extent, newest in enumerate(self._newest):
             if newest <= self.trimmed and extent != self._extent:
                 return extent
         return None
 
     def head(self, part: bytes, index: int, parts: int) -> bytes:
-        """What the next record has before its part of a group."""
+        """Return the header of the next record."""
         checked = _HEAD.pack(0, _MAGIC, self.last_id + 1, len(part), index, parts)[_CHECKED:]
         return zlib.crc32(part, zlib.crc32(checked, self.salt)).to_bytes(_CHECKED, "little") + checked
 
     def add(self, size: int) -> None:
-        """The next record is on the disk, where `place` said."""
+        """Account for a record that is now durable at the offset from `place`."""
         self.last_id += 1
         self._count(size)
         self._newest[self._extent] = self.last_id
-        self._at += _room(size)
+        self._at += _padded_size(size)
 
     def _count(self, size: int) -> None:
         self._sizes.append(size)
         self.bytes += size
-        self._blocks_bytes += _room(size)
+        self._blocks_bytes += _padded_size(size)
 
     def trim(self, last: int) -> None:
-        """Records up to that id are not needed any more, and the data file says so."""
+        """Release the records up to id `last`. The database must already record this."""
         count = last - self.trimmed
         if count > 0:
             self.bytes -= sum(self._sizes[:count])
-            self._blocks_bytes -= sum(map(_room, self._sizes[:count]))
+            self._blocks_bytes -= sum(map(_padded_size, self._sizes[:count]))
             del self._sizes[:count]
             self.trimmed = last
-            self.is_short = self._free() is None
+            self.needs_extent = self._free() is None
 
     def shrink(self) -> bool:
-        """Give up extents at the end beyond twice as many as were needed at once since the last call. False if there
-        are none."""
-        wanted, self._most = 2 * self._most, self._needed()
+        """Drop free trailing extents beyond twice the peak use since the last call. Return whether any were dropped."""
+        wanted, self._peak_extents = 2 * self._peak_extents, self._needed()
         last = max([extent for extent, newest in enumerate(self._newest) if newest > self.trimmed], default=0)
-        # The newest record stays, needed or not: it tells that nothing is lost.
+        # Keep the newest record even if it is trimmed: it proves that nothing was lost.
         kept = 1 + max(last, self._extent, self._newest.index(max(self._newest)))
         if max(kept, wanted, EXTENTS) >= len(self._newest):
             return False
@@ -156,17 +153,19 @@ class Journal:
         return True
 
     def _needed(self) -> int:
-        """How many extents are, the present one among them."""
+        """Return the number of extents with live records, plus one to write to."""
         return 1 + sum([newest > self.trimmed for newest in self._newest])
 
-    def grown(self) -> None:
-        """The file has one more extent."""
+    def add_extent(self) -> None:
+        """Account for an extent appended to the file."""
         self._newest.append(0)
-        self.is_short = False
+        self.needs_extent = False
 
     def read(self, path: Path, newest: int) -> str:
-        """Find what the file has, which has had a record of the id `newest`. Answers what is wrong with it, "" if
-        nothing is. Raises OSError."""
+        """Scan the file, which must reach at least record `newest`. Return a description of any damage, or "".
+
+        Raises OSError.
+        """
         places: dict[int, Record] = {}
         self.last_id = 0
         with path.open("rb") as file:
@@ -176,24 +175,24 @@ class Journal:
                     self._newest[extent] = max(self._newest[extent], record.id)
                     if record.id >= self.last_id:
                         self.last_id = record.id
-                        # Never in the place of the newest one, needed or not: it tells that nothing is lost.
-                        self._extent, self._at = extent, record.offset + _room(record.size)
+                        # Never overwrite the newest record, even if trimmed: it proves that nothing was lost.
+                        self._extent, self._at = extent, record.offset + _padded_size(record.size)
         self.newest = places.get(self.last_id)
         if self.last_id < newest:
             return f"its records end with {self.last_id or 'none'}, and there were {newest}"
         if self.newest is None:
-            return "nothing in it can be read"
+            return "it has no valid record"
         for number in range(self.trimmed + 1, self.last_id + 1):
             if number not in places:
                 return f"its record {number} cannot be read, and there are later ones"
             self.found.append(places[number])
             self._count(places[number].size)
-        self.is_short = self._free() is None
+        self.needs_extent = self._free() is None
         return ""
 
 
 def _records(data: bytes, salt: int) -> Iterator[Record]:
-    """All that are whole, by where they begin in an extent."""
+    """Yield the intact records of an extent, with offsets relative to it."""
     at = 0
     while at + _HEAD.size <= len(data):
         crc, magic, number, size, _, _ = _HEAD.unpack_from(data, at)
@@ -201,13 +200,13 @@ def _records(data: bytes, salt: int) -> Iterator[Record]:
             end = at + _HEAD.size + size
             if zlib.crc32(memoryview(data)[at + _CHECKED : end], salt) == crc:
                 yield Record(number, at, size)
-                at += _room(size)
+                at += _padded_size(size)
                 continue
         at += BLOCK_BYTES
 
 
 def parts_of(group: bytes) -> Sequence[bytes]:
-    """What its records hold."""
+    """Split an encoded group into record payloads."""
     if len(group) <= PART_BYTES:
         return (group,)
     return [group[begin : begin + PART_BYTES] for begin in range(0, len(group), PART_BYTES)]
@@ -235,16 +234,15 @@ def groups(path: Path, records: Sequence[Record], salt: int) -> Iterator[tuple[i
 
 
 def create(descriptor: int, salt: int, extents: int) -> None:
-    """Make a file a journal of so many extents that has record 0, and have that on the disk. Raises OSError."""
+    """Durably initialize a journal with `extents` extents and record 0. Raises OSError."""
     extend(descriptor, 0, extents)
     os.pwrite(descriptor, Journal(salt, -1, extents).head(b"", 0, 1), 0)
     fsync.sync_all(descriptor)
 
 
 def extend(descriptor: int, begin: int, count: int) -> None:
-    """Write so many empty extents behind the first `begin` ones, and have them on the disk. Raises OSError, and then
-    has given back what room it took."""
-    # Longer than `begin` says, where extents were given up and nobody could note that.
+    """Durably write `count` zeroed extents from extent `begin` on. On OSError, restore the length and raise."""
+    # The file can exceed `begin` extents if a shrink could not be recorded in the database.
     size = os.fstat(descriptor).st_size
     try:
         empty = bytes(EXTENT_BYTES)
@@ -258,11 +256,10 @@ def extend(descriptor: int, begin: int, count: int) -> None:
         raise
 
 
-def write_again(path: Path, record: Record) -> None:
-    """Have a record on the disk that was read. Raises OSError.
+def rewrite_record(path: Path, record: Record) -> None:
+    """Make a recovered record durable by writing it again. Raises OSError.
 
-    Where a process ended because a sync had failed, the system may have what it wrote in its cache alone, and take it
-    for written.
+    A sync alone is not enough: after a failed fsync, the kernel may mark unwritten pages as clean.
     """
     descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
     try:

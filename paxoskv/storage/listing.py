@@ -1,23 +1,26 @@
-"""Rows in the order of their keys, for pages of scans. Those that are asked for while a statement is on its way share
-the next one, as commits and loads do: the way to the reader's thread and back costs more than a short page."""
+"""Batches the page reads of concurrent scans.
+
+Pages requested while a statement is running share the next statement, because the round trip to the reader's thread
+costs more than reading a short page.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
 
 SHORT_BYTES_MAX: Final = 1 << 10
-"""Records up to this length are read with all others of a page. Longer ones have a head."""
+"""Records up to this length are returned with their page. For longer ones the page has only the head."""
 
-# SQLite must not see long records: it would read all of them for each page that holds one. So their length is taken
-# where they stand, and there is no upper bound, which SQLite would compare with whole rows, records and all.
+# The query must not touch long records, or SQLite would read them in full for every page. It therefore takes their
+# length in the inner SELECT, and leaves the upper bound to the caller.
 _PAGE: Final = f"""(SELECT group_concat(hex(key) || ':' || crc || ':' || size || ':' || part) FROM
     (SELECT key, ifnull(crc, '') AS crc, ifnull(length(record), 0) AS size, CASE
         WHEN length(record) <= {SHORT_BYTES_MAX} THEN hex(record) ELSE hex(head) END AS part
         FROM records WHERE key >= ? ORDER BY key LIMIT ?))"""
-# By the number of pages: few, so that SQLite's compiled statements are found again.
+# A few fixed page counts keep the prepared statement cache effective.
 _STATEMENTS: Final = {pages: "SELECT " + ", ".join([_PAGE] * pages) for pages in (1, 4, 16)}
 _PAGES_MAX: Final = max(_STATEMENTS)
-# Of pages that share a statement. Loads wait for it.
+# Maximum rows in a shared statement, which bounds how long loads wait behind it.
 _ROWS_MAX: Final = 1024
 
 
@@ -34,27 +37,29 @@ class _Group:
 
 
 class Listing:
-    """Of one data file. `read` runs a statement, and answers its rows."""
+    """Reads rows in key order. `read` executes a statement and returns its rows."""
 
     def __init__(self, read: Callable[[str, Sequence[Any]], Awaitable[list[Any]]]) -> None:
         self._read = read
         self._turn = asyncio.Lock()
         self._gathering: _Group | None = None
-        """Not on its way yet, so that it will see all that is stored now."""
+        """The open batch. It has not started, so it will see every write completed so far."""
 
     async def rows(self, start: bytes, count: int) -> list[str]:
-        """The first so many from `start` on, each as KEY:CRC:LENGTH:PART. Key and part are hexadecimal, and the part
-        is a short record or the head of a long one. Raises what `read` raises."""
+        """Return up to `count` rows from `start` on, each as KEY:CRC:LENGTH:PART. Raises what `read` raises.
+
+        KEY and PART are hexadecimal. PART is a short record or the head of a long one.
+        """
         while (group := self._gathering) is not None and group.has_room(count):
             index = len(group.pages)
             group.pages.append((start, count))
             await group.over.wait()
             if group.texts:
                 return _split(group.texts[index])
-            # Who asked for all of them has failed, or was cancelled.
-        return await self._ask_for_all(start, count)
+            # The task that ran the batch failed or was cancelled. Try again.
+        return await self._run_batch(start, count)
 
-    async def _ask_for_all(self, start: bytes, count: int) -> list[str]:
+    async def _run_batch(self, start: bytes, count: int) -> list[str]:
         group = self._gathering = _Group()
         group.pages.append((start, count))
         try:

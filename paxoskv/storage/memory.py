@@ -1,7 +1,6 @@
-"""The in-memory twin of `SqliteStorage`, for tests: a disk that forgets, fills up, fails and hangs on demand.
+"""An in-memory reference model of `Storage` for tests. It can crash, fill up, fail and hang on demand.
 
-A `MemoryDisk` is what survives; a `MemoryStorage` is one process using it. Closing the process or crashing the disk
-leaves the disk, to be opened again.
+A `MemoryDisk` is the durable state. A `MemoryStorage` is one process's use of it.
 """
 
 import asyncio
@@ -21,7 +20,7 @@ SCAN_BYTES = 256 << 10
 
 
 class MemoryDisk:
-    """What is on the disk, and the switches of its faults."""
+    """The state that survives a close or a crash."""
 
     def __init__(self) -> None:
         self.identity: Identity | None = None
@@ -29,43 +28,43 @@ class MemoryDisk:
         self.uuid = ""
         self.incarnation = 0
         self.journal: list[bytes] = []
-        """Committed and not trimmed, oldest first."""
+        """Committed, untrimmed rows, oldest first."""
         self.trimmed = 0
-        """How many rows were trimmed before those."""
+        """The number of rows trimmed so far."""
         self.records: dict[bytes, bytes] = {}
         self.peers: dict[int, str] = {}
         self.metadata: dict[str, str] = {}
         self.user: MemoryStorage | None = None
 
     def crash(self, surviving: int = 0) -> None:
-        """Lose what is not committed, but for the oldest `surviving` rows: those got to the disk unreported.
+        """Drop uncommitted rows, except the oldest `surviving`, which become durable without acknowledgement.
 
-        Whoever uses the disk is cut off: it hears nothing any more and changes nothing.
+        The current storage is detached: it gets no more callbacks and can no longer write.
         """
         if self.user is not None:
             self.journal += self.user._uncommitted()[:surviving]
-            self.user._cut_off()
+            self.user._detach()
             self.user = None
 
 
 def _ignore(_sequence: int) -> None:
-    """Nobody asked to be told."""
+    """The default commit callback."""
 
 
 def _raise(error: BaseException) -> NoReturn:
-    raise StorageError(f"the disk failed and nobody handles it: {error}") from error
+    raise StorageError(f"the disk failed and no failure handler is set: {error}") from error
 
 
 class MemoryStorage:
     """`Storage` on a `MemoryDisk`.
 
-    With `auto_commit`, a commit begins with the next turn of the loop and ends with the one after it, and what is
-    appended between is of the next one. Without it, `commit_one` does the next commit.
+    With `auto_commit`, a commit starts in the next loop iteration and completes in the one after. Without it, call
+    `commit_one`.
     """
 
     @classmethod
     async def open(cls, disk: MemoryDisk, identity: Identity, *, auto_commit: bool = True) -> "MemoryStorage":
-        """Raises StorageError when the disk is another node's, or in use."""
+        """Open the disk. Raises StorageError if it belongs to another node or is in use."""
         if disk.user is not None:
             raise StorageError("the disk in memory is in use. Close its storage, or crash the disk.")
         if disk.identity is None or disk.membership is None:
@@ -117,21 +116,21 @@ class MemoryStorage:
     # Faults
 
     def fill(self, full: bool) -> None:
-        """From now on there is no room on the disk, until told otherwise."""
+        """Make the disk full, or free it again."""
         self._full = full
         if not full:
             self.disk_full = False
-        self._nudge()
+        self._notify()
 
     def fail(self, error: BaseException) -> None:
-        """The next write fails with `error`."""
+        """Make the next write fail with `error`."""
         self._failure = error
 
     def stall(self, stalled: bool) -> None:
         self._stalled = stalled
-        self._nudge()
+        self._notify()
 
-    # The contract
+    # The Storage interface
 
     def append(self, sequence: int, row: bytes) -> None:
         if self._closing:
@@ -244,12 +243,12 @@ class MemoryStorage:
                 await self._changed.wait()
         if self._disk is not None:
             self._disk.user = None
-        self._cut_off()
+        self._detach()
 
     # Commits
 
     def commit_one(self) -> bool:
-        """Commit what is in flight, or else everything queued. False when there was nothing, or it did not work."""
+        """Commit the rows in flight, or else all queued rows. Return whether anything was committed."""
         disk = self._disk
         if disk is None or self._stalled or self._failed is not None:
             return False
@@ -265,16 +264,16 @@ class MemoryStorage:
         self._commits += 1
         self._rows_committed += len(group)
         self._bytes_committed += size
-        self._nudge()
+        self._notify()
         self.on_committed(group[-1][0])
         return True
 
     def _may_write(self) -> bool:
-        """Whether the next write works; notes a full disk, reports a failed one."""
+        """Apply injected faults and return whether the next write succeeds."""
         if self._failure is not None:
             self._failed, self._failure = self._failure, None
             self._queue, self._in_flight = [], []
-            self._nudge()
+            self._notify()
             self._loop.call_soon(self.on_failed, self._failed)
             return False
         self.disk_full = self._full
@@ -295,8 +294,8 @@ class MemoryStorage:
         if self.commit_one():
             self._schedule()
 
-    def _nudge(self) -> None:
-        """Something changed that somebody may wait for."""
+    def _notify(self) -> None:
+        """Wake all waiters after a change of state."""
         changed, self._changed = self._changed, asyncio.Event()
         changed.set()
         self._schedule()
@@ -306,7 +305,7 @@ class MemoryStorage:
             await self._changed.wait()
 
     async def _writable(self) -> MemoryDisk:
-        """Waits for the writer's turn: after a hung or full disk, and one turn of the loop at least."""
+        """Yield to the loop, then wait until the disk is neither hung nor full."""
         while True:
             await asyncio.sleep(0)
             await self._until(lambda: not self._stalled)
@@ -317,7 +316,7 @@ class MemoryStorage:
 
     def _alive(self) -> MemoryDisk:
         if self._failed is not None:
-            raise StorageError(f"nothing is written any more: {self._failed}")
+            raise StorageError(f"writes are disabled after a storage failure: {self._failed}")
         if self._disk is None:
             raise StorageError("the storage is closed")
         return self._disk
@@ -325,7 +324,7 @@ class MemoryStorage:
     def _uncommitted(self) -> list[bytes]:
         return [row for _, row in (*self._in_flight, *self._queue)]
 
-    def _cut_off(self) -> None:
+    def _detach(self) -> None:
         self._disk = None
         self._queue, self._in_flight = [], []
-        self._nudge()
+        self._notify()

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from paxoskv.storage import datafile, formats
+from paxoskv.storage import errors, formats, schema
 from paxoskv.storage.connection import Connection
 from paxoskv.storage.formats import Migration
 
@@ -44,11 +44,13 @@ async def _apply(migration: Migration, connection: Connection, last_record_id: i
     try:
         for statement in migration.statements:
             await connection.run(statement)
-        await connection.run(*datafile.facts({"format": migration.format, _boundary_name(migration): last_record_id}))
+        await connection.run(
+            *schema.upsert_meta({"format": migration.format, _boundary_name(migration): last_record_id})
+        )
         await connection.run(f"PRAGMA user_version = {migration.format}")
         await connection.run("COMMIT")
     finally:
-        if connection.bare.in_transaction:
+        if connection.raw.in_transaction:
             await connection.run("ROLLBACK")
 
 
@@ -56,6 +58,6 @@ async def _publish_format(path: Path, connection: Connection) -> None:
     """Move the format number from the WAL into the file's header, the only place where a format 9 reader looks."""
     [(busy, _, _)] = await connection.run("PRAGMA wal_checkpoint(FULL)")
     if busy:
-        raise datafile.refusal(
+        raise errors.refusal(
             path, "cannot be migrated while another program uses it", "Stop that program and start again."
         )

@@ -1,16 +1,13 @@
-"""What can be told from a WAL and its index when a node has not closed its data file.
+"""Parses SQLite's WAL and WAL index, to detect lost commits after an unclean shutdown.
 
-SQLite takes the frames of a WAL up to the first one whose checksum is wrong, and drops the rest without a word: that
-is how it gets rid of a commit that a crash has torn. It drops as silently what was committed, if the WAL is missing,
-cut off, damaged or another's. For a node that would mean to forget what it has promised. So this looks by hand:
+SQLite silently drops all frames from the first bad checksum on. That is right for a torn commit, but also hides a WAL
+that is missing, truncated, corrupt or another database's. `integrity` uses three kinds of evidence:
+- The database records whether it was closed, and the minimum length of its WAL.
+- The index (`-shm`) survives a killed process and counts the committed frames. After a power cut it may be stale.
+- A commit starts only once the previous one is synced, so at most one is torn. Two commits after the last valid frame
+  mean that a durable one is corrupt.
 
-- The data file itself says whether it was closed, and how long its WAL was at the least (`datafile`).
-- The index, `-shm`, outlives a killed process, and says how many frames were committed. SQLite rebuilds it from the
-  WAL, so it has to be read before. After a power cut it is old, or not there.
-- A commit begins only when the one before it is synced. So what lies torn at the end is one commit; two behind the
-  last valid frame mean that the first of them was synced, and is damaged.
-
-What no one can tell: the very last commit damaged, and no index of that time.
+Corruption of the very last commit cannot be detected without a current index.
 """
 
 import struct
@@ -32,14 +29,14 @@ _SECTOR_BYTES: Final = 512
 
 @dataclass(frozen=True, slots=True)
 class Log:
-    """A WAL with a valid header. A new salt begins whenever it is written from its beginning again."""
+    """A WAL with a valid header. The salt changes whenever the WAL restarts."""
 
     path: Path
     salt: bytes
     page_bytes: int
 
     def commits_beyond(self, frames: int, most: int) -> int:
-        """How many commits of the present salt there are behind so many frames; counts to `most`."""
+        """Count commits with the current salt after the first `frames` frames, up to `most`."""
         found = 0
         with self.path.open("rb") as file:
             step = FRAME_HEADER_BYTES + self.page_bytes
@@ -50,8 +47,7 @@ class Log:
                 if len(header) < _FRAME.size:
                     break
                 _, pages_after_commit, salt = _FRAME.unpack(header)
-                # After a power cut one of two sectors may have been written. Where a header lies in both, its size can
-                # be that of a former commit.
+                # A header that spans two sectors can be torn, pairing the new salt with an old commit marker.
                 is_whole = offset % _SECTOR_BYTES <= _SECTOR_BYTES - _FRAME.size
                 found += is_whole and salt == self.salt and pages_after_commit > 0
                 offset += step
@@ -60,14 +56,14 @@ class Log:
 
 @dataclass(frozen=True, slots=True)
 class Index:
-    """What the index says of the WAL that it was made for."""
+    """The header of a WAL index."""
 
     salt: bytes
     frames: int
-    """Committed ones."""
+    """The number of committed frames."""
 
     def is_newer_than(self, salt: bytes) -> bool:
-        """Whether its WAL was begun after that of the other salt, whose first half counts them."""
+        """Return whether this index is for a later WAL than `salt`, whose first half counts restarts."""
         ahead = int.from_bytes(self.salt[:4], "big") - int.from_bytes(salt[:4], "big")
         return 0 < ahead % _WORD < _WORD // 2
 
@@ -81,8 +77,16 @@ def _sum(data: bytes, order: str) -> tuple[int, int]:
     return first, second
 
 
+def size(path: Path) -> int:
+    """Return the length of the WAL in bytes, or 0 if there is none."""
+    try:
+        return path.stat().st_size
+    except FileNotFoundError:
+        return 0
+
+
 def read_log(path: Path) -> Log | None:
-    """The WAL at that path, None where its header is not valid. Raises OSError."""
+    """Return the WAL's header, or None if it is invalid. Raises OSError."""
     with path.open("rb") as file:
         header = file.read(HEADER_BYTES)
     if len(header) < HEADER_BYTES:
@@ -96,7 +100,7 @@ def read_log(path: Path) -> Log | None:
 
 
 def read_index(path: Path) -> Index | None:
-    """The index at that path, None where there is none, or a torn one. Raises OSError."""
+    """Return the index's header, or None if it is missing or torn. Raises OSError."""
     try:
         with path.open("rb") as file:
             data = file.read(2 * _INDEX.size)

@@ -1,7 +1,6 @@
-"""Group commit: rows that arrive while a commit is on its way, or within a few rounds of the loop, share the next one.
+"""Group commit: a row is written at once if the journal is idle, and rows that arrive meanwhile share the next write.
 
-**A commit is nobody's task.** Every write waits for one, on every node. So the word of `durable` comes as a callback:
-through a task, a coroutine and futures a commit took a third more of the processor.
+Commits are driven by callbacks. They are on the path of every write, where tasks and futures cost a third more CPU.
 """
 
 import asyncio
@@ -14,50 +13,54 @@ from typing import Any, Final
 import msgspec
 
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import datafile, durable, health, journal
+from paxoskv.storage import (
+    durable,
+    errors,
+    health,
+    journal,
+)
 from paxoskv.storage.connection import Gate
 from paxoskv.storage.health import Health
 from paxoskv.storage.journal import Journal
 
 GROUP_BYTES_MAX = 1 << 20
-"""Bounds a group, and with it what is written at a time. One row beyond it still is a group of its own."""
+"""Maximum size of a group. A larger row forms a group of its own."""
 SAMPLES = 1024
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 def _ignore(_sequence: int) -> None:
-    """Nobody asked to be told."""
+    """The default commit callback."""
 
 
 class Writer:
-    """The queue of the journal's rows, and the commit that is on its way."""
+    """Queues journal rows and keeps at most one commit in flight."""
 
     def __init__(self, path: Path, lock: int, found: Journal, gate: Gate, disk: Health) -> None:
-        """Raises OSError when the journal's file cannot be written."""
+        """Raises OSError if the journal cannot be opened for writing."""
         self.on_committed: Callable[[int], None] = _ignore
         self.journal = found
         self.is_full = False
-        """The rows wait for room."""
+        """Whether rows are waiting for disk space."""
         self.boundary = found.last_id
-        """The last record of the newest group that is on the disk."""
+        """The id of the last record of the newest durable group."""
 
         self._health = disk
-        disk.stops.append(self._stop)
+        disk.failure_hooks.append(self._stop)
         self._loop = asyncio.get_running_loop()
         self._file = durable.open_file(path, lock, gate, self._written)
-        # The queue, as two columns.
+        # The queue, as parallel lists.
         self._rows: list[bytes] = []
         self._sequences: list[int] = []
         self._rows_bytes = 0
         self._busy = False
-        """A commit is on its way, or gathers."""
-        self.waits = False
-        """What is on its way waits for room, until `try_now`."""
-        self._rested = asyncio.Event()
-        """There is nothing left to do, and nothing more will come."""
-        # What is on its way: its rows and their sequences, what of it is written one after the other, and how far it
-        # is.
+        """Whether a commit is in flight."""
+        self.is_blocked = False
+        """Whether the current commit is waiting for `retry`."""
+        self._drained = asyncio.Event()
+        """Set when the writer has finished or failed."""
+        # The commit in flight: its rows and sequence numbers, its record payloads, and the index of the next one.
         self._group: tuple[list[bytes], list[int]] = ([], [])
         self._parts: Sequence[bytes] = ()
         self._part = 0
@@ -68,36 +71,34 @@ class Writer:
         self._bytes_committed = 0
         self._commit_s: deque[float] = deque(maxlen=SAMPLES)
 
-    # What is asked of it
-
     def append(self, sequence: int, row: bytes) -> None:
-        """Queue a row of the journal; sequences ascend."""
+        """Queue a row. Sequence numbers must increase."""
         if self._health.closing:
             raise StorageError("append after close")
         if self._health.failed is not None:
-            # The driver has been told, and is on its way out.
+            # The driver has been notified and is exiting.
             return
         assert not self._sequences or sequence > self._sequences[-1], "sequences ascend"
         self._rows.append(row)
         self._sequences.append(sequence)
         self._rows_bytes += len(row)
         if not self._busy:
-            self._go_on()
+            self._start_next()
 
     @property
     def writing_s(self) -> float:
-        """For so long the write that is on its way has been, 0.0 when none is."""
+        """The age in seconds of the write in flight, or 0.0 if there is none."""
         return 0.0 if self._began is None else time.monotonic() - self._began
 
     def status(self) -> dict[str, Any]:
-        """Of commits; times in milliseconds, over the last 1,024 of them."""
+        """Return commit statistics. Latencies cover the last SAMPLES commits."""
         times = sorted(self._commit_s)
         commits = max(1, self._commits)
         return {
             "journal_rows": self.journal.rows,
             "journal_bytes": self.journal.bytes,
             "journal_file_bytes": self.journal.extents * journal.EXTENT_BYTES,
-            "journal_written_by": self._file.way,
+            "journal_written_by": self._file.backend,
             "commits": self._commits,
             "commit_p50_ms": round(1e3 * times[len(times) // 2], 3) if times else 0.0,
             "commit_p99_ms": round(1e3 * times[len(times) * 99 // 100], 3) if times else 0.0,
@@ -107,21 +108,19 @@ class Writer:
         }
 
     async def finish(self) -> None:
-        """Commit what is queued; nothing more comes. When cancelled, what is on its way is the last."""
-        self._go_on()
+        """Commit the queued rows and close the file. If cancelled, the write in flight is the last."""
+        self._start_next()
         try:
-            await self._rested.wait()
+            await self._drained.wait()
         finally:
             self._file.close()
 
-    # One commit after the other
-
-    def _go_on(self) -> None:
-        """Begin the next commit, if there is something to commit."""
+    def _start_next(self) -> None:
+        """Start the next commit if the writer is idle and rows are queued."""
         if self._busy:
             return
         if self._health.failed is not None or (self._health.closing and not self._rows):
-            self._rested.set()
+            self._drained.set()
         elif self._rows:
             self._busy = True
             self._commit()
@@ -135,7 +134,7 @@ class Writer:
                 size += len(rows[count])
                 count += 1
         if count == len(rows):
-            # The columns themselves are taken, not copied.
+            # Take the lists without copying them.
             self._rows, self._sequences, self._rows_bytes = [], [], 0
         else:
             self._rows, self._sequences = rows[count:], sequences[count:]
@@ -147,12 +146,12 @@ class Writer:
         self._write()
 
     def _write(self) -> None:
-        """The next part of the group."""
+        """Write the next part of the current group."""
         part = self._parts[self._part]
-        was_short = self.journal.is_short
+        was_short = self.journal.needs_extent
         offset = self.journal.place(len(part))
-        if self.journal.is_short and (offset is None or not was_short):
-            self._health.due.set()
+        if self.journal.needs_extent and (offset is None or not was_short):
+            self._health.maintenance_due.set()
         if offset is None:
             self._wait()
         else:
@@ -162,12 +161,12 @@ class Writer:
     def _written(self, failure: OSError | None) -> None:
         if self._health.failed is not None:
             self._busy = False
-            self._go_on()
+            self._start_next()
         elif failure is not None:
-            if self._health.may_try_again(failure):
-                self.is_full = not datafile.is_busy(failure)
+            if self._health.is_retryable(failure):
+                self.is_full = not errors.is_busy(failure)
                 self._wait()
-                self._loop.call_later(health.RETRY_S, self.try_now)
+                self._loop.call_later(health.RETRY_S, self.retry)
             else:
                 self._busy = False
                 self._health.fail(failure)
@@ -193,23 +192,23 @@ class Writer:
         self.is_full = False
         self._busy = False
         if self._rows or self._health.closing:
-            self._go_on()
+            self._start_next()
         self.on_committed(sequences[-1])
 
     def _wait(self) -> None:
-        self.waits = True
+        self.is_blocked = True
         self._began = None
 
-    def try_now(self) -> None:
-        """Perhaps there is room by now."""
-        if self.waits:
-            self.waits = False
+    def retry(self) -> None:
+        """Resume a blocked commit, because space may now be available."""
+        if self.is_blocked:
+            self.is_blocked = False
             self._write()
 
     def _stop(self) -> None:
-        if self.waits:
-            self.waits = self._busy = False
+        if self.is_blocked:
+            self.is_blocked = self._busy = False
         self._rows.clear()
         self._sequences.clear()
         self._rows_bytes = 0
-        self._go_on()
+        self._start_next()

@@ -1,4 +1,4 @@
-"""`paxoskv serve`: options, the same as environment variables, and the sentence for each file that is no good."""
+"""`paxoskv serve`: options, the same as environment variables, and the message for each file that is no good."""
 
 import asyncio
 import json
@@ -167,10 +167,10 @@ def test_a_file_that_is_no_good_is_one_sentence(file: Path, what: str) -> None:
     file.write_text(text)
     done = program("serve", "--config", str(file), "--node", "1", "--json")
     assert done.returncode == 2
-    sentence = done.stderr.decode()
-    assert sentence.startswith(f"configuration: {file}")
-    assert complaint in sentence
-    assert sentence.count("\n") == 1
+    message = done.stderr.decode()
+    assert message.startswith(f"configuration: {file}")
+    assert complaint in message
+    assert message.count("\n") == 1
     assert json.loads(done.stdout)["error"] == "configuration"
 
 
@@ -194,11 +194,11 @@ def test_a_journal_that_is_damaged_inside_a_row_is_refused_by_name(tmp_path: Pat
 
     asyncio.run(write())
     done = program("serve", "--config", str(file), "--node", "1")
-    sentence = done.stderr.decode()
-    assert done.returncode == 3, sentence
-    assert sentence.count("\n") == 1
-    assert f"storage: {data / datafile.FILE} is damaged" in sentence
-    assert "Put the intact data folder back" in sentence
+    message = done.stderr.decode()
+    assert done.returncode == 3, message
+    assert message.count("\n") == 1
+    assert f"storage: {data / datafile.FILE} is damaged" in message
+    assert "Restore the intact data directory" in message
 
 
 async def _save(data: Path, keys: list[bytes], text: bytes) -> None:

@@ -16,7 +16,12 @@ from compat.release import ENDINGS, MODES, command, unpack_data
 from paxoskv.cluster.membership import Identity
 from paxoskv.local.launcher import LocalCluster, free_base_port
 from paxoskv.server import config
-from paxoskv.storage import datafile, formats, sqlite
+from paxoskv.storage import (
+    datafile,
+    formats,
+    integrity,
+    sqlite,
+)
 
 
 def cluster_on_free_ports(directory):
@@ -92,10 +97,10 @@ async def test_a_power_cut_after_any_file_operation_of_a_migration_loses_nothing
     for cut in range(len(disk.log) + 1):
         disk.follow(cut)
         disk.cut(after)
-        header_format = datafile.read_header_format(after / datafile.FILE)
+        header_format = integrity.read_header_format(after / datafile.FILE)
         found, metadata = await read_everything(after, identity)
         assert found == expected, f"cut after operation {cut}"
-        assert datafile.read_header_format(after / datafile.FILE) == formats.current()
+        assert integrity.read_header_format(after / datafile.FILE) == formats.current()
         states.add((header_format, len(metadata)))
     # Metadata appears atomically, and never in a file that the release would open.
     assert states == {(each, 0) for each in range(formats.OLDEST, formats.current() + 1)} | {(formats.current(), 2)}

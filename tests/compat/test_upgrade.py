@@ -8,7 +8,7 @@ from harness.processes import running_cluster, started
 from compat.release import MODES, command
 from paxoskv import check
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
-from paxoskv.storage import datafile, formats
+from paxoskv.storage import datafile, formats, integrity
 
 
 @pytest.fixture(params=MODES)
@@ -45,10 +45,10 @@ def test_a_rolling_upgrade_under_load_is_linearizable(release, released_cluster,
         for node, end in [(1, cluster.stop), (2, cluster.kill), (3, cluster.stop)]:
             path = cluster.config.node(node).data / datafile.FILE
             end(node)
-            assert datafile.read_header_format(path) == formats.OLDEST
+            assert integrity.read_header_format(path) == formats.OLDEST
             cluster.start(node)
             cluster.wait_ready(node)
-            assert datafile.read_header_format(path) == formats.current()
+            assert integrity.read_header_format(path) == formats.current()
             wait_for_progress()
         load.stdin.close()
         assert load.wait() == 0

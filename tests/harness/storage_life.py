@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from paxoskv.cluster.membership import Identity
-from paxoskv.storage import changes, journal, sqlite
+from paxoskv.storage import journal, sqlite, write_queue
 from paxoskv.storage.connection import Connection
 from paxoskv.storage.sqlite import SqliteStorage
 
@@ -109,7 +109,7 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
 
 if __name__ == "__main__":
     # Small, so that a short life has many checkpoints.
-    changes.CHECKPOINT_FRAMES = 60
+    write_queue.CHECKPOINT_FRAMES = 60
     journal.EXTENT_BYTES = EXTENT_BYTES
     sqlite.WAL_EXTENT_BYTES = 1 << 18
     sqlite.WAL_BYTES_KEPT = 1 << 20

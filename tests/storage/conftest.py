@@ -88,7 +88,7 @@ class MemoryKit:
 class Refusing:
     """A journal's file on a disk that takes no write."""
 
-    way = "injected"
+    backend = "injected"
 
     def __init__(self, storage: SqliteStorage, number: int) -> None:
         self.number = number
@@ -134,16 +134,16 @@ class SqliteKit:
                 shutil.copyfile(before / name, self.folder / name)
 
     async def fill(self, storage: Any, full: bool) -> None:
-        [(pages,)] = await storage.changes.connection.run("PRAGMA page_count")
+        [(pages,)] = await storage.queue.connection.run("PRAGMA page_count")
         limit = pages if full else 1 << 30
-        await storage.changes.connection.run(f"PRAGMA max_page_count = {limit}")
+        await storage.queue.connection.run(f"PRAGMA max_page_count = {limit}")
         storage.writer._file = Refusing(storage, errno.ENOSPC) if full else storage.writer._file.file
 
     async def break_it(self, storage: Any) -> None:
         # Failures that do not pass. test_sqlite_process.py has a failing fsync.
         storage.writer._file = Refusing(storage, errno.EIO)
         for table in ("records", "meta"):
-            await storage.changes.connection.run(
+            await storage.queue.connection.run(
                 f"CREATE TEMP TRIGGER break_{table} BEFORE INSERT ON {table} BEGIN SELECT RAISE(ABORT, 'injected'); END"
             )
 
@@ -154,8 +154,8 @@ class SqliteKit:
             storage._health.failed = None  # close for good also what failed: many tests share this process
             await storage.close()
             for connection in connections:
-                connection._through.stop()
-                await asyncio.to_thread(connection._through._thread.join)
+                connection._async.stop()
+                await asyncio.to_thread(connection._async._thread.join)
 
 
 Kit = MemoryKit | SqliteKit

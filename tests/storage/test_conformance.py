@@ -1,4 +1,4 @@
-"""Every sentence of `paxoskv.storage.contract`, held against both implementations."""
+"""Every message of `paxoskv.storage.contract`, held against both implementations."""
 
 import asyncio
 import json
@@ -385,8 +385,8 @@ async def test_closing_a_hung_disk_can_be_given_up(kit: Any, let_turn: Any) -> N
         await closing
     storage.stall(False)
     for connection in connections:
-        connection._through.stop()  # Nothing else does; they end with the process.
-        await asyncio.to_thread(connection._through._thread.join)
+        connection._async.stop()  # Nothing else does; they end with the process.
+        await asyncio.to_thread(connection._async._thread.join)
 
 
 async def test_a_full_disk_keeps_the_rows_and_goes_on_when_there_is_room(

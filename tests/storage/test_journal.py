@@ -66,7 +66,7 @@ class Life:
             while (offset := found.place(len(part))) is None:
                 extend(self.path, self.extents, 1)
                 self.extents += 1
-                found.grown()
+                found.add_extent()
             if self.rng.random() < 0.1:
                 # While it is on its way, which needs its own place, and that of the newest one before it.
                 self.shrink(found)
@@ -107,7 +107,7 @@ def live(path: Path, seed: int) -> int:
             if rng.random() < 0.1:
                 life.shrink(found)
             # Else nobody would have it grow, and the next record could wait for ever.
-            assert found.is_short == (found._free() is None)
+            assert found.needs_extent == (found._free() is None)
         longest = max(longest, life.extents)
     assert longest < 100
     return life.shrunk
@@ -188,7 +188,7 @@ def lock(tmp_path: Path) -> Iterator[int]:
 
 
 @pytest.fixture(params=["io_uring", "thread"])
-def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> type[Any]:
+def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> type[Any]:
     if request.param == "thread":
         monkeypatch.setattr(durable, "IO_URING", False)
         return durable.ThreadedFile
@@ -219,14 +219,14 @@ async def test_a_hung_disk_holds_up_nobody_but_who_waits_for_it(tmp_path: Path, 
     path.write_bytes(bytes(BLOCK_BYTES))
     heard, gate = Heard(), Gate()
     file = durable.open_file(path, lock, gate, heard.ends.put_nowait)
-    gate.turn(shut=True)
+    gate.set_shut(shut=True)
     file.write(0, b"head", b"body")
     await asyncio.sleep(0)
     if isinstance(file, durable.DirectFile):
         file._on_event()  # Woken for nothing.
     assert heard.ends.empty()
     assert path.read_bytes() == bytes(BLOCK_BYTES)
-    gate.turn(shut=False)
+    gate.set_shut(shut=False)
     assert await heard.end() is None
     assert path.read_bytes().startswith(b"headbody")
     file.close()

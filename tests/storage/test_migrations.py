@@ -6,7 +6,7 @@ import sqlite3
 import pytest
 
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import datafile, formats
+from paxoskv.storage import datafile, formats, integrity
 from paxoskv.storage.formats import MIGRATIONS, Migration
 
 NEXT = formats.current() + 1
@@ -44,9 +44,9 @@ async def test_a_step_that_fails_halfway_leaves_the_previous_format_intact(sqlit
 
 async def test_a_newer_format_that_is_only_in_the_wal_is_refused_untouched(sqlite_kit):
     storage = await sqlite_kit.open()
-    await storage.changes.connection.run(f"PRAGMA user_version = {NEXT}")
+    await storage.queue.connection.run(f"PRAGMA user_version = {NEXT}")
     await sqlite_kit.crash(storage)
-    assert datafile.read_header_format(sqlite_kit.folder / datafile.FILE) == NEXT - 1
+    assert integrity.read_header_format(sqlite_kit.folder / datafile.FILE) == NEXT - 1
     before = {path: path.read_bytes() for path in sqlite_kit.folder.iterdir()}
     with pytest.raises(StorageError, match=f"has format {NEXT}, newer"):
         await sqlite_kit.open()
@@ -64,4 +64,4 @@ async def test_storage_does_not_open_until_the_header_has_the_new_format(sqlite_
             with pytest.raises(StorageError, match="another program"):
                 await sqlite_kit.open()
     await sqlite_kit.open()
-    assert datafile.read_header_format(path) == NEXT
+    assert integrity.read_header_format(path) == NEXT

@@ -15,11 +15,18 @@ import pytest
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import datafile, journal, sqlite, walfile
+from paxoskv.storage import (
+    datafile,
+    integrity,
+    journal,
+    schema,
+    sqlite,
+    walfile,
+)
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
-PAGE = datafile.PAGE_BYTES
+PAGE = schema.PAGE_BYTES
 RECORDS = {b"key %02d" % n: b"record %02d " % n * (n + 1) for n in range(40)} | {b"long": bytes(range(256)) * 80}
 ROWS = [b"row %02d " % n * (n + 3) for n in range(12)]
 FILES = ("paxoskv.db", "paxoskv.db-wal", "paxoskv.journal", "paxoskv.db-shm")
@@ -90,13 +97,13 @@ async def content(folder: Path) -> Content:
 
 async def is_refused(folder: Path, right: Content) -> bool:
     """Whether the node refuses; else all that it reads has to be right."""
-    sentence = ""
+    message = ""
     try:
         assert await content(folder) == right
     except StorageError as error:
-        sentence = str(error)
-    assert not sentence or (str(folder / "paxoskv.") in sentence and sentence.endswith("."))
-    return bool(sentence)
+        message = str(error)
+    assert not message or (str(folder / "paxoskv.") in message and message.endswith("."))
+    return bool(message)
 
 
 def flip(path: Path, offset: int, bit: int) -> None:
@@ -175,7 +182,7 @@ async def test_a_flipped_bit_in_any_column_of_any_table_is_never_answered_with(
     data = (closed / datafile.FILE).read_bytes()
     with contextlib.closing(sqlite3.connect(closed / datafile.FILE)) as connection:
         roots = dict(connection.execute("SELECT name, rootpage FROM sqlite_schema")) | {"sqlite_schema": 1}
-    monkeypatch.setattr(datafile, "CHECKED_BYTES_MAX", checked_bytes_max)
+    monkeypatch.setattr(integrity, "CHECKED_BYTES_MAX", checked_bytes_max)
     rows = list(cells(data, roots[table]))
     rng = random.Random(table)
     flips = refusals = 0
@@ -197,13 +204,11 @@ async def test_the_sentence_names_file_table_and_row(closed: Path) -> None:
     path = closed / datafile.FILE
     whole = path.read_bytes()
     flip_all(path, b"record 17 record 17")
-    with pytest.raises(
-        StorageError, match=r"paxoskv\.db is damaged .*key b'key 17' in its table records.*in its place"
-    ):
+    with pytest.raises(StorageError, match=r"paxoskv\.db is damaged .*key b'key 17' in its table records.*replace it"):
         await SqliteStorage.open(closed, NODE)
     path.write_bytes(whole)
     flip_all(closed / datafile.JOURNAL, b"row 07 row 07")
-    with pytest.raises(StorageError, match=r"paxoskv\.journal is damaged \(its record 8 cannot be .*in its place"):
+    with pytest.raises(StorageError, match=r"paxoskv\.journal is damaged \(its record 8 cannot be .*replace it"):
         await SqliteStorage.open(closed, NODE)
 
 
@@ -216,9 +221,9 @@ def in_record(number: int, offset: int = 40) -> Callable[[Path], None]:
 
 
 JOURNALS: dict[str, tuple[Callable[[Path], None], str]] = {
-    "gone": (lambda folder: (folder / datafile.JOURNAL).unlink(), "is gone"),
-    "empty": (lambda folder: os.truncate(folder / datafile.JOURNAL, 0), r"is cut off \(it has 0 bytes"),
-    "cut by a byte": (lambda folder: os.truncate(folder / datafile.JOURNAL, (1 << 18) - 1), "is cut off"),
+    "gone": (lambda folder: (folder / datafile.JOURNAL).unlink(), "is missing"),
+    "empty": (lambda folder: os.truncate(folder / datafile.JOURNAL, 0), r"is truncated \(it has 0 bytes"),
+    "cut by a byte": (lambda folder: os.truncate(folder / datafile.JOURNAL, (1 << 18) - 1), "is truncated"),
     "nothing in it": (lambda folder: (folder / datafile.JOURNAL).write_bytes(bytes(1 << 18)), "end with none"),
     "a bit in its first record": (in_record(1), "its record 1 cannot be read"),
     "a bit of another id": (in_record(5, 9), "its record 5 cannot be read|end with 11|there are later ones"),
@@ -228,11 +233,11 @@ JOURNALS: dict[str, tuple[Callable[[Path], None], str]] = {
 
 @pytest.mark.parametrize("case", JOURNALS)
 async def test_a_journal_that_has_lost_commits_is_refused(closed: Path, case: str) -> None:
-    damage, sentence = JOURNALS[case]
+    damage, message = JOURNALS[case]
     damage(closed)
     before = {name: (closed / name).read_bytes() for name in FILES if (closed / name).exists()}
     for _ in range(2):
-        with pytest.raises(StorageError, match=sentence) as refused:
+        with pytest.raises(StorageError, match=message) as refused:
             await SqliteStorage.open(closed, NODE)
         assert str(closed / datafile.JOURNAL) in str(refused.value)
     assert {name: (closed / name).read_bytes() for name in FILES if (closed / name).exists()} == before
@@ -261,7 +266,7 @@ async def test_a_journal_that_was_wiped_in_a_nodes_first_life_is_not_taken_for_a
     await (await SqliteStorage.open(unused, NODE)).close()
     path = wiped / datafile.JOURNAL
     path.write_bytes(bytes(path.stat().st_size))
-    with pytest.raises(StorageError, match="nothing in it can be read"):
+    with pytest.raises(StorageError, match="it has no valid record"):
         await SqliteStorage.open(wiped, NODE)
 
 
@@ -296,7 +301,7 @@ async def test_a_record_that_is_damaged_while_the_node_runs_is_not_answered(
     storage = await SqliteStorage.open(closed, NODE)
     path = closed / datafile.FILE
     flip_all(path, b"record 17 record 17")
-    await storage._reader.run("PRAGMA shrink_memory")
+    await storage._reader.connection.run("PRAGMA shrink_memory")
     assert await storage.load([b"key 03"]) == {b"key 03": RECORDS[b"key 03"]}
     for read in (storage.load([b"key 03", b"key 17"]), storage.scan(b"", None, b"z")):
         with pytest.raises(StorageError, match=r"the checksum of key b'key 17' in its table records is wrong"):
@@ -311,7 +316,7 @@ async def test_a_key_that_is_there_twice_is_not_answered(closed: Path) -> None:
     """Where its guard was damaged, it looked new when it was written again."""
     storage = await SqliteStorage.open(closed, NODE)
     key = next(iter(RECORDS))
-    await storage.changes.connection.run(
+    await storage.queue.connection.run(
         "INSERT INTO records (key, guard, crc, head, record) "
         "SELECT key, 0, crc, head, record FROM records WHERE key = ?",
         (key,),
@@ -356,16 +361,16 @@ def in_frame(number: int) -> Callable[[Path], None]:
 
 
 WALS: dict[str, tuple[Callable[[Path], None], str]] = {
-    "gone": (lambda folder: (folder / "paxoskv.db-wal").unlink(), "paxoskv.db-wal is gone"),
-    "empty": (cut(0), "paxoskv.db-wal is gone"),
-    "within its header": (cut(0.00002), "the beginning of paxoskv.db-wal is damaged"),
+    "gone": (lambda folder: (folder / "paxoskv.db-wal").unlink(), "paxoskv.db-wal is missing"),
+    "empty": (cut(0), "paxoskv.db-wal is missing"),
+    "within its header": (cut(0.00002), "the header of paxoskv.db-wal is damaged"),
     "cut to a tenth": (cut(0.1), "it has .* bytes, and had .* at least"),
     "cut by a byte": (cut(0.999999), "it has .* bytes, and had .* at least"),
     "a bit in its header": (
         lambda folder: flip(folder / "paxoskv.db-wal", 17, 0),
-        "the beginning of paxoskv.db-wal is",
+        "the header of paxoskv.db-wal is",
     ),
-    "a bit in its last frame but eight": (in_frame(-8), "frames can be read|damaged behind its frame"),
+    "a bit in its last frame but eight": (in_frame(-8), "frames can be read|damaged after frame"),
 }
 
 
@@ -375,12 +380,12 @@ async def test_a_wal_that_has_lost_commits_is_refused(
     killed: Path, tmp_path: Path, case: str, with_index: bool
 ) -> None:
     """SQLite takes what it finds, and the node would have forgotten what it promised."""
-    damage, sentence = WALS[case]
+    damage, message = WALS[case]
     damage(killed)
     folder = copied(killed, tmp_path / "damaged", without="" if with_index else "paxoskv.db-shm")
     before = {name: (folder / name).read_bytes() for name in FILES[:2] if (folder / name).exists()}
     for _ in range(2):
-        with pytest.raises(StorageError, match=sentence) as refused:
+        with pytest.raises(StorageError, match=message) as refused:
             await SqliteStorage.open(folder, NODE)
         assert str(folder / "paxoskv.db") in str(refused.value)
     assert {name: (folder / name).read_bytes() for name in FILES[:2] if (folder / name).exists()} == before
@@ -416,12 +421,12 @@ async def test_an_older_wal_is_refused(killed: Path, tmp_path: Path, monkeypatch
     storage = await SqliteStorage.open(killed, NODE)
     older = (killed / "paxoskv.db-wal").read_bytes()
     for number in range(3):
-        await storage.changes.in_turn(storage._checkpoint, first=True)
+        await storage.queue.submit(storage._maintenance._checkpoint, first=True)
         await storage.remember_peer(4 + number, "uuid")
     crashed = copied(killed, tmp_path / "crashed")
     await storage.close()
     (crashed / "paxoskv.db-wal").write_bytes(older)
-    with pytest.raises(StorageError, match="it is an older one"):
+    with pytest.raises(StorageError, match="it is older than its index"):
         await SqliteStorage.open(crashed, NODE)
 
 
@@ -430,7 +435,7 @@ async def test_an_older_index_is_no_reason_to_refuse(killed: Path, tmp_path: Pat
     storage = await SqliteStorage.open(killed, NODE)
     await storage.fold([(b"large", bytes(70 * PAGE))])
     older = (killed / "paxoskv.db-shm").read_bytes()
-    await storage.changes.in_turn(storage._checkpoint, first=True)
+    await storage.queue.submit(storage._maintenance._checkpoint, first=True)
     await storage.remember_peer(4, "uuid")
     crashed = copied(killed, tmp_path / "crashed")
     assert end_of_frames(crashed) < int.from_bytes(older[16:20], "little")
@@ -478,7 +483,7 @@ async def test_a_flipped_bit_anywhere_in_the_files_of_a_killed_node_is_never_ans
 async def test_a_damaged_page_does_not_hide_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """In a file that is too large to be read through at the start. One bit in a page that only leads to others made
     keys seem never written; their home began them anew, and acknowledged writes were lost."""
-    monkeypatch.setattr(datafile, "CHECKED_BYTES_MAX", 0)
+    monkeypatch.setattr(integrity, "CHECKED_BYTES_MAX", 0)
     keys = [b"key-%05d" % number for number in range(6000)]
     storage = await SqliteStorage.open(tmp_path, NODE)
     for start in range(0, len(keys), 1000):
@@ -499,7 +504,7 @@ async def test_a_damaged_page_does_not_hide_keys(tmp_path: Path, monkeypatch: py
         damaged = bytearray(whole)
         damaged[rng.choice(places) + rng.randrange(4, 9)] ^= 1 << rng.randrange(3)
         path.write_bytes(damaged)
-        with contextlib.closing(sqlite3.connect(f"{datafile.uri(path)}?mode=ro&immutable=1", uri=True)) as connection:
+        with contextlib.closing(sqlite3.connect(f"{schema.uri(path)}?mode=ro&immutable=1", uri=True)) as connection:
             found = {
                 key for key in keys if connection.execute("SELECT 1 FROM records WHERE key = ?", (key,)).fetchone()
             }

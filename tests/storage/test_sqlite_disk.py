@@ -12,12 +12,20 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import changes, datafile, health, journal, sqlite
+from paxoskv.storage import (
+    fsync,
+    health,
+    journal,
+    maintenance,
+    sqlite,
+    write_queue,
+)
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
@@ -29,13 +37,13 @@ async def watch(storage: SqliteStorage) -> list[str]:
     for connection in storage._connections:
         # In the connection's thread: here, this would wait for a statement with the GIL in its hand, and the statement
         # for the GIL where it calls Python.
-        await connection._through.set_trace_callback(lambda sql: seen.append(" ".join(sql[:80].split()[:3])))
+        await connection._async.set_trace_callback(lambda sql: seen.append(" ".join(sql[:80].split()[:3])))
     return seen
 
 
 async def test_the_settings_that_durability_rests_on(sqlite_kit: Any) -> None:
     storage = await sqlite_kit.open()
-    for connection in (storage.changes.connection, storage._checkpointer):
+    for connection in (storage.queue.connection, storage._checkpointer):
         for pragma, value in (("journal_mode", "wal"), ("synchronous", 2), ("wal_autocheckpoint", 0)):
             assert await connection.run(f"PRAGMA {pragma}") == [(value,)]
 
@@ -93,7 +101,7 @@ async def test_rows_that_wait_for_room_do_not_keep_a_failed_storage_from_closing
     # The journal has no room, and gets none.
     storage._journal.place = lambda size: None
     storage.append(1, b"row")
-    while not storage.writer.waits:
+    while not storage.writer.is_blocked:
         await let_turn()
     storage._health.fail(StorageError("the file has vanished"))
     async with asyncio.timeout(20):
@@ -147,7 +155,7 @@ async def test_a_commit_does_not_wait_for_changes_of_the_data_file(sqlite_kit: A
     async def long_one() -> None:
         await may_end.wait()
 
-    changing = asyncio.create_task(storage.changes.in_turn(long_one))
+    changing = asyncio.create_task(storage.queue.submit(long_one))
     for sequence in range(1, 4):
         storage.append(sequence, b"row")
         await heard.until_committed(sequence)
@@ -187,8 +195,8 @@ async def test_a_journal_that_had_to_grow_becomes_short_again(
     sqlite_kit: Any, told: Any, read_journal: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It kept for ever what the largest load had needed, and each start read all of it."""
-    monkeypatch.setattr(sqlite, "SHRINK_S", 0.0)
-    monkeypatch.setattr(sqlite, "TEND_S", 0.01)
+    monkeypatch.setattr(maintenance, "SHRINK_S", 0.0)
+    monkeypatch.setattr(maintenance, "INTERVAL_S", 0.01)
     storage = await sqlite_kit.open()
     heard = told(storage)
     path = sqlite_kit.folder / "paxoskv.journal"
@@ -231,8 +239,8 @@ async def test_many_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
 async def test_a_fold_of_many_records_takes_several_statements(sqlite_kit: Any) -> None:
     """SQLite takes so many parameters, and some builds of it more."""
     storage = await sqlite_kit.open()
-    for connection in (storage.changes.connection, storage._reader):
-        connection.bare.setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 32_766)
+    for connection in (storage.queue.connection, storage._reader.connection):
+        connection.raw.setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 32_766)
     records = {b"%05d" % number: b"record" for number in range(9000)}
     await storage.fold(list(records.items()))
     assert storage.record_count == len(records)
@@ -251,7 +259,7 @@ async def test_an_extent_that_nobody_noted_is_written_out_again(sqlite_kit: Any,
 
 async def test_the_wal_starts_over_under_a_constant_load(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """It has no end otherwise: a PASSIVE checkpoint alone is never complete while somebody reads."""
-    monkeypatch.setattr(changes, "CHECKPOINT_FRAMES", 100)
+    monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 100)
     storage = await sqlite_kit.open()
     reading = True
 
@@ -290,18 +298,18 @@ async def test_long_records_below_a_floor_are_not_read(sqlite_kit: Any) -> None:
 
 async def test_nothing_is_changed_beside_a_checkpoint(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite's WAL-reset bug, before 3.51.3: a pass beside the commit that starts the WAL over can lose frames."""
-    monkeypatch.setattr(changes, "CHECKPOINT_FRAMES", 50)
+    monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 50)
     storage = await sqlite_kit.open()
-    run, change = storage._checkpointer.run, storage.changes.connection.run
+    run, change = storage._checkpointer.run, storage.queue.connection.run
     passes = 0
 
     async def checkpoint(sql: str, parameters: Any = ()) -> Any:
         nonlocal passes
-        changing = storage.changes.changing_s
+        changing = storage.queue.changing_s
         rows = await run(sql, parameters)
         if "wal_checkpoint" in sql:
             passes += 1
-            assert changing == storage.changes.changing_s == 0
+            assert changing == storage.queue.changing_s == 0
         return rows
 
     monkeypatch.setattr(storage._checkpointer, "run", checkpoint)
@@ -310,20 +318,20 @@ async def test_nothing_is_changed_beside_a_checkpoint(sqlite_kit: Any, monkeypat
         number += 1
         folds = [storage.fold([(b"%d-%d" % (number, n), bytes(5000))]) for n in range(10)]
         await asyncio.gather(*folds, storage.remember_peer(number, "uuid"))
-    assert storage.changes.connection.run == change
+    assert storage.queue.connection.run == change
 
 
 async def test_a_checkpoint_does_not_wait_with_what_waits_for_room(sqlite_kit: Any) -> None:
     """It may make some; and nobody can read until it is done."""
     storage = await sqlite_kit.open()
-    storage.changes._waits = True
+    storage.queue._is_blocked = True
     folding = asyncio.create_task(storage.fold([(b"k", b"record")]))
     async with asyncio.timeout(60):
-        while not storage.changes._jobs:  # noqa: ASYNC110 (nobody tells)
+        while not storage.queue._jobs:  # noqa: ASYNC110 (nobody tells)
             await asyncio.sleep(0)
-        await storage.changes.in_turn(storage._checkpoint, first=True)
+        await storage.queue.submit(storage._maintenance._checkpoint, first=True)
     assert not folding.done()
-    storage.changes._try_now()
+    storage.queue._retry()
     await folding
 
 
@@ -350,13 +358,13 @@ async def test_what_waits_for_room_does_not_keep_a_checkpoint_or_the_journal_fro
         if not has_room.is_set():
             raise want_of_room
 
-    waiting = asyncio.create_task(storage.changes.in_turn(too_large))
+    waiting = asyncio.create_task(storage.queue.submit(too_large))
     while not tries:
         await let_turn(1)
     # While it is being tried.
-    await storage.changes.in_turn(storage._checkpoint, first=True)
+    await storage.queue.submit(storage._maintenance._checkpoint, first=True)
     extents = storage._journal.extents
-    await storage._grow()
+    await storage._maintenance._grow_journal()
     assert storage._journal.extents == extents + 1
     assert storage.disk_full, "a checkpoint that went well is no room"
     has_room.set()
@@ -369,26 +377,17 @@ async def test_a_journal_that_cannot_grow_does_not_keep_the_wal_from_a_checkpoin
 ) -> None:
     """On a full disk the journal gets no room before records are written, and these none before a checkpoint."""
     storage = await sqlite_kit.open()
-    run = storage._checkpointer.run
-    tries = 0
-
-    async def full(sql: str, parameters: Any = ()) -> Any:
-        nonlocal tries
-        if "paxoskv_extend" in sql:
-            tries += 1
-            return [(errno.ENOSPC,)]
-        return await run(sql, parameters)
-
-    monkeypatch.setattr(storage._checkpointer, "run", full)
+    extend = Mock(side_effect=OSError(errno.ENOSPC, "injected"))
+    monkeypatch.setattr(journal, "extend", extend)
     monkeypatch.setattr(health, "RETRY_S", 60)
-    storage._journal.is_short = True
+    storage._journal.needs_extent = True
     await storage.remember_peer(2, "uuid")
     for count in range(1, 6):
-        storage.changes._want_checkpoint()
+        storage.queue._request_checkpoint()
         async with asyncio.timeout(20):
             while storage.status()["checkpoints"] < count:
                 await let_turn()
-    assert tries == 1, "once in a while, not whenever something else is to be done"
+    assert extend.call_count == 1, "growth is retried on a timer, not at every wakeup"
 
 
 async def test_the_journal_changes_when_the_data_file_knows(
@@ -400,17 +399,17 @@ async def test_the_journal_changes_when_the_data_file_knows(
     heard = told(storage)
     storage.append(1, b"row")
     await heard.until_committed(1)
-    change = storage.changes.change
+    change = storage.queue.execute
     seen = []
 
     async def watched(sql: str, parameters: Any, pages: int) -> None:
         await change(sql, parameters, pages)
         seen.append((storage._journal.trimmed, storage._journal.extents))
 
-    monkeypatch.setattr(storage.changes, "change", watched)
+    monkeypatch.setattr(storage.queue, "execute", watched)
     extents = storage._journal.extents
     await storage.trim(1)
-    await storage._grow()
+    await storage._maintenance._grow_journal()
     assert seen == [(0, extents), (1, extents)]
     assert (storage._journal.trimmed, storage._journal.extents) == (1, extents + 1)
 
@@ -421,18 +420,13 @@ async def test_where_the_journal_cannot_grow_its_rows_wait_until_it_is_trimmed(
     monkeypatch.setattr(health, "RETRY_S", 60)
     storage = await sqlite_kit.open()
     heard = told(storage)
-    run = storage._checkpointer.run
-
-    async def full(sql: str, parameters: Any = ()) -> Any:
-        return [(errno.ENOSPC,)] if "paxoskv_extend" in sql else await run(sql, parameters)
-
-    monkeypatch.setattr(storage._checkpointer, "run", full)
+    monkeypatch.setattr(journal, "extend", Mock(side_effect=OSError(errno.ENOSPC, "injected")))
     sequence = 0
-    while not storage.writer.waits:
+    while not storage.writer.is_blocked:
         sequence += 1
         storage.append(sequence, bytes(journal.PART_BYTES // 2))
         async with asyncio.timeout(20):
-            while storage.writer._busy and not storage.writer.waits:  # noqa: ASYNC110
+            while storage.writer._busy and not storage.writer.is_blocked:  # noqa: ASYNC110
                 await asyncio.sleep(0)
     await storage.trim(storage.boundary())
     await heard.until_committed(sequence)
@@ -494,8 +488,8 @@ async def test_a_checkpoint_that_falls_due_while_closing_is_waited_for(sqlite_ki
         return await run(sql, parameters)
 
     storage._checkpointer.run = slow
-    storage.changes._go_on()
-    checkpoint = asyncio.create_task(storage.changes.in_turn(storage._checkpoint, first=True))
+    storage.queue._start_next()
+    checkpoint = asyncio.create_task(storage.queue.submit(storage._maintenance._checkpoint, first=True))
     await closing
     assert len(passes) == 2
     await checkpoint
@@ -506,7 +500,7 @@ async def test_a_foreign_lock_is_waited_for(sqlite_kit: Any, told: Any, monkeypa
     """An administrator's shell with an open transaction; nothing has been written, nothing is lost."""
     monkeypatch.setattr(health, "RETRY_S", 0.01)
     storage = await sqlite_kit.open()
-    await storage.changes.connection.run("PRAGMA busy_timeout = 0")
+    await storage.queue.connection.run("PRAGMA busy_timeout = 0")
     heard = told(storage)
     with contextlib.closing(sqlite3.connect(storage._path, isolation_level=None)) as shell:
         shell.execute("BEGIN IMMEDIATE")
@@ -690,7 +684,7 @@ async def test_a_really_full_disk_keeps_everything_and_recovers(
     fold = asyncio.create_task(storage.fold([(b"%d" % n, bytes(100_000)) for n in range(100)]))
     trim = asyncio.create_task(storage.trim(10))
     async with asyncio.timeout(20):
-        while not storage.changes.is_full:  # noqa: ASYNC110
+        while not storage.queue.is_full:  # noqa: ASYNC110
             await asyncio.sleep(0)
     # More than one try at it, with checkpoints between.
     seen = await watch(storage)
@@ -736,7 +730,7 @@ async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
     # Longer than one page of the index covers, 4,062 frames.
     monkeypatch.setattr(sqlite, "WAL_EXTENT_BYTES", 24 << 20)
     monkeypatch.setattr(health, "RETRY_S", 0.02)
-    monkeypatch.setattr(changes, "CHECKPOINT_FRAMES", 1 << 30)
+    monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 1 << 30)
     before = await SqliteStorage.open(tmp_path / "before", NODE)
     (roomy_disk / "data").mkdir()
     for name in ("paxoskv.db", "paxoskv.db-wal", "paxoskv.journal"):
@@ -749,15 +743,15 @@ async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
         while True:
             file.write(bytes(4096))
     errors: list[int] = []
-    judge = storage._health.may_try_again
+    judge = storage._health.is_retryable
 
     def note(error: sqlite3.Error) -> bool:
         errors.append(error.sqlite_errorcode)
         return judge(error)
 
-    monkeypatch.setattr(storage._health, "may_try_again", note)
+    monkeypatch.setattr(storage._health, "is_retryable", note)
     # A checkpoint would start the WAL over, and so not need more of the index.
-    monkeypatch.setattr(storage.changes, "_want_checkpoint", lambda: None)
+    monkeypatch.setattr(storage.queue, "_request_checkpoint", lambda: None)
     fold = asyncio.create_task(storage.fold([(b"%d" % n, bytes(400_000)) for n in range(50)]))
     async with asyncio.timeout(5):
         while not errors:  # noqa: ASYNC110
@@ -785,8 +779,8 @@ async def test_a_start_on_a_full_disk_is_refused_for_that_reason(small_disk: Pat
             while True:
                 file.write(bytes(size))
     os.truncate(ballast, ballast.stat().st_size - room_bytes)
-    datafile.sync(ballast)
-    with pytest.raises(StorageError, match=r"the disk is full \(.*\)\. Make room on it and start again\.$"):
+    fsync.sync_path(ballast)
+    with pytest.raises(StorageError, match=r"the disk is full \(.*\)\. Free some space and start again\.$"):
         await SqliteStorage.open(folder, NODE)
     ballast.unlink()
     await (await SqliteStorage.open(folder, NODE)).close()
@@ -802,10 +796,10 @@ async def test_reads_go_on_while_a_change_hangs_and_a_checkpoint_waits_for_its_t
     async def hang() -> None:
         await may_end.wait()
 
-    hanging = asyncio.create_task(storage.changes.in_turn(hang))
+    hanging = asyncio.create_task(storage.queue.submit(hang))
     await let_turn()
-    storage.changes._want_checkpoint()
-    while not storage.changes._jobs:
+    storage.queue._request_checkpoint()
+    while not storage.queue._jobs:
         await let_turn()
     assert await storage.load([b"k"]) == {b"k": b"record"}
     may_end.set()

@@ -23,7 +23,7 @@ from harness.processes import compiled_shim
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import sqlite
+from paxoskv.storage import maintenance
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
@@ -32,7 +32,7 @@ HEAD = """
 import asyncio, errno, os, sys
 from pathlib import Path
 import uvloop
-from paxoskv.storage import changes
+from paxoskv.storage import write_queue
 from paxoskv.cluster.membership import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 FOLDER, NODE = Path(sys.argv[1]), Identity("cluster-1", 1, "paxos", (1, 2, 3))
@@ -44,7 +44,7 @@ def say(text):
 WRITER = (
     HEAD
     + """
-changes.CHECKPOINT_FRAMES = 300
+write_queue.CHECKPOINT_FRAMES = 300
 async def main():
     storage = await SqliteStorage.open(FOLDER, NODE)
     committed = asyncio.Event()
@@ -178,7 +178,7 @@ def test_a_killed_process_keeps_its_folder_until_the_disk_has_its_last_write(
     script = HEAD + textwrap.dedent("""
         async def main():
             storage = await SqliteStorage.open(FOLDER, NODE)
-            say(storage.writer._file.way)
+            say(storage.writer._file.backend)
             sys.stdin.readline()
             storage.append(1, b"row")
             while not storage.writer.writing_s:
@@ -296,7 +296,7 @@ THREADED = "from paxoskv.storage import durable; durable.IO_URING = False\n"
         ("", "storage.append(2, b'bad'); storage.append(3, b'queued')", "EIO"),
         (THREADED, "storage.append(2, b'bad'); storage.append(3, b'queued')", "EIO"),
         ("", "asyncio.ensure_future(storage.remember_peer(2, 'uuid'))", "SQLITE_IOERR_FSYNC"),
-        ("", "storage.changes._want_checkpoint()", "SQLITE_IOERR_FSYNC"),
+        ("", "storage.queue._request_checkpoint()", "SQLITE_IOERR_FSYNC"),
     ],
     ids=["of a commit", "of a commit by a thread", "of a change", "of a checkpoint"],
 )
@@ -461,7 +461,7 @@ async def test_a_file_removed_or_replaced_under_the_running_node_is_a_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """SQLite would go on writing to the removed file, and every promise from then on would be lost."""
-    monkeypatch.setattr(sqlite, "TEND_S", 0.02)
+    monkeypatch.setattr(maintenance, "INTERVAL_S", 0.02)
     for number, (name, replace) in enumerate(WATCHED):
         folder = tmp_path / str(number)
         storage = await SqliteStorage.open(folder, NODE)

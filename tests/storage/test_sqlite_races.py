@@ -12,7 +12,7 @@ import pytest
 
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.scan import after
-from paxoskv.storage import sqlite
+from paxoskv.storage import record_reader
 from paxoskv.storage.sqlite import SqliteStorage
 
 
@@ -20,7 +20,7 @@ def between_statements(
     storage: SqliteStorage, monkeypatch: pytest.MonkeyPatch, then: Callable[[], Awaitable[None]]
 ) -> None:
     """Have `then` awaited after each statement that reads, but for its own."""
-    read = storage._read
+    read = storage._reader._read
     is_inside = False
 
     async def interrupted(sql: str, parameters: Sequence[Any]) -> list[Any]:
@@ -32,8 +32,8 @@ def between_statements(
             is_inside = False
         return rows
 
-    monkeypatch.setattr(storage, "_read", interrupted)
-    monkeypatch.setattr(storage._listing, "_read", interrupted)
+    monkeypatch.setattr(storage._reader, "_read", interrupted)
+    monkeypatch.setattr(storage._reader._listing, "_read", interrupted)
 
 
 async def scan_all(storage: SqliteStorage, limit: int | None = None, heads: bool = False) -> list[tuple[bytes, bytes]]:
@@ -69,14 +69,14 @@ async def test_whatever_a_checkpoint_does_meanwhile_reads_find_what_was_there(
 ) -> None:
     """Each key that is there all the time, once, with a record that it had; and nothing looks like damage."""
     for name, value in (("SCAN_BYTES", 60_000), ("SCAN_ROWS", 4), ("KEYS_ROWS", 3), ("LOAD_BYTES_MAX", 70_000)):
-        monkeypatch.setattr(sqlite, name, value)
+        monkeypatch.setattr(record_reader, name, value)
     rng = random.Random(seed)
     storage = await sqlite_kit.open()
     keys = [b"%02d" % number for number in range(16)]
     stored: dict[bytes, bytes | None] = {}
     had: defaultdict[bytes, set[bytes | None]] = defaultdict(set)
 
-    async def change(count: int = 6) -> None:
+    async def execute(count: int = 6) -> None:
         for key in (changed := rng.sample(keys, count)):
             size = rng.choice((0, 50, 2000, 2000, 17_000, 80_000) if key < b"04" else (50, 2000, 17_000, 80_000))
             stored[key] = rng.randbytes(size) or None

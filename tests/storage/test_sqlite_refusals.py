@@ -1,4 +1,4 @@
-"""A data file that cannot be used is refused with a sentence, and its bytes stay as they were."""
+"""A data file that cannot be used is refused with a message, and its bytes stay as they were."""
 
 import contextlib
 import os
@@ -12,7 +12,7 @@ import pytest
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import datafile, sqlite
+from paxoskv.storage import datafile, fsync, integrity, schema, sqlite
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
@@ -50,7 +50,7 @@ def execute(path: Path, *statements: str) -> None:
 def set_fact(path: Path, name: str, value: int | str) -> None:
     """A row of `meta`, with its checksum."""
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute(*datafile.facts({name: value}))
+        connection.execute(*schema.upsert_meta({name: value}))
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
@@ -70,14 +70,14 @@ def a_strangers_file(path: Path) -> None:
 
 
 CASES: dict[str, tuple[Callable[[Path], Any], str]] = {
-    "no SQLite file": (lambda path: path.write_bytes(b"hello" * 1000), "is no SQLite file"),
-    "a damaged header": (lambda path: alter(path, 0, b"x"), "is no SQLite file"),
+    "no SQLite file": (lambda path: path.write_bytes(b"hello" * 1000), "is not a SQLite file"),
+    "a damaged header": (lambda path: alter(path, 0, b"x"), "is not a SQLite file"),
     "empty": (lambda path: os.truncate(path, 0), "is empty"),
-    "cut within the header": (lambda path: os.truncate(path, 60), "is cut off"),
+    "cut within the header": (lambda path: os.truncate(path, 60), "is truncated"),
     "cut in the middle": (lambda path: os.truncate(path, path.stat().st_size // 2), "is damaged"),
     "cut to its first page": (lambda path: os.truncate(path, 4096), "is damaged"),
     "garbage pages": (garbage_in_the_middle, "is damaged"),
-    "only the WAL is left": (only_the_wal_is_left, "is missing, but paxoskv.db-wal is there"),
+    "only the WAL is left": (only_the_wal_is_left, "is missing, but paxoskv.db-wal exists"),
     "another program's": (a_strangers_file, "another program"),
     "a newer format": (lambda path: execute(path, "PRAGMA user_version = 99"), "has format 99, newer"),
     "an older format": (
@@ -86,7 +86,7 @@ CASES: dict[str, tuple[Callable[[Path], Any], str]] = {
     ),
     "a format that the metadata contradicts": (lambda path: execute(path, "PRAGMA user_version = 9"), "is damaged"),
     "a table is missing": (lambda path: execute(path, "DROP TABLE records"), "lacks the tables records"),
-    "no uuid": (lambda path: execute(path, "DELETE FROM meta WHERE name = 'uuid'"), "does not say its uuid"),
+    "no uuid": (lambda path: execute(path, "DELETE FROM meta WHERE name = 'uuid'"), "lacks the metadata entry uuid"),
     "another cluster": (
         lambda path: set_fact(path, "cluster", "c-9"),
         "belongs to cluster 'c-9'",
@@ -99,11 +99,11 @@ CASES: dict[str, tuple[Callable[[Path], Any], str]] = {
         lambda path: set_fact(path, "mode", "raft"),
         "belongs to mode 'raft'",
     ),
-    "a folder": (lambda path: (path.unlink(), path.mkdir()), "is no regular file"),
-    "only the journal is left": (lambda path: path.unlink(), "is missing, but paxoskv.journal is there"),
+    "a folder": (lambda path: (path.unlink(), path.mkdir()), "is not a regular file"),
+    "only the journal is left": (lambda path: path.unlink(), "is missing, but paxoskv.journal exists"),
 }
 
-WAYS_OUT = ("put a new one in its place", "name another data folder", "Name another data folder", "Run the")
+WAYS_OUT = ("replace it", "use another data directory", "Use another data directory", "Run the")
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -155,7 +155,7 @@ async def test_nodes_that_are_not_these_ones_are_refused_with_a_sentence(folder:
 
 async def test_pages_found_broken_while_running_give_a_sentence(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A large file is not read through at the start; then what reads the page must say it."""
-    monkeypatch.setattr(datafile, "CHECKED_BYTES_MAX", 0)
+    monkeypatch.setattr(integrity, "CHECKED_BYTES_MAX", 0)
     path = folder / datafile.FILE
     with contextlib.closing(sqlite3.connect(path)) as connection:
         [(root,)] = connection.execute("SELECT rootpage FROM sqlite_schema WHERE name = 'records'")
@@ -170,8 +170,8 @@ async def test_pages_found_broken_while_running_give_a_sentence(folder: Path, mo
     storage = await SqliteStorage.open(folder, NODE)
     alter(path, (leaf - 1) * 4096, b"\xff" * 4096)
     # The reader has the page in its cache from counting; another connection has not.
-    await storage._reader.run("PRAGMA shrink_memory")
-    with pytest.raises(StorageError, match=r"paxoskv\.db is damaged.*new one in its place"):
+    await storage._reader.connection.run("PRAGMA shrink_memory")
+    with pytest.raises(StorageError, match=r"paxoskv\.db is damaged.*replace it"):
         await storage.load([b"%d-%d" % (a, b) for a in range(50) for b in range(4)])
     await storage.close()
 
@@ -180,14 +180,14 @@ async def test_pages_found_broken_while_running_give_a_sentence(folder: Path, mo
 async def test_a_folder_that_is_a_file_is_refused(tmp_path: Path, place: str) -> None:
     (tmp_path / "file").write_bytes(b"precious")
     folder = tmp_path / "file" if place == "file" else tmp_path / "file" / "data"
-    with pytest.raises(StorageError, match=r"a file, not a folder\. Name another"):
+    with pytest.raises(StorageError, match=r"a file, not a directory\. Use another"):
         await SqliteStorage.open(folder, NODE)
     assert (tmp_path / "file").read_bytes() == b"precious"
 
 
 async def test_a_link_to_a_folder_that_is_gone_is_refused(tmp_path: Path) -> None:
     (tmp_path / "data").symlink_to(tmp_path / "not mounted")
-    with pytest.raises(StorageError, match="is a link that leads nowhere"):
+    with pytest.raises(StorageError, match="is a broken symbolic link"):
         await SqliteStorage.open(tmp_path / "data", NODE)
     assert not (tmp_path / "not mounted").exists()
 
@@ -210,7 +210,7 @@ async def test_a_read_only_folder_is_refused(read_only_mount: Path) -> None:
     with pytest.raises(StorageError, match=r"cannot be used|may not be used") as refused:
         await SqliteStorage.open(read_only_mount, NODE)
     assert str(read_only_mount) in str(refused.value)
-    assert "name another data folder" in str(refused.value)
+    assert "use another data directory" in str(refused.value)
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may read everything; see the read-only mount")
@@ -247,7 +247,7 @@ async def test_a_start_that_was_cut_off_is_done_over(tmp_path: Path) -> None:
     assert sorted(os.listdir(folder)) == ["lock", "paxoskv.db", "paxoskv.journal"]
 
 
-@pytest.mark.parametrize("step", ["connect", "sync", "rename"])
+@pytest.mark.parametrize("step", ["connect", "sync_path", "rename"])
 async def test_a_start_cut_off_at_any_step_leaves_nothing_or_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
@@ -255,7 +255,7 @@ async def test_a_start_cut_off_at_any_step_leaves_nothing_or_all(
         raise OSError(5, "cut off")
 
     with monkeypatch.context() as broken:
-        where = {"connect": sqlite3, "sync": datafile, "rename": os}[step]
+        where = {"connect": sqlite3, "sync_path": fsync, "rename": os}[step]
         broken.setattr(where, step, cut)
         with pytest.raises(StorageError, match="cut off"):
             await SqliteStorage.open(tmp_path, NODE)

@@ -1,0 +1,102 @@
+"""Classifies errors from SQLite and the operating system, and builds messages that name the file and a remedy."""
+
+import errno
+import os
+import sqlite3
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from paxoskv.core.errors import StorageError
+from paxoskv.storage.schema import PAGE_BYTES
+
+RESTORE_OR_REPLACE = (
+    "Restore the intact data directory (an older copy is unsafe: it lacks recent votes). Otherwise keep this node "
+    "stopped and replace it (docs/guides/replace-a-node.md); the cluster stays available while a majority is up."
+)
+
+
+def refusal(path: Path, what: str, remedy: str = RESTORE_OR_REPLACE) -> StorageError:
+    """Return the error for an unusable file. `what` continues a sentence that starts with the path."""
+    return StorageError(f"{path} {what}. {remedy}")
+
+
+def damaged_row(path: Path, table: str, row: str) -> StorageError:
+    """Return the error for a checksum mismatch."""
+    return refusal(path, f"is damaged (the checksum of {row} in its table {table} is wrong)")
+
+
+def describe_key(key: Any) -> str:
+    """Return a short description of a key for error messages."""
+    return f"key {key[:64]!r}{'...' if len(key) > 64 else ''}" if type(key) is bytes else "a key"
+
+
+def is_disk_full(path: Path, error: BaseException) -> bool:
+    """Return whether `error` means that the disk holding `path` is full or over quota."""
+    if isinstance(error, OSError):
+        return error.errno in (errno.ENOSPC, errno.EDQUOT)
+    code = getattr(error, "sqlite_errorcode", 0)
+    if code == sqlite3.SQLITE_IOERR_WRITE:
+        # This is a failing disk or an exceeded quota. SQLite hides the errno, so probe with another write.
+        return _probe_disk_full(path.parent)
+    if code == sqlite3.SQLITE_IOERR_SHMSIZE:
+        # The WAL index could not grow. SQLite hides the errno, so check the free space.
+        disk = os.statvfs(path.parent)
+        return disk.f_bavail * disk.f_frsize < 1 << 20
+    return bool(code & 0xFF == sqlite3.SQLITE_FULL)
+
+
+def _probe_disk_full(directory: Path) -> bool:
+    try:
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as probe:
+            probe.write(bytes(PAGE_BYTES))
+    except OSError as error:
+        return is_disk_full(directory, error)
+    return False
+
+
+def is_busy(error: BaseException) -> bool:
+    """Return whether another program has locked the file, or the kernel is temporarily out of resources."""
+    if isinstance(error, OSError):
+        return error.errno == errno.EAGAIN
+    return bool(getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY)
+
+
+def is_retryable(path: Path, error: BaseException) -> bool:
+    """Return whether the cause is transient and the write certainly had no effect."""
+    return is_busy(error) or is_disk_full(path, error)
+
+
+def refusal_of_error(path: Path, error: BaseException) -> StorageError:
+    """Translate an error from SQLite or the operating system."""
+    if is_disk_full(path, error):
+        name = getattr(error, "sqlite_errorname", "") or getattr(error, "strerror", "")
+        return refusal(path, f"cannot be written, the disk is full ({name})", "Free some space and start again.")
+    if isinstance(error, sqlite3.Error):
+        code = getattr(error, "sqlite_errorcode", 0)
+        name = getattr(error, "sqlite_errorname", "") or type(error).__name__
+        primary = code & 0xFF
+        if primary in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
+            return refusal(path, f"is damaged ({name}: {error})")
+        if primary in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_PERM):
+            return refusal(
+                path,
+                f"cannot be opened for writing ({name}: {error})",
+                "Give this process write access to the file and its directory, or use another data directory.",
+            )
+        if primary == sqlite3.SQLITE_BUSY:
+            return refusal(path, f"is locked by another program ({name})", "Stop that program and start again.")
+        return refusal(
+            path, f"cannot be used ({name}: {error})", "Check the disk and the system log. " + RESTORE_OR_REPLACE
+        )
+    if isinstance(error, PermissionError):
+        return refusal(
+            path,
+            f"may not be used by this process ({error.strerror})",
+            "Give this process read and write access, or use another data directory.",
+        )
+    if isinstance(error, OSError):
+        return refusal(
+            path, f"cannot be used ({error.strerror or error})", "Fix the cause, or use another data directory."
+        )
+    return refusal(path, f"cannot be used ({error!r})")
