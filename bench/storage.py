@@ -1,11 +1,8 @@
-"""What a commit costs, beside the least that the disk allows.
+"""Measures commit latency against the disk's minimum.
 
-That least is a preallocated file with pwrite and fdatasync in the loop's own thread: the same bytes, the same number of
-syncs, in turns. Another thread is between the two: that is what a disk costs an event loop that must not stand still.
-Rows are a node's, of puts with 64-byte values. Then how rows share commits, and the tail of commits while folds, trims
-and checkpoints go on.
-
-Not measured: a file much larger than memory, another program on the disk, a busy loop.
+The baselines are pwrite and fdatasync on a preallocated file, inline and on a thread, in interleaved runs. Rows hold
+puts of 64-byte values. Further tables show group commit, and tail latency during checkpoints. Not measured: data larger
+than memory, competing disk load, and a busy event loop.
 """
 
 import asyncio
@@ -44,7 +41,7 @@ FOLD_KEYS: Final = 100_000
 
 @dataclass(frozen=True)
 class Plan:
-    """How much is done of each."""
+    """The size of each measurement."""
 
     rounds: int = 20
     commits: int = 20
@@ -72,7 +69,7 @@ class Writer:
         self.storage.append(self._sequence, row)
 
     def _on_committed(self, sequence: int) -> None:
-        # As many again as have come to the disk, up to the last that is wanted.
+        # Replace each committed row until the requested count is reached.
         for _ in range(min(sequence - self._acknowledged, self._last - self._sequence)):
             self._append(self._row)
         self._acknowledged = sequence
@@ -80,7 +77,7 @@ class Writer:
             self._committed.set()
 
     async def write(self, row: bytes, count: int = 1, in_flight: int = 1) -> float:
-        """Append `count` equal rows, never more than `in_flight` ahead of the disk. Answers the seconds it took."""
+        """Append `count` rows, at most `in_flight` at a time, and return the seconds taken."""
         self._row = row
         self._last = self._sequence + count
         self._committed.clear()
@@ -92,7 +89,7 @@ class Writer:
 
 
 class BareFile:
-    """As little as a durable write can be."""
+    """The baseline: a minimal durable write."""
 
     def __init__(self, path: Path) -> None:
         self._file = os.open(path, os.O_RDWR | os.O_CREAT)
@@ -107,13 +104,13 @@ class BareFile:
         self._offset = (self._offset + len(row)) % (EXTENT_BYTES - len(row))
 
     async def write(self, row: bytes) -> float:
-        """In this thread. Answers the seconds it took."""
+        """Write on this thread and return the seconds taken."""
         began = time.perf_counter()
         self._write(row)
         return time.perf_counter() - began
 
     async def write_in_thread(self, row: bytes) -> float:
-        """The same in another thread."""
+        """Write on a worker thread and return the seconds taken."""
         began = time.perf_counter()
         await asyncio.get_running_loop().run_in_executor(self._thread, self._write, row)
         return time.perf_counter() - began
@@ -124,7 +121,7 @@ class BareFile:
 
 
 def journal_row(batch: int) -> bytes:
-    """What a node journals when so many puts arrive in one turn."""
+    """Return the journal row for a batch of puts."""
     tail = register.Register()
     tail.value = bytes(VALUE_BYTES)
     tail.modified = ballot.make_ballot(3, 1) << ballot.STEP_BITS | 7
@@ -146,12 +143,12 @@ async def opened(folder: Path) -> AsyncIterator[Writer]:
 
 
 def percentile_ms(times: Sequence[float], share: float) -> float:
-    """Of a list in seconds."""
+    """Summarize latencies given in seconds."""
     return 1e3 * sorted(times)[min(len(times) - 1, int(len(times) * share))]
 
 
 async def commits(folder: Path, plan: Plan) -> Figures:
-    """One row at a time, by the number of operations in it: three ways in turns."""
+    """Compare single commits with both baselines, by operations per row."""
     figures: Figures = {"bare file": {}, "bare file, in a thread": {}, "journal": {}}
     bare = BareFile(folder / "bare")
     try:
@@ -177,7 +174,7 @@ async def commits(folder: Path, plan: Plan) -> Figures:
 
 
 async def sharing(folder: Path, plan: Plan) -> Figures:
-    """Rows that gather for the next commit while one is on its way, by how many there are in flight."""
+    """Measure group commit, by rows in flight."""
     row = journal_row(SHARED_BATCH)
     samples: dict[int, list[float]] = {in_flight: [] for in_flight in IN_FLIGHT}
     async with opened(folder / "sharing") as writer:
@@ -189,13 +186,13 @@ async def sharing(folder: Path, plan: Plan) -> Figures:
 
 
 async def fold_and_trim(storage: SqliteStorage) -> None:
-    """All the time, as no node would."""
+    """Checkpoint continuously, as a worst case."""
     row = journal_row(1)
     number = 0
     while True:
         boundary = storage.boundary()
         for _ in range(FOLDS_TO_TRIM):
-            # A prime number of steps, so that neighbours in time are none in the table.
+            # A prime stride scatters consecutive writes over the table.
             numbers = range(number, number + FOLD_RECORDS)
             await storage.fold([(b"key%08d" % (n * 7919 % FOLD_KEYS), row) for n in numbers])
             number += FOLD_RECORDS
@@ -204,7 +201,7 @@ async def fold_and_trim(storage: SqliteStorage) -> None:
 
 
 async def tail(folder: Path, plan: Plan) -> Figures:
-    """Commits one after the other, with and without what goes on in the background, in turns."""
+    """Measure sequential commits with and without background work, interleaved."""
     row = journal_row(TAIL_BATCH)
     times: dict[str, list[float]] = {"journal alone": [], "folds and trims": []}
     async with AsyncExitStack() as stack:
@@ -230,7 +227,7 @@ async def tail(folder: Path, plan: Plan) -> Figures:
 
 
 def run(quick: bool) -> Figures:
-    """All of it, on the disk that the working directory is on: /tmp may be memory."""
+    """Run all measurements on the working directory's disk, since /tmp may be in memory."""
     figures: Figures = {}
 
     async def measure() -> int:

@@ -1,4 +1,4 @@
-"""`paxoskv serve`: options, the same as environment variables, and the message for each file that is no good."""
+"""`paxoskv serve`: options, environment variables, startup errors and shutdown."""
 
 import asyncio
 import json
@@ -45,7 +45,7 @@ def file(tmp_path: Path, base: int) -> Path:
 
 
 def test_a_node_runs_without_uvloop_and_says_so(tmp_path: Path, file: Path, base: int) -> None:
-    # As one that was built for another Python.
+    # Emulates a uvloop built for another Python.
     (tmp_path / "uvloop.py").write_text('raise ImportError("undefined symbol: _PyModule_Add")')
     command = [*PROGRAM, "serve", "--config", str(file), "--node", "1"]
     with started(command, env=os.environ | {"PYTHONPATH": str(tmp_path)}, stderr=subprocess.PIPE) as node:
@@ -63,8 +63,8 @@ def test_a_node_runs_without_uvloop_and_says_so(tmp_path: Path, file: Path, base
     assert node.returncode == 0
 
 
-async def test_a_node_that_stops_does_not_wait_for_what_the_others_would_have_to_finish(tmp_path: Path) -> None:
-    """Of a cluster that was stopped under load the last node stayed for five seconds."""
+async def test_shutdown_does_not_wait_for_requests_without_a_quorum(tmp_path: Path) -> None:
+    """The last node of a cluster stopped under load has no quorum to finish its requests."""
     cluster = LocalCluster(prepare(tmp_path / "data", 3, free_base_port(3), "paxos"))
     script = f"""
 import sys
@@ -98,7 +98,7 @@ paxoskv.cli.main()
 
 
 @pytest.mark.parametrize("command", ["serve --config {} --node 1", "simulate --seeds 0", "explore"])
-def test_nothing_runs_or_is_judged_without_its_asserts(command: str, file: Path) -> None:
+def test_commands_refuse_to_run_with_assertions_disabled(command: str, file: Path) -> None:
     without = [PROGRAM[0], "-O", *PROGRAM[1:], *command.format(file).split()]
     done = subprocess.run(without, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stdout) == (2, "")
@@ -162,7 +162,7 @@ TABLES = {
 
 
 @pytest.mark.parametrize("what", TABLES)
-def test_a_file_that_is_no_good_is_one_sentence(file: Path, what: str) -> None:
+def test_an_invalid_configuration_gives_a_one_line_error(file: Path, what: str) -> None:
     text, complaint = TABLES[what]
     file.write_text(text)
     done = program("serve", "--config", str(file), "--node", "1", "--json")
@@ -215,10 +215,8 @@ async def _save(data: Path, keys: list[bytes], text: bytes) -> None:
     await storage.close()
 
 
-def test_a_record_found_damaged_while_the_node_runs_ends_it_with_a_sentence(
-    tmp_path: Path, file: Path, base: int
-) -> None:
-    """It was called a bug of ours, and a flipped bit that left the shape as it was, was answered with."""
+def test_corruption_found_at_run_time_stops_the_node_with_an_error(tmp_path: Path, file: Path, base: int) -> None:
+    """Corruption is reported as a storage error, and corrupt data is never served."""
     data = tmp_path / "node-1"
     # The sweep, which begins at once, has many pages to go before it comes to the last key, and waits meanwhile.
     asyncio.run(_save(data, [*(b"before %d" % number for number in range(500)), b"k"], b"precious " * 10_000))
@@ -233,7 +231,7 @@ def test_a_record_found_damaged_while_the_node_runs_ends_it_with_a_sentence(
             content.seek(at)
             content.write(b"q")
         node.send_signal(signal.SIGCONT)
-        # Unless the sweep reads it first, and there is nobody to connect to any more.
+        # The sweep may find the corruption first and stop the node.
         with pytest.raises(paxoskv.PaxosKVError), paxoskv.sync.connect(f"127.0.0.1:{base + 1}", timeout=5) as kv:
             kv.get("k")
         _, log = node.communicate(timeout=60)
@@ -247,7 +245,7 @@ def test_a_record_found_damaged_while_the_node_runs_ends_it_with_a_sentence(
 
 
 async def _fill_journal(data: Path, rows: int, operations: int) -> None:
-    """The journal of a node that is to be busy with it for a while when it starts."""
+    """Write a journal that takes a while to replay."""
     written = register.Register()
     written.value = b"v"
     storage = await SqliteStorage.open(data, Identity("c", 1, "paxos", (1,)))
@@ -260,7 +258,7 @@ async def _fill_journal(data: Path, rows: int, operations: int) -> None:
 
 
 def _catches(pid: int, number: int) -> bool:
-    """Whether a process has begun to look after a signal."""
+    """Return whether a process has installed a handler for a signal."""
     status = Path(f"/proc/{pid}/status").read_text()
     [mask] = [line.split()[1] for line in status.splitlines() if line.startswith("SigCgt:")]
     return bool(int(mask, 16) >> number - 1 & 1)
@@ -268,7 +266,7 @@ def _catches(pid: int, number: int) -> bool:
 
 @pytest.mark.parametrize("when", ["loading", "recovering"])
 @pytest.mark.parametrize("signal_number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
-def test_a_node_that_is_still_starting_ends_in_order(
+def test_a_starting_node_shuts_down_cleanly(
     tmp_path: Path, file: Path, signal_number: signal.Signals, when: str
 ) -> None:
     """By default SIGTERM ends a process with 143, which a supervisor takes for a failure."""
@@ -286,15 +284,15 @@ def test_a_node_that_is_still_starting_ends_in_order(
     assert "event=ready" not in log
     if when == "recovering":
         assert log.splitlines()[-1].endswith("event=stopped operations_unfinished=0")
-    # In order: nothing is left beside the data file.
+    # A clean shutdown leaves no WAL files.
     assert sorted(set(os.listdir(data)) - {datafile.LOCK}) == [datafile.FILE, datafile.JOURNAL]
 
 
 @pytest.mark.parametrize(
     "where", ["weakref.ref(obj, stop)", "type('T', (), {'x': type('S', (), {'__set_name__': stop})()})"]
 )
-def test_a_node_that_is_still_loading_ends_wherever_that_meets_it(tmp_path: Path, where: str) -> None:
-    """It did not when it was met in the import system's callbacks, one time of a hundred: it started, and stayed."""
+def test_a_signal_during_imports_stops_the_node(tmp_path: Path, where: str) -> None:
+    """An exception from a signal handler would be swallowed inside the import system's callbacks."""
     script = f"""
 import os, signal, sys, weakref
 import paxoskv.cli, paxoskv.cli.serve
@@ -318,7 +316,7 @@ paxoskv.cli.main()
 
 
 def test_a_node_whose_disk_hangs_in_the_journal_before_it_is_ready_can_be_stopped(tmp_path: Path, file: Path) -> None:
-    """It neither ended nor said anything: the loop itself waited for the disk."""
+    """The event loop itself must never wait for the disk."""
     script = f"""
 import os, sys, threading
 import paxoskv.cli
@@ -366,7 +364,7 @@ def test_a_node_says_which_port_it_cannot_listen_on(file: Path, base: int) -> No
     assert b"--listen-peer is 'nowhere'; it must be host:port" in done.stderr
 
 
-def test_a_file_of_numbers_or_brackets_without_end_is_no_defect(file: Path) -> None:
+def test_huge_numbers_and_deep_nesting_are_configuration_errors(file: Path) -> None:
     for text in ("epoch = " + "9" * 5000, "x = " + "[" * 100_000):
         file.write_text(text)
         done = program("serve", "--config", str(file), "--node", "1")
@@ -376,8 +374,8 @@ def test_a_file_of_numbers_or_brackets_without_end_is_no_defect(file: Path) -> N
     assert done.returncode == 2
 
 
-def test_a_node_without_files_for_clients_is_refused(file: Path) -> None:
-    """It was ready, and took -88 connections."""
+def test_a_too_low_descriptor_limit_is_refused(file: Path) -> None:
+    """A low descriptor limit must not produce a negative connection limit."""
     command = f"ulimit -n 100; exec {shlex.join(PROGRAM)} serve --config {file} --node 1"
     done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 2
@@ -386,7 +384,7 @@ def test_a_node_without_files_for_clients_is_refused(file: Path) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="threads are made too large for Linux's limit on address space")
 @pytest.mark.parametrize("threads", [0, 1, 2])
-def test_a_node_that_can_start_too_few_threads_does_not_call_that_a_defect(file: Path, threads: int) -> None:
+def test_a_low_thread_limit_is_not_reported_as_a_bug(file: Path, threads: int) -> None:
     limits = f"ulimit -s {4 << 20} -v {(threads + 1) * 4 << 20}"
     command = f"{limits} || exit 99; exec {shlex.join(PROGRAM)} serve --config {file} --node 1"
     done = subprocess.run(["bash", "-c", command], capture_output=True, text=True, timeout=60, check=False)
@@ -397,7 +395,7 @@ def test_a_node_that_can_start_too_few_threads_does_not_call_that_a_defect(file:
 
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-"])
-def test_a_node_that_was_begun_without_a_standard_stream_ends_in_order(file: Path, base: int, closed: str) -> None:
+def test_a_node_without_a_standard_stream_shuts_down_cleanly(file: Path, base: int, closed: str) -> None:
     """libuv aborts when it is to close a descriptor below 3."""
     command = f"exec {shlex.join(PROGRAM)} serve --config {file} --node 1 {closed}"
     with started(["bash", "-c", command], stderr=subprocess.DEVNULL) as node:
@@ -407,8 +405,8 @@ def test_a_node_that_was_begun_without_a_standard_stream_ends_in_order(file: Pat
     assert node.returncode == 0
 
 
-def test_a_trace_does_not_go_into_what_is_no_trace(file: Path) -> None:
-    """Lines behind a cluster.toml keep every node from starting."""
+def test_a_trace_is_not_appended_to_another_kind_of_file(file: Path) -> None:
+    """Appending a trace to cluster.toml would keep every node from starting."""
     before = file.read_text()
     done = program("serve", "--config", str(file), "--node", "1", "--trace", str(file))
     assert done.returncode == 2

@@ -1,7 +1,7 @@
-"""What a disk can hold after a power cut, from a log of what a process did to its files (`disk_log.c`).
+"""Builds the possible states of a disk after a power cut, from a log of file operations (`disk_log.c`).
 
-What a sync covers is there: all that had been done to that file or folder when the sync began. What was done later is
-there up to some moment, the cut or one before it: to a folder's names all of it, to a file in some of its blocks.
+A sync makes durable everything done to its file or directory before it began. Of later operations, a random prefix
+survives: in full for directory entries, and in a random subset of blocks for files.
 """
 
 import json
@@ -17,7 +17,7 @@ from typing import TypeVar
 
 SOURCE = Path(__file__).with_name("disk_log.c")
 TOLD = "told"
-"""A file beside those that are tested. What is written to it was said to others, and has to be true after the cut."""
+"""The file to which the process writes its acknowledgements. They must hold after the cut."""
 BLOCK_BYTES = (512, 4096)
 """Sectors, and pages of the system's cache."""
 
@@ -29,12 +29,11 @@ class Operation:
     """One record of the log."""
 
     at: int
-    """Where in the log it is."""
+    """Offset in the log."""
     kind: str
     path: Path
     number: int
-    """The offset of a write, the size after a truncate, where the log ended when a sync began, where in the log a write
-    is that was written through."""
+    """By kind: a write's offset, the size after a truncate, or the log offset of a sync's start or an O_DSYNC write."""
     data: bytes
 
 
@@ -53,33 +52,33 @@ def _first_ones(pending: list[Pending], rng: random.Random) -> list[Pending]:
 
 
 class File:
-    """Its content on the disk, and what was done to it since."""
+    """A file's durable content and its unsynced operations."""
 
     def __init__(self, content: bytes = b"") -> None:
         self.content = bytearray(content)
         self.pending: list[Operation] = []
 
     def sync(self, begun: int) -> None:
-        """All that was done before is on the disk."""
+        """Make the operations before log offset `begun` durable."""
         for operation in self.pending:
             if operation.at < begun:
                 _change(self.content, operation.number, operation.data, operation.kind)
         self.pending = [operation for operation in self.pending if operation.at >= begun]
 
     def written(self, at: int) -> None:
-        """One write is on the disk, whatever else is."""
+        """Make a single write durable."""
         for operation in self.pending:
             if operation.at == at:
                 _change(self.content, operation.number, operation.data, operation.kind)
         self.pending = [operation for operation in self.pending if operation.at != at]
 
     def restore(self, path: Path, rng: random.Random) -> None:
-        """Make it as a cut could leave it."""
+        """Write one possible state after a cut to `path`."""
         content = bytearray(self.content)
         share, size = rng.choice((0.1, 0.5, 0.9, 1.0)), rng.choice(BLOCK_BYTES)
         is_there: defaultdict[int, bool] = defaultdict(lambda: rng.random() < share)
         for operation in _first_ones(self.pending, rng):
-            # At least once, for what has no data.
+            # At least one block, for operations without data.
             begin, end = operation.number, operation.number + max(1, len(operation.data))
             for block in range(begin // size, (end - 1) // size + 1):
                 if is_there[block]:
@@ -98,21 +97,21 @@ def _change(content: bytearray, offset: int, data: bytes, kind: str) -> None:
 
 
 class Folder:
-    """Its names on the disk, and how they were changed since; None is for a name that is gone."""
+    """A directory's durable entries and unsynced changes. None marks a removed entry."""
 
     def __init__(self) -> None:
         self.names: dict[str, File | Folder | None] = {}
         self.pending: list[tuple[int, dict[str, File | Folder | None]]] = []
 
     def sync(self, begun: int) -> None:
-        """All that was done before is on the disk."""
+        """Make the changes before log offset `begun` durable."""
         for at, names in self.pending:
             if at < begun:
                 self.names |= names
         self.pending = [(at, names) for at, names in self.pending if at >= begun]
 
     def restore(self, path: Path, rng: random.Random) -> None:
-        """Make it as a cut could leave it, with all that is in it."""
+        """Write one possible state after a cut to `path`, recursively."""
         path.mkdir()
         found = dict(self.names)
         for _, names in _first_ones(self.pending, rng):
@@ -123,12 +122,12 @@ class Folder:
 
 
 class Disk:
-    """A folder on a disk, followed through the log of what processes do to it. What is in it now is on the disk."""
+    """Replays the logged operations on a directory tree, whose initial contents count as durable."""
 
     def __init__(self, root: Path, told: Mapping[str, int] | None = None) -> None:
         self.log: list[Operation] = []
         self.told = dict(told or {})
-        """What was said to others so far, see `TOLD`."""
+        """The acknowledgements so far; see `TOLD`."""
         self.root = root
         self._followed = 0
         root.mkdir(exist_ok=True)
@@ -138,7 +137,7 @@ class Disk:
             self._folder_of(path).names[path.name] = node
 
     def run(self, shim: Path, command: Sequence[str]) -> int:
-        """Have a process go on with the log, by the shim that `SOURCE` is compiled to. What it exits with."""
+        """Run a process under the shim compiled from `SOURCE`, extend the log, and return the exit code."""
         log = self.root.with_name(f"{self.root.name}.log")
         environment = {"LD_PRELOAD": str(shim), "DISK_LOG": str(log), "DISK_LOG_ROOT": str(self.root)}
         done = subprocess.run(command, env=os.environ | environment, check=False)
@@ -146,13 +145,13 @@ class Disk:
         return done.returncode
 
     def follow(self, end: int) -> None:
-        """Go on to where so many operations of the log are done."""
+        """Replay the log up to operation `end`."""
         for operation in self.log[self._followed : end]:
             self._do(operation)
         self._followed = end
 
     def cut(self, to: Path) -> None:
-        """Make the folder `to` as a power cut at this moment could leave this one, always in the same way."""
+        """Write to `to` a state that a power cut could leave now. The choice is deterministic."""
         shutil.rmtree(to, ignore_errors=True)
         to.parent.mkdir(exist_ok=True)
         self._nodes[self.root].restore(to, random.Random(self._followed))

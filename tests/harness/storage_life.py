@@ -1,7 +1,7 @@
-"""A program that writes through SqliteStorage for a while and says what it may rely on, for `power_cut` to cut short.
+"""A workload for `power_cut`: writes through SqliteStorage and reports each acknowledgement.
 
-Row n begins with n, and each record with the number of a row that was committed when it was folded. So all that may
-never be lost are numbers that only grow.
+Row n starts with n, and each record with the number of a row committed before it was written. Durability thus means
+that none of the reported numbers decreases.
 """
 
 import asyncio
@@ -22,11 +22,11 @@ FOLDED = b"folded"
 """The record that says up to which row the journal may have been trimmed."""
 KILLED = 9
 EXTENT_BYTES = 1 << 17
-"""Of the journal. Small, so that it is written over, and has to grow."""
+"""Small, so that the journal reuses extents and grows."""
 
 
 class Unsynced(SqliteStorage):
-    """Changes without an fsync."""
+    """Commits to SQLite without an fsync."""
 
     synchronous = "NORMAL"
 
@@ -37,7 +37,7 @@ class Unsynced(SqliteStorage):
 
 
 class NeverSynced(Unsynced):
-    """No fsync at all: for a look at files that no power cut will come to."""
+    """Skips all of SQLite's fsyncs, for inspecting files quickly."""
 
     synchronous = "OFF"
 
@@ -47,7 +47,7 @@ def number_of(row: bytes | None) -> int:
 
 
 async def read(storage: SqliteStorage) -> dict[str, int]:
-    """All that is there after a start, without a gap."""
+    """Return the numbers found after a start, and assert that the journal has no gap."""
     found = {key.decode(): number_of(record) for key, record in (await storage.load([*KEYS, FOLDED])).items()}
     rows = [number_of(row) async for chunk in storage.replay() for row in chunk]
     folded = found[FOLDED.decode()]
@@ -58,7 +58,7 @@ async def read(storage: SqliteStorage) -> dict[str, int]:
 
 
 async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storage_type: type[SqliteStorage]) -> None:
-    """Open the storage, write so many times, and end."""
+    """Open the storage, write for `rounds` rounds, then close or crash."""
 
     def tell(**facts: int) -> None:
         os.pwrite(told, json.dumps(facts).encode(), 0)
@@ -66,7 +66,7 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
     rng = random.Random(seed)
     storage = await storage_type.open(folder, NODE)
     found = await read(storage)
-    # What was read is acted upon, so it has to stay. No other life may have the same incarnation.
+    # Recovered data is acted on, so it must stay. The incarnation must never repeat.
     tell(**found | {"incarnation": storage.incarnation + 1})
     row = committed = found["row"]
     progress = asyncio.Event()
@@ -98,7 +98,7 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
             await tidying
             tidying = asyncio.create_task(tidy())
     if end == "killed":
-        # With a commit on its way, which the next life may find, and then has to keep.
+        # Crash with a commit in flight. If the next start finds it, it must stay.
         storage.append(row + 1, b"%d " % (row + 1))
         os._exit(KILLED)
     await tidying
@@ -108,7 +108,7 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
 
 
 if __name__ == "__main__":
-    # Small, so that a short life has many checkpoints.
+    # Small, so that a short run has many checkpoints.
     write_queue.CHECKPOINT_FRAMES = 60
     journal.EXTENT_BYTES = EXTENT_BYTES
     sqlite.WAL_EXTENT_BYTES = 1 << 18

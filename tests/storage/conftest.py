@@ -1,4 +1,4 @@
-"""One kit for both implementations: open, crash, fill and break a disk, and hear what it reports."""
+"""Fixtures that open, crash, fill and break either storage implementation, and record its callbacks."""
 
 import asyncio
 import errno
@@ -37,7 +37,7 @@ class Told:
         self._changed.set()
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        # The limit is no judgement: it turns a hang into a failure that names its line.
+        # The timeout only turns a hang into a failure with a traceback.
         async with asyncio.timeout(20):
             while not condition():
                 self._changed.clear()
@@ -51,7 +51,7 @@ class Told:
 
 
 async def turns(count: int = 50) -> None:
-    """Let the loop turn: whatever needs no thread has happened then."""
+    """Run the event loop until everything that needs no thread has happened."""
     for _ in range(count):
         await asyncio.sleep(0)
 
@@ -86,7 +86,7 @@ class MemoryKit:
 
 
 class Refusing:
-    """A journal's file on a disk that takes no write."""
+    """A journal file whose writes all fail."""
 
     backend = "injected"
 
@@ -122,10 +122,7 @@ class SqliteKit:
         return storage
 
     async def crash(self, storage: Any) -> None:
-        """Go on with a copy of the files as they are, without what only the process knew.
-
-        The next test up kills a real process; this is for the many small cases.
-        """
+        """Simulate a crash by continuing with a copy of the files. test_sqlite_process.py kills real processes."""
         self.copies += 1
         before, self.folder = self.folder, self.root / f"disk-{self.copies}"
         self.folder.mkdir()
@@ -140,7 +137,7 @@ class SqliteKit:
         storage.writer._file = Refusing(storage, errno.ENOSPC) if full else storage.writer._file.file
 
     async def break_it(self, storage: Any) -> None:
-        # Failures that do not pass. test_sqlite_process.py has a failing fsync.
+        # Permanent failures. test_sqlite_process.py covers a failing fsync.
         storage.writer._file = Refusing(storage, errno.EIO)
         for table in ("records", "meta"):
             await storage.queue.connection.run(
@@ -151,7 +148,7 @@ class SqliteKit:
         for storage in self.opened:
             connections = list(storage._connections)
             storage.stall(False)
-            storage._health.failed = None  # close for good also what failed: many tests share this process
+            storage._health.failed = None  # Close failed storages too: many tests share this process.
             await storage.close()
             for connection in connections:
                 connection._async.stop()

@@ -1,4 +1,4 @@
-"""Every message of `paxoskv.storage.contract`, held against both implementations."""
+"""Checks both implementations against `paxoskv.storage.contract`."""
 
 import asyncio
 import json
@@ -32,13 +32,13 @@ async def test_the_incarnation_is_one_more_at_every_open(kit: Any) -> None:
 
 
 async def test_the_incarnation_survives_a_crash_right_after_open(kit: Any) -> None:
-    """(B9) rests on it: the same incarnation twice, and one ballot can carry two chains."""
+    """A repeated incarnation would let one ballot carry two different values."""
     await kit.crash(await kit.open())
     assert (await kit.open()).incarnation == 2
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-async def test_an_incarnation_that_is_reserved_is_never_begun(kit: Any, crashes: bool) -> None:
+async def test_a_reserved_incarnation_is_skipped(kit: Any, crashes: bool) -> None:
     storage = await kit.open()
     await storage.reserve(2)
     assert storage.incarnation == 1
@@ -46,7 +46,7 @@ async def test_an_incarnation_that_is_reserved_is_never_begun(kit: Any, crashes:
     assert (await kit.open()).incarnation == 3
 
 
-async def test_the_uuid_stays_with_the_disk_and_tells_it_from_another(kit: Any) -> None:
+async def test_the_uuid_is_stable_and_unique(kit: Any) -> None:
     storage = await kit.open()
     other = await kit.open_another()
     first, second = storage.uuid, other.uuid
@@ -66,7 +66,7 @@ async def test_the_uuid_stays_with_the_disk_and_tells_it_from_another(kit: Any) 
     ],
     ids=["cluster", "node", "mode", "nodes"],
 )
-async def test_another_identity_is_refused_and_costs_nothing(kit: Any, other: Identity) -> None:
+async def test_another_identity_is_refused_without_side_effects(kit: Any, other: Identity) -> None:
     storage = await kit.open()
     await storage.remember(lambda membership: membership.joined(founding=True))
     await storage.close()
@@ -76,7 +76,7 @@ async def test_another_identity_is_refused_and_costs_nothing(kit: Any, other: Id
 
 
 async def test_a_disk_keeps_the_nodes_of_its_highest_epoch(kit: Any) -> None:
-    """What may change how is `test_membership`'s. Here: that it is the disk that remembers."""
+    """This covers persistence. test_membership.py covers which changes are allowed."""
     storage = await kit.open()
     assert (storage.membership.founding, storage.membership.joining) == (True, True)
     await storage.remember(lambda membership: membership.joined(founding=True))
@@ -92,8 +92,8 @@ async def test_a_disk_keeps_the_nodes_of_its_highest_epoch(kit: Any) -> None:
     assert not (await kit.open(later)).membership.founding
 
 
-async def test_the_count_of_commits_never_starts_again(kit: Any, told: Any) -> None:
-    """Peers tell by it whether a disk has forgotten something."""
+async def test_the_commit_count_never_resets(kit: Any, told: Any) -> None:
+    """Peers use the count to detect a disk that was rolled back."""
     storage = await kit.open()
     heard = told(storage)
     for sequence in (1, 2, 3):
@@ -166,7 +166,7 @@ async def test_commits_are_reported_in_order_with_the_highest_sequence(kit: Any,
 
 
 async def test_a_row_is_on_disk_when_it_is_reported(kit: Any, told: Any, read_journal: Any) -> None:
-    """(D1). Each report is checked against the disk as a crash at that very moment leaves it."""
+    """Each acknowledgement is checked against the state that a crash at that moment would leave."""
     storage = await kit.open()
     heard = told(storage)
     for sequence in (1, 2, 3):
@@ -181,7 +181,7 @@ async def test_rows_appended_during_a_commit_share_the_next(kit: Any, told: Any,
     heard = told(storage)
     storage.stall(True)
     storage.append(1, b"one")
-    await let_turn()  # the commit of row 1 is under way, and hangs
+    await let_turn()  # Row 1's commit is in flight and hangs.
     for sequence in (2, 3, 4):
         storage.append(sequence, b"row")
         await let_turn()
@@ -191,7 +191,7 @@ async def test_rows_appended_during_a_commit_share_the_next(kit: Any, told: Any,
     assert storage.status()["commits"] == 2
 
 
-async def test_nothing_needs_to_listen(kit: Any, read_journal: Any) -> None:
+async def test_callbacks_are_optional(kit: Any, read_journal: Any) -> None:
     storage = await kit.open()
     storage.append(1, b"row")
     await storage.close()
@@ -236,10 +236,10 @@ async def test_trim_forgets_up_to_the_boundary_and_nothing_beyond(kit: Any, told
     assert storage.journal_bytes >= 3 * len(b"old 1")
     storage.append(4, b"new 4")
     await heard.until_committed(4)
-    storage.append(5, b"new 5")  # on its way while the trim runs
+    storage.append(5, b"new 5")  # In flight during the trim.
     await storage.trim(boundary)
     await heard.until_committed(5)
-    await storage.trim(boundary)  # again is harmless
+    await storage.trim(boundary)  # Trimming is idempotent.
     await kit.crash(storage)
     storage = await kit.open()
     assert await read_journal(storage) == [b"new 4", b"new 5"]
@@ -279,7 +279,7 @@ async def test_the_boundary_leaves_out_what_is_not_committed(kit: Any, told: Any
     assert storage.boundary() > before
 
 
-async def test_a_journal_that_was_trimmed_empty_goes_on(kit: Any, told: Any, read_journal: Any) -> None:
+async def test_a_fully_trimmed_journal_accepts_new_rows(kit: Any, told: Any, read_journal: Any) -> None:
     expected: list[bytes] = []
     for turn in range(3):
         storage = await kit.open()
@@ -330,7 +330,7 @@ async def test_a_fold_replaces_and_survives_a_crash(kit: Any) -> None:
     assert await storage.load([b"a", b"b", b"c"]) == {b"a": b"1", b"b": b"2", b"c": b"2"}
 
 
-async def test_folds_that_meet_count_a_new_key_once(kit: Any) -> None:
+async def test_concurrent_folds_count_a_new_key_once(kit: Any) -> None:
     storage = await kit.open()
     await asyncio.gather(*[storage.fold([(b"k", b"%d" % number)]) for number in range(3)])
     assert storage.record_count == 1
@@ -353,7 +353,7 @@ async def test_folds_and_commits_do_not_starve_each_other(kit: Any, told: Any) -
 # Faults
 
 
-async def test_a_hung_disk_reports_nothing_until_it_goes_on(kit: Any, told: Any, let_turn: Any) -> None:
+async def test_a_hung_disk_acknowledges_nothing_until_it_resumes(kit: Any, told: Any, let_turn: Any) -> None:
     storage = await kit.open()
     heard = told(storage)
     await storage.fold([(b"k", b"v")])
@@ -372,7 +372,7 @@ async def test_a_hung_disk_reports_nothing_until_it_goes_on(kit: Any, told: Any,
     assert await storage.load([b"k"]) == {b"k": b"w"}
 
 
-async def test_closing_a_hung_disk_can_be_given_up(kit: Any, let_turn: Any) -> None:
+async def test_closing_a_hung_disk_can_be_cancelled(kit: Any, let_turn: Any) -> None:
     storage = await kit.open()
     storage.stall(True)
     storage.append(1, b"row")
@@ -385,11 +385,11 @@ async def test_closing_a_hung_disk_can_be_given_up(kit: Any, let_turn: Any) -> N
         await closing
     storage.stall(False)
     for connection in connections:
-        connection._async.stop()  # Nothing else does; they end with the process.
+        connection._async.stop()  # They would otherwise run until the process exits.
         await asyncio.to_thread(connection._async._thread.join)
 
 
-async def test_a_full_disk_keeps_the_rows_and_goes_on_when_there_is_room(
+async def test_a_full_disk_keeps_rows_queued_until_there_is_space(
     kit: Any, told: Any, read_journal: Any, let_turn: Any
 ) -> None:
     storage = await kit.open()
@@ -435,7 +435,7 @@ async def test_a_fold_waits_out_a_full_disk_and_is_not_lost(kit: Any, let_turn: 
 async def test_a_failed_commit_is_reported_once_and_nothing_is_written_after_it(
     kit: Any, told: Any, read_journal: Any, let_turn: Any
 ) -> None:
-    """(D2)"""
+    """The disk's contents are unknown after a failed commit."""
     storage = await kit.open()
     heard = told(storage)
     storage.append(1, b"good")
@@ -470,7 +470,7 @@ async def test_a_failed_fold_fails_the_disk(kit: Any, told: Any) -> None:
     assert len(heard.failures) == 1
 
 
-async def test_a_failure_that_nobody_handles_is_loud(kit: Any) -> None:
+async def test_an_unhandled_failure_raises(kit: Any) -> None:
     storage: Storage = await kit.open()
     raised: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
     asyncio.get_running_loop().set_exception_handler(lambda _, what: raised.set_result(what["exception"]))
@@ -490,11 +490,11 @@ async def test_the_status_is_json(kit: Any, told: Any) -> None:
     assert {"rows_per_commit", "bytes_per_commit"} <= set(status)
 
 
-# All together
+# Model-based test
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_any_interplay_ends_as_the_model_says(kit: Any, told: Any, read_journal: Any, seed: int) -> None:
+async def test_random_operations_match_the_model(kit: Any, told: Any, read_journal: Any, seed: int) -> None:
     """Appends, folds, trims, closes and crashes in random order, against lists and dicts."""
     chance = random.Random(seed)
     journal: list[bytes] = []
@@ -588,7 +588,7 @@ async def test_a_fold_removes_records_and_that_survives_a_crash(kit: Any) -> Non
     assert await storage.load([b"0", b"1", b"2", b"3"]) == {b"0": None, b"1": None, b"2": b"y", b"3": b"again"}
 
 
-async def test_what_is_removed_while_a_scan_is_under_way_is_no_damage(kit: Any) -> None:
+async def test_a_delete_during_a_scan_is_not_corruption(kit: Any) -> None:
     storage = await kit.open()
     await storage.fold([(b"%04d" % n, bytes(20)) for n in range(200)])
 
@@ -599,7 +599,7 @@ async def test_what_is_removed_while_a_scan_is_under_way_is_no_damage(kit: Any) 
 
 
 async def test_long_keys_count_for_the_size_of_a_page(kit: Any) -> None:
-    """A page of 2,048 was read for each that the engine made of 250 of them, or of four."""
+    """Rows beyond the limit would be read again for the next page."""
     storage = await kit.open()
     await storage.fold([((b"%03d" % number).ljust(16_384, b"k"), b"v") for number in range(100)])
     records, last = await storage.scan(b"", None, b"")
@@ -614,7 +614,7 @@ async def test_a_scan_leaves_out_what_is_below_its_floor(kit: Any) -> None:
     assert await storage.scan(b"", None, b"2") == ([(b"b", b"3"), (b"c", b"2x")], None)
 
 
-async def test_a_scan_that_needs_no_more_has_the_heads_of_records(kit: Any) -> None:
+async def test_a_scan_can_return_only_record_heads(kit: Any) -> None:
     storage = await kit.open()
     rng = random.Random(6)
     records = {b"%03d" % number: rng.randbytes(rng.choice([3, 300, 1024, 1025, 40_000])) for number in range(100)}
@@ -628,7 +628,7 @@ async def test_a_scan_that_needs_no_more_has_the_heads_of_records(kit: Any) -> N
     assert all(records[key].startswith(head) for key, head in heads)
 
 
-async def test_a_scan_looks_at_no_more_records_than_it_is_told(kit: Any) -> None:
+async def test_a_scan_respects_its_limit(kit: Any) -> None:
     storage = await kit.open()
     await storage.fold([(b"a", b"1"), (b"b", b"3"), (b"c", b"2x")])
     assert await storage.scan(b"", None, b"", 1) == ([(b"a", b"1")], b"a")

@@ -1,5 +1,4 @@
-"""The journal's file: whatever a crash leaves of the record that was on its way, all others are there; and the ways to
-write it, which differ in nothing but speed."""
+"""The journal survives any tear of the record in flight, and both write backends behave alike."""
 
 import asyncio
 import ctypes
@@ -30,7 +29,7 @@ def extend(path: Path, begin: int, count: int) -> None:
 
 
 class Life:
-    """Journals of one file, one after the other, and what a node may rely on."""
+    """One journal file across restarts, with a model of what must survive."""
 
     def __init__(self, path: Path, rng: random.Random) -> None:
         self.path = path
@@ -41,7 +40,7 @@ class Life:
         self.shrunk = 0
         """How often the file became shorter."""
         self.groups: dict[int, list[bytes]] = {}
-        """Those that were reported, by their last record."""
+        """Acknowledged groups, by their last record id."""
         with path.open("wb") as file:
             journal.create(file.fileno(), SALT, self.extents)
 
@@ -51,7 +50,7 @@ class Life:
         self.known = found.last_id
         there = [rows for _, rows in groups(self.path, found.found, SALT)]
         reported = [rows for last, rows in sorted(self.groups.items()) if last > self.trimmed]
-        # The last one may have come to the disk unreported.
+        # The last group may be durable without having been acknowledged.
         assert there[: len(reported)] == reported
         assert len(there) <= len(reported) + 1
         if len(there) > len(reported):
@@ -59,7 +58,7 @@ class Life:
         return found
 
     def write(self, found: Journal, rows: list[bytes], torn: bool) -> bool:
-        """One group. Torn, the process ends somewhere in it; answers whether it goes on."""
+        """Write one group, possibly torn by a crash. Return whether the process survives."""
         parts = parts_of(msgpack.packb(rows))
         last = self.rng.randrange(len(parts)) if torn else len(parts)
         for index, part in enumerate(parts):
@@ -68,7 +67,7 @@ class Life:
                 self.extents += 1
                 found.add_extent()
             if self.rng.random() < 0.1:
-                # While it is on its way, which needs its own place, and that of the newest one before it.
+                # Both the record in flight and the newest one before it must keep their places.
                 self.shrink(found)
             data = found.head(part, index, len(parts)) + part
             with self.path.open("r+b") as file:
@@ -86,12 +85,12 @@ class Life:
         if found.shrink():
             self.shrunk += 1
             self.extents = found.extents
-            if self.rng.random() < 0.5:  # Else the process ends before it has given the room back.
+            if self.rng.random() < 0.5:  # Otherwise the process crashes before truncating the file.
                 os.truncate(self.path, self.extents * journal.EXTENT_BYTES)
 
 
 def live(path: Path, seed: int) -> int:
-    """Write, trim, shrink and crash; answers how often the file became shorter."""
+    """Write, trim, shrink and crash at random. Return how often the file shrank."""
     rng = random.Random(seed)
     life = Life(path, rng)
     longest = 0
@@ -106,7 +105,7 @@ def live(path: Path, seed: int) -> int:
                 found.trim(life.trimmed)
             if rng.random() < 0.1:
                 life.shrink(found)
-            # Else nobody would have it grow, and the next record could wait for ever.
+            # Otherwise nothing would grow the file, and the next record could wait forever.
             assert found.needs_extent == (found._free() is None)
         longest = max(longest, life.extents)
     assert longest < 100
@@ -114,13 +113,13 @@ def live(path: Path, seed: int) -> int:
 
 
 @pytest.mark.interpreted
-def test_any_life_has_all_its_groups(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acknowledged_groups_survive_random_crashes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "EXTENT_BYTES", 8 * BLOCK_BYTES)
     monkeypatch.setattr(journal, "PART_BYTES", 5 * BLOCK_BYTES)
     assert sum([live(tmp_path / f"journal-{seed}", seed) for seed in range(30)]) > 10
 
 
-def test_a_gap_is_no_torn_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_gap_is_not_treated_as_a_torn_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "EXTENT_BYTES", 8 * BLOCK_BYTES)
     life = Life(tmp_path / "journal", random.Random(0))
     found = life.start()
@@ -134,8 +133,7 @@ def test_a_gap_is_no_torn_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
 
 def test_the_newest_record_stays_until_the_next_one_is_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing of it is needed any more, and its extent is the last one. Without it, a node that ended before the next
-    record was on the disk would be refused, as one whose journal has lost something."""
+    """The newest record is trimmed and in the last extent. Without it, a crash would look like data loss."""
     monkeypatch.setattr(journal, "EXTENT_BYTES", 2 * BLOCK_BYTES)
     life = Life(tmp_path / "journal", random.Random(0))
     found = life.start()
@@ -152,7 +150,7 @@ def test_the_newest_record_stays_until_the_next_one_is_there(tmp_path: Path, mon
 
 @pytest.mark.parametrize("now", ["flipped", "another one"])
 def test_a_record_that_is_damaged_after_it_was_found_is_not_replayed(tmp_path: Path, now: str) -> None:
-    """It is read twice, and a disk may answer otherwise the second time."""
+    """A record is read twice, and the second read can return different data."""
     life = Life(tmp_path / "journal", random.Random(0))
     found = life.start()
     for number in range(2):
@@ -168,20 +166,20 @@ def test_a_record_that_is_damaged_after_it_was_found_is_not_replayed(tmp_path: P
 
 
 class Heard:
-    """Waits for the end of one write after the other."""
+    """Collects write completions."""
 
     def __init__(self) -> None:
         self.ends: asyncio.Queue[OSError | None] = asyncio.Queue()
 
     async def end(self) -> OSError | None:
-        # The limit is no judgement: it turns a hang into a failure that names its line.
+        # The timeout only turns a hang into a failure with a traceback.
         async with asyncio.timeout(20):
             return await self.ends.get()
 
 
 @pytest.fixture
 def lock(tmp_path: Path) -> Iterator[int]:
-    """The folder's."""
+    """A descriptor that stands in for the directory lock."""
     descriptor = os.open(tmp_path / "lock", os.O_RDWR | os.O_CREAT)
     yield descriptor
     os.close(descriptor)
@@ -195,12 +193,12 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
     return durable.DirectFile
 
 
-async def test_what_is_written_is_in_its_place(tmp_path: Path, lock: int, way: type[Any]) -> None:
+async def test_writes_land_at_their_offsets(tmp_path: Path, lock: int, backend: type[Any]) -> None:
     path = tmp_path / "journal"
     path.write_bytes(bytes(64 * BLOCK_BYTES))
     heard = Heard()
     file = durable.open_file(path, lock, Gate(), heard.ends.put_nowait)
-    if not isinstance(file, way):
+    if not isinstance(file, backend):
         pytest.skip("there is no io_uring here, or no O_DIRECT")
     for offset, body in ((8, b"small"), (1, bytes(range(256)) * 100), (40, b"x" * (BLOCK_BYTES - 4))):
         before = path.read_bytes()
@@ -214,7 +212,7 @@ async def test_what_is_written_is_in_its_place(tmp_path: Path, lock: int, way: t
     assert path.stat().st_size == 64 * BLOCK_BYTES
 
 
-async def test_a_hung_disk_holds_up_nobody_but_who_waits_for_it(tmp_path: Path, lock: int, way: type[Any]) -> None:
+async def test_a_hung_disk_does_not_block_the_event_loop(tmp_path: Path, lock: int, backend: type[Any]) -> None:
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
     heard, gate = Heard(), Gate()
@@ -223,7 +221,7 @@ async def test_a_hung_disk_holds_up_nobody_but_who_waits_for_it(tmp_path: Path, 
     file.write(0, b"head", b"body")
     await asyncio.sleep(0)
     if isinstance(file, durable.DirectFile):
-        file._on_event()  # Woken for nothing.
+        file._on_event()  # Spurious wakeup.
     assert heard.ends.empty()
     assert path.read_bytes() == bytes(BLOCK_BYTES)
     gate.set_shut(shut=False)
@@ -232,8 +230,8 @@ async def test_a_hung_disk_holds_up_nobody_but_who_waits_for_it(tmp_path: Path, 
     file.close()
 
 
-async def test_a_write_that_fails_says_why(tmp_path: Path, lock: int, way: type[Any]) -> None:
-    """Beyond what a file may have."""
+async def test_a_write_that_fails_says_why(tmp_path: Path, lock: int, backend: type[Any]) -> None:
+    """The offset exceeds the maximum file size."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
     heard = Heard()
@@ -247,8 +245,8 @@ async def test_a_write_that_fails_says_why(tmp_path: Path, lock: int, way: type[
     file.close()
 
 
-async def test_a_write_that_ends_early_is_a_failure(tmp_path: Path, lock: int, way: type[Any]) -> None:
-    """Beyond what this process may write, of which the system says nothing but how much it has written."""
+async def test_a_short_write_is_a_failure(tmp_path: Path, lock: int, backend: type[Any]) -> None:
+    """A write across the file size limit returns a short count and no error."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(4 * BLOCK_BYTES))
     heard = Heard()
@@ -266,7 +264,7 @@ async def test_a_write_that_ends_early_is_a_failure(tmp_path: Path, lock: int, w
     file.close()
 
 
-async def test_a_write_that_the_system_did_not_take_can_be_tried_again(tmp_path: Path, lock: int) -> None:
+async def test_a_rejected_submission_can_be_retried(tmp_path: Path, lock: int) -> None:
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
     heard = Heard()
@@ -292,7 +290,7 @@ async def test_a_write_that_the_system_did_not_take_can_be_tried_again(tmp_path:
     file.close()
 
 
-async def test_the_memory_of_a_write_that_nobody_waits_for_is_kept(tmp_path: Path, lock: int) -> None:
+async def test_the_buffer_of_an_abandoned_write_is_kept(tmp_path: Path, lock: int) -> None:
     """The kernel may still read from it."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
@@ -307,8 +305,8 @@ async def test_the_memory_of_a_write_that_nobody_waits_for_is_kept(tmp_path: Pat
     assert found() is not None
 
 
-async def test_nothing_is_held_once_the_file_is_closed(tmp_path: Path, way: type[Any]) -> None:
-    """The kernel takes its time over a closed ring. Till then `umount` would find the disk of a stopped node busy."""
+async def test_nothing_is_held_once_the_file_is_closed(tmp_path: Path, backend: type[Any]) -> None:
+    """Ring teardown is asynchronous, and `umount` would find a stopped node's disk busy until it ends."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
     for _ in range(5):
@@ -317,9 +315,7 @@ async def test_nothing_is_held_once_the_file_is_closed(tmp_path: Path, way: type
             durable.open_file(path, held.fileno(), Gate(), Heard().ends.put_nowait).close()
 
 
-async def test_where_there_is_no_direct_write_a_thread_does_it(
-    tmp_path: Path, lock: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_thread_is_used_without_direct_io(tmp_path: Path, lock: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Some file systems refuse O_DIRECT."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))

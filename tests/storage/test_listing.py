@@ -43,7 +43,7 @@ def table() -> Iterator[Table]:
     made.database.close()
 
 
-async def test_each_gets_its_own_page_of_a_statement_for_many(table: Table) -> None:
+async def test_each_caller_gets_its_own_page_of_a_batch(table: Table) -> None:
     wanted = [(5 * number, number % 7 + 1) for number in range(21)]
     tasks = [await table.ask(*each) for each in wanted]
     table.answers.set()
@@ -51,14 +51,14 @@ async def test_each_gets_its_own_page_of_a_statement_for_many(table: Table) -> N
     assert table.statements == 3  # For one, sixteen and four.
 
 
-async def test_long_pages_do_not_share_one(table: Table) -> None:
+async def test_long_pages_are_not_batched(table: Table) -> None:
     tasks = [await table.ask(0, 1000) for _ in range(3)]
     table.answers.set()
     await asyncio.gather(*tasks)
     assert table.statements == 3
 
 
-async def test_a_page_is_no_older_than_the_question(table: Table) -> None:
+async def test_a_page_is_read_after_it_was_requested(table: Table) -> None:
     first = await table.ask(0, 1)
     table.database.execute("DELETE FROM records WHERE key = x'00'")
     second = await table.ask(0, 1)
@@ -66,14 +66,14 @@ async def test_a_page_is_no_older_than_the_question(table: Table) -> None:
     assert await asyncio.gather(first, second) == [[0], [1]]
 
 
-async def test_the_others_are_answered_when_who_asks_for_them_is_cancelled(table: Table) -> None:
+async def test_a_batch_survives_cancellation_of_its_first_caller(table: Table) -> None:
     first, cancelled, *others = [await table.ask(start, 1) for start in range(4)]
     cancelled.cancel()
     table.answers.set()
     assert await asyncio.gather(first, *others) == [[0], [2], [3]]
 
 
-async def test_each_hears_of_a_failure(table: Table) -> None:
+async def test_a_failure_reaches_every_caller(table: Table) -> None:
     first, *others = [await table.ask(start, 1) for start in range(3)]
     table.database.execute("DROP TABLE records")
     table.answers.set()

@@ -1,4 +1,4 @@
-"""Which nodes a disk takes after which others. Each refusal stands for two majorities that would not meet."""
+"""Which membership changes a disk accepts. Each refusal prevents two disjoint majorities."""
 
 import re
 
@@ -12,7 +12,7 @@ def identity(epoch: int, *nodes: int) -> Identity:
 
 
 def after(*steps: Identity) -> Membership:
-    """Of a disk whose cluster had all voting before each next step."""
+    """Return the membership after these changes, with all nodes voting before each one."""
     membership = Membership.of_new_disk(steps[0]).joined(founding=True)
     for step in steps:
         assert membership.objection(step) is None
@@ -38,7 +38,7 @@ BEGUN = after(identity(1, 1, 2, 3))
     ],
     ids=str,
 )
-def test_what_leaves_a_majority_that_votes_is_taken(membership: Membership, wanted: Identity) -> None:
+def test_changes_that_keep_a_voting_majority_are_accepted(membership: Membership, wanted: Identity) -> None:
     assert membership.objection(wanted) is None
     moved = membership.moved(wanted)
     assert (moved.epoch, moved.nodes) == (wanted.epoch, wanted.nodes)
@@ -57,13 +57,13 @@ def test_what_leaves_a_majority_that_votes_is_taken(membership: Membership, want
         (after(identity(1, 1)), identity(2, 1, 2), "no majority is known to vote"),
         # Node 4 has not joined yet.
         (BEGUN.moved(identity(2, 1, 2, 4)), identity(3, 1, 4, 5), "no majority is known to vote"),
-        # Node 3 was replaced by 4, and comes back as it was. Who came later does not know that it was ever there.
+        # Node 3 was replaced by 4 and returns with its old disk. Later members have never seen it.
         (after(identity(1, 1, 2, 3), identity(2, 1, 2, 4)), identity(3, 1, 2, 3), "node 3 may have been there"),
         (after(identity(2, 4, 1, 2)), identity(3, 4, 2, 3), "node 3 may have been there"),
     ],
     ids=str,
 )
-def test_anything_else_is_refused(membership: Membership, wanted: Identity, what: str) -> None:
+def test_unsafe_changes_are_refused(membership: Membership, wanted: Identity, what: str) -> None:
     objection = membership.objection(wanted)
     assert objection is not None
     assert re.search(what, objection[0])
@@ -71,7 +71,7 @@ def test_anything_else_is_refused(membership: Membership, wanted: Identity, what
 
 
 def test_a_disk_that_never_voted_follows_any_file_and_still_has_to_copy() -> None:
-    """It was made with the former epoch by mistake, and took itself for one that was there from the start."""
+    """A disk created with an old epoch by mistake must not count as an initial member."""
     early = Membership.of_new_disk(identity(1, 4, 1, 2))
     moved = early.moved(identity(2, 4, 1, 2)).moved(identity(3, 4, 1, 5))
     assert moved.joining

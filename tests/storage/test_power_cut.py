@@ -1,9 +1,7 @@
-"""The power fails at any moment, and whatever the disk then holds, the node starts and has forgotten nothing.
+"""After a power cut at any moment, the node starts and has lost nothing.
 
-A real process writes, and each of its operations on files is recorded; what the disk can hold after a cut is made
-from that (`harness.power_cut`). Seeds decide after which operations the power fails and what a cut there leaves, but
-not when the threads of the process get their turns, so every run records another log. Where a test has failed, that
-log is in its folder, and the files are there as the cut left them.
+`harness.power_cut` builds possible disk states from the recorded file operations of a real process. Seeds choose the
+cuts, but thread scheduling makes each log different. A failed test keeps the log and the files in its directory.
 """
 
 import random
@@ -20,7 +18,7 @@ from paxoskv.core.errors import StorageError
 from paxoskv.storage import journal, sqlite
 
 DATA = Path("new", "folders", "data")
-"""The storage makes all three, and none of them may be lost."""
+"""Storage creates all three directories, and each must be durable."""
 
 
 @pytest.fixture(scope="module")
@@ -41,18 +39,18 @@ def live(disk: Disk, shim: Path, seed: int, rounds: int, end: str, kind: str = "
 
 
 async def complaints(disk: Disk, cuts: Iterable[int], to: Path) -> AsyncIterator[str]:
-    """What is wrong after power cuts when so many operations are done."""
+    """Yield the problems found after a cut at each of these operation counts."""
     for cut in sorted(cuts):
         disk.follow(cut)
         disk.cut(to / str(cut))
         if wrong := await what_is_wrong(to / str(cut) / DATA, disk.told):
-            # Looking at it has changed it.
+            # Inspection changed the files, so restore them.
             disk.cut(to / str(cut))
             yield f"a cut after {cut} of {len(disk.log)} operations, which left {to / str(cut)}: {wrong}"
 
 
 async def what_is_wrong(data: Path, told: Mapping[str, int]) -> str:
-    """Nothing, if the storage starts and has all that others were told."""
+    """Return "" if the storage opens with everything acknowledged, or else the problem."""
     try:
         storage = await storage_life.NeverSynced.open(data, storage_life.NODE)
     except StorageError as error:
@@ -100,7 +98,7 @@ def test_the_wal_of_a_killed_process_is_synced_before_an_index_is_made_of_it(shi
 
 
 @pytest.mark.parametrize("unsynced", ["changes", "commits"])
-async def test_what_is_not_synced_is_found_out(shim: Path, tmp_path: Path, unsynced: str) -> None:
+async def test_a_missing_sync_is_detected(shim: Path, tmp_path: Path, unsynced: str) -> None:
     """The mutants: `synchronous = NORMAL`, and no O_DSYNC."""
     disk = Disk(tmp_path / "disk")
     live(disk, shim, 0, 60, "killed", f"unsynced {unsynced}")

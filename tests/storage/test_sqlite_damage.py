@@ -1,4 +1,4 @@
-"""A flipped bit anywhere in a node's files is refused, or changes nothing; and so is a WAL that has lost commits."""
+"""A flipped bit in a node's files is either detected or harmless. A WAL that lost commits is refused."""
 
 import asyncio
 import contextlib
@@ -54,7 +54,7 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def closed(tmp_path: Path) -> Path:
-    """The folder of a node that was stopped in order."""
+    """The data directory after a clean shutdown."""
     storage = await SqliteStorage.open(tmp_path / "closed", NODE)
     await fill(storage)
     await storage.close()
@@ -80,7 +80,7 @@ def copied(folder: Path, to: Path, *, without: str = "") -> Path:
 
 
 async def content(folder: Path) -> Content:
-    """All that a node would read. Raises StorageError when some of it is damaged."""
+    """Read everything. Raises StorageError on corruption."""
     storage = await SqliteStorage.open(folder, NODE)
     try:
         found: Content = {"uuid": storage.uuid, "incarnation": storage.incarnation, "peers": dict(storage.peers)}
@@ -96,7 +96,7 @@ async def content(folder: Path) -> Content:
 
 
 async def is_refused(folder: Path, right: Content) -> bool:
-    """Whether the node refuses; else all that it reads has to be right."""
+    """Return whether the data is refused. If it is not, assert that it is correct."""
     message = ""
     try:
         assert await content(folder) == right
@@ -115,7 +115,7 @@ def flip(path: Path, offset: int, bit: int) -> None:
 
 
 def flip_all(path: Path, text: bytes) -> None:
-    """A bit of that text, wherever it is: where a cell was before, too."""
+    """Flip a bit in every occurrence of the text, including freed cells."""
     data = path.read_bytes()
     path.write_bytes(data.replace(text, bytes([text[0] ^ 4]) + text[1:]))
 
@@ -137,7 +137,7 @@ def stored_bytes(serial_type: int) -> int:
 
 
 def cells(data: bytes, root: int) -> Iterator[list[range]]:
-    """For each row of a tree: where its number (of a table with one), its types and each column lie, page by page."""
+    """Locate the rowid, type header and columns of each row of a B-tree."""
     begin = (root - 1) * PAGE
     page = data[begin : begin + PAGE]
     head = 100 if root == 1 else 0
@@ -174,10 +174,10 @@ def cells(data: bytes, root: int) -> Iterator[list[range]]:
 
 @pytest.mark.parametrize("table", ["records", "sqlite_autoindex_records_1", "meta", "sqlite_schema"])
 @pytest.mark.parametrize("checked_bytes_max", [1 << 30, 0], ids=["checked at the start", "too large for that"])
-async def test_a_flipped_bit_in_any_column_of_any_table_is_never_answered_with(
+async def test_a_flipped_bit_in_any_column_is_never_served(
     closed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, table: str, checked_bytes_max: int
 ) -> None:
-    """Without checksums, SQLite has every second one of these pass."""
+    """SQLite alone misses about half of these."""
     right = await content(copied(closed, tmp_path / "right"))
     data = (closed / datafile.FILE).read_bytes()
     with contextlib.closing(sqlite3.connect(closed / datafile.FILE)) as connection:
@@ -195,12 +195,11 @@ async def test_a_flipped_bit_in_any_column_of_any_table_is_never_answered_with(
                 refusals += await is_refused(folder, right)
                 shutil.rmtree(folder)
     assert flips > 25
-    # All but for those that say the same in another way, for the guards of keys that are looked up themselves, and for
-    # the copies of keys beside their records, which nobody reads.
+    # Harmless flips hit equivalent encodings, checksums of keys found by exact lookup, or unread copies of keys.
     assert refusals > (0.6 if table == "records" else 0.9) * flips
 
 
-async def test_the_sentence_names_file_table_and_row(closed: Path) -> None:
+async def test_the_error_names_file_table_and_row(closed: Path) -> None:
     path = closed / datafile.FILE
     whole = path.read_bytes()
     flip_all(path, b"record 17 record 17")
@@ -243,8 +242,8 @@ async def test_a_journal_that_has_lost_commits_is_refused(closed: Path, case: st
     assert {name: (closed / name).read_bytes() for name in FILES if (closed / name).exists()} == before
 
 
-async def test_what_was_trimmed_tells_that_a_killed_nodes_journal_is_gone(killed: Path, tmp_path: Path) -> None:
-    """Its next records would have numbers that count as trimmed, and be forgotten."""
+async def test_the_trim_point_reveals_a_lost_journal(killed: Path, tmp_path: Path) -> None:
+    """Otherwise new records would get ids that count as trimmed, and be lost."""
     storage = await SqliteStorage.open(killed, NODE)
     committed = asyncio.Event()
     storage.on_committed = lambda _: committed.set()
@@ -258,8 +257,8 @@ async def test_what_was_trimmed_tells_that_a_killed_nodes_journal_is_gone(killed
         await SqliteStorage.open(folder, NODE)
 
 
-async def test_a_journal_that_was_wiped_in_a_nodes_first_life_is_not_taken_for_a_new_one(tmp_path: Path) -> None:
-    """No start and no checkpoint has told the data file of any record. A node alone began empty, without a word."""
+async def test_a_journal_wiped_in_the_first_incarnation_is_refused(tmp_path: Path) -> None:
+    """The database does not yet know of any journal record, so only record 0 reveals the loss."""
     storage = await SqliteStorage.open(tmp_path / "first", NODE)
     unused, wiped = (copied(tmp_path / "first", tmp_path / name) for name in ("unused", "wiped"))
     await storage.close()
@@ -271,7 +270,7 @@ async def test_a_journal_that_was_wiped_in_a_nodes_first_life_is_not_taken_for_a
 
 
 async def test_the_last_record_damaged_is_taken_for_a_torn_one_after_a_crash(killed: Path) -> None:
-    """It may have been under way, and answered to nobody."""
+    """It may have been in flight and unacknowledged."""
     in_record(len(ROWS))(killed)
     assert (await content(killed))["rows"] == ROWS[:-1]
 
@@ -295,9 +294,7 @@ async def test_an_older_journal_is_refused(closed: Path) -> None:
         await SqliteStorage.open(closed, NODE)
 
 
-async def test_a_record_that_is_damaged_while_the_node_runs_is_not_answered(
-    closed: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_record_corrupted_at_run_time_is_not_served(closed: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     storage = await SqliteStorage.open(closed, NODE)
     path = closed / datafile.FILE
     flip_all(path, b"record 17 record 17")
@@ -312,8 +309,8 @@ async def test_a_record_that_is_damaged_while_the_node_runs_is_not_answered(
 # The WAL
 
 
-async def test_a_key_that_is_there_twice_is_not_answered(closed: Path) -> None:
-    """Where its guard was damaged, it looked new when it was written again."""
+async def test_a_duplicate_key_is_not_served(closed: Path) -> None:
+    """A corrupt key checksum makes the next upsert insert a duplicate."""
     storage = await SqliteStorage.open(closed, NODE)
     key = next(iter(RECORDS))
     await storage.queue.connection.run(
@@ -326,14 +323,14 @@ async def test_a_key_that_is_there_twice_is_not_answered(closed: Path) -> None:
     await storage.close()
 
 
-async def test_a_killed_node_has_everything_again(killed: Path, tmp_path: Path) -> None:
+async def test_a_killed_node_recovers_everything(killed: Path, tmp_path: Path) -> None:
     right = await content(copied(killed, tmp_path / "right"))
     assert right["rows"] == ROWS
     for name in ("", "paxoskv.db-shm"):
         assert not await is_refused(copied(killed, tmp_path / f"without-{name}", without=name), right)
 
 
-async def test_after_a_clean_end_the_data_file_is_all_there_is(closed: Path, tmp_path: Path) -> None:
+async def test_a_clean_shutdown_needs_no_wal(closed: Path, tmp_path: Path) -> None:
     assert (await content(copied(closed, tmp_path / "copy")))["rows"] == ROWS
 
 
@@ -379,7 +376,7 @@ WALS: dict[str, tuple[Callable[[Path], None], str]] = {
 async def test_a_wal_that_has_lost_commits_is_refused(
     killed: Path, tmp_path: Path, case: str, with_index: bool
 ) -> None:
-    """SQLite takes what it finds, and the node would have forgotten what it promised."""
+    """SQLite would accept the remainder, and the node would forget promises."""
     damage, message = WALS[case]
     damage(killed)
     folder = copied(killed, tmp_path / "damaged", without="" if with_index else "paxoskv.db-shm")
@@ -391,20 +388,19 @@ async def test_a_wal_that_has_lost_commits_is_refused(
     assert {name: (folder / name).read_bytes() for name in FILES[:2] if (folder / name).exists()} == before
 
 
-async def test_the_last_commit_damaged_is_told_from_a_torn_one_by_the_index_alone(killed: Path, tmp_path: Path) -> None:
+async def test_only_the_index_distinguishes_a_corrupt_last_commit_from_a_torn_one(killed: Path, tmp_path: Path) -> None:
     in_frame(0)(killed)
     with pytest.raises(StorageError, match="frames can be read"):
         await SqliteStorage.open(copied(killed, tmp_path / "killed too"), NODE)
-    # After a power cut it may be a commit that was under way, and was answered to nobody.
+    # After a power cut, this could be an unacknowledged commit.
     found = await content(copied(killed, tmp_path / "power cut", without="paxoskv.db-shm"))
     assert found["peers"] == {2: "uuid-2"}
 
 
-async def test_half_a_header_of_a_former_commit_is_no_lost_commit(killed: Path, tmp_path: Path) -> None:
-    """Of a torn commit one of two sectors is on the disk, and a frame's header lies in both: it has the salt of now and
-    the size of a commit before. With the end of the torn commit it made two, and the node was refused."""
+async def test_a_torn_frame_header_is_not_a_lost_commit(killed: Path, tmp_path: Path) -> None:
+    """A torn frame header can pair the current salt with an old commit marker, and must not count as a commit."""
     storage = await SqliteStorage.open(killed, NODE)
-    # It begins the WAL anew, and every 64th header lies in two sectors.
+    # This restarts the WAL. Every 64th header spans two sectors.
     await storage.fold([(b"large", bytes(70 * PAGE))])
     headers = [32 + frame * (24 + PAGE) for frame in range(end_of_frames(killed))]
     folder = copied(killed, tmp_path / "power cut", without="paxoskv.db-shm")
@@ -431,7 +427,7 @@ async def test_an_older_wal_is_refused(killed: Path, tmp_path: Path, monkeypatch
 
 
 async def test_an_older_index_is_no_reason_to_refuse(killed: Path, tmp_path: Path) -> None:
-    """It is never synced, so a power cut can leave one, which may know of more frames than there are by now."""
+    """The index is never synced, so a power cut can leave a stale one with a higher frame count."""
     storage = await SqliteStorage.open(killed, NODE)
     await storage.fold([(b"large", bytes(70 * PAGE))])
     older = (killed / "paxoskv.db-shm").read_bytes()
@@ -444,8 +440,8 @@ async def test_an_older_index_is_no_reason_to_refuse(killed: Path, tmp_path: Pat
     assert 4 in (await content(crashed))["peers"]
 
 
-async def test_a_node_that_was_killed_when_its_wal_began_anew_has_lost_nothing(killed: Path) -> None:
-    """The index hears of that first: it has the next salt then, and no frame."""
+async def test_a_kill_during_a_wal_restart_loses_nothing(killed: Path) -> None:
+    """The index is updated first, so it has the next salt and no frames."""
     index = killed / "paxoskv.db-shm"
     data = index.read_bytes()
     salt = int.from_bytes(data[32:36], "big") + 1
@@ -459,9 +455,7 @@ async def test_a_node_that_was_killed_when_its_wal_began_anew_has_lost_nothing(k
 
 
 @pytest.mark.parametrize("seed", range(2))
-async def test_a_flipped_bit_anywhere_in_the_files_of_a_killed_node_is_never_answered_with(
-    killed: Path, tmp_path: Path, seed: int
-) -> None:
+async def test_a_flipped_bit_in_a_killed_nodes_files_is_never_served(killed: Path, tmp_path: Path, seed: int) -> None:
     right = await content(copied(killed, tmp_path / "right"))
     rng = random.Random(seed)
     used = {
@@ -481,8 +475,7 @@ async def test_a_flipped_bit_anywhere_in_the_files_of_a_killed_node_is_never_ans
 
 
 async def test_a_damaged_page_does_not_hide_keys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In a file that is too large to be read through at the start. One bit in a page that only leads to others made
-    keys seem never written; their home began them anew, and acknowledged writes were lost."""
+    """In a file too large to verify at startup, a corrupt interior page must not make keys appear absent."""
     monkeypatch.setattr(integrity, "CHECKED_BYTES_MAX", 0)
     keys = [b"key-%05d" % number for number in range(6000)]
     storage = await SqliteStorage.open(tmp_path, NODE)

@@ -32,16 +32,15 @@ NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 
 
 async def watch(storage: SqliteStorage) -> list[str]:
-    """The first words of every statement from now on, in the order in which they begin."""
+    """Record the first words of each statement from now on."""
     seen: list[str] = []
     for connection in storage._connections:
-        # In the connection's thread: here, this would wait for a statement with the GIL in its hand, and the statement
-        # for the GIL where it calls Python.
+        # Install it on the connection's thread. Here it could deadlock with a statement that needs the GIL.
         await connection._async.set_trace_callback(lambda sql: seen.append(" ".join(sql[:80].split()[:3])))
     return seen
 
 
-async def test_the_settings_that_durability_rests_on(sqlite_kit: Any) -> None:
+async def test_connections_use_durable_settings(sqlite_kit: Any) -> None:
     storage = await sqlite_kit.open()
     for connection in (storage.queue.connection, storage._checkpointer):
         for pragma, value in (("journal_mode", "wal"), ("synchronous", 2), ("wal_autocheckpoint", 0)):
@@ -83,7 +82,7 @@ async def test_rows_that_wait_for_their_commit_are_not_written_after_a_failure(s
     storage.writer._file.write = lambda offset, head, body: writes.append(offset)
     storage.append(1, b"row")
     storage._health.fail(StorageError("the file has vanished"))
-    # Before the driver has heard of it.
+    # Before the driver is notified.
     storage.append(2, b"row")
     await heard.until_failed()
     assert [str(failure) for failure in heard.failures] == ["the file has vanished"]
@@ -130,7 +129,7 @@ async def test_a_commit_that_ends_after_a_failure_is_not_reported(sqlite_kit: An
 
 
 async def test_the_boundary_is_never_within_a_group(sqlite_kit: Any, told: Any) -> None:
-    """A checkpoint that begins then would trim its first parts, and what is left of it is no group."""
+    """Otherwise a checkpoint could trim the first parts of the group."""
     storage = await sqlite_kit.open()
     heard = told(storage)
     write, boundaries = storage.writer._file.write, []
@@ -147,7 +146,7 @@ async def test_the_boundary_is_never_within_a_group(sqlite_kit: Any, told: Any) 
 
 
 async def test_a_commit_does_not_wait_for_changes_of_the_data_file(sqlite_kit: Any, told: Any) -> None:
-    """They were statements on one connection."""
+    """The journal is written independently of SQLite."""
     storage = await sqlite_kit.open()
     heard = told(storage)
     may_end = asyncio.Event()
@@ -164,7 +163,7 @@ async def test_a_commit_does_not_wait_for_changes_of_the_data_file(sqlite_kit: A
     await changing
 
 
-async def test_the_journal_writes_over_what_is_not_needed_and_grows_where_all_is(
+async def test_the_journal_reuses_free_extents_and_grows_without_them(
     sqlite_kit: Any, told: Any, read_journal: Any
 ) -> None:
     storage = await sqlite_kit.open()
@@ -187,14 +186,14 @@ async def test_the_journal_writes_over_what_is_not_needed_and_grows_where_all_is
     await sqlite_kit.crash(storage)
     storage = await sqlite_kit.open()
     assert [int(row.partition(b".")[0]) for row in await read_journal(storage)] == list(range(201, 261))
-    # It is one more extent at a time, before it is needed.
+    # The journal grows one extent ahead of need.
     assert storage.status()["journal_file_bytes"] <= 60 * 200_000 + 3 * journal.EXTENT_BYTES
 
 
 async def test_a_journal_that_had_to_grow_becomes_short_again(
     sqlite_kit: Any, told: Any, read_journal: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It kept for ever what the largest load had needed, and each start read all of it."""
+    """Every start scans the whole file, so it must not stay at its peak size."""
     monkeypatch.setattr(maintenance, "SHRINK_S", 0.0)
     monkeypatch.setattr(maintenance, "INTERVAL_S", 0.01)
     storage = await sqlite_kit.open()
@@ -222,7 +221,7 @@ async def test_a_journal_that_had_to_grow_becomes_short_again(
 
 
 async def test_many_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
-    """Of small ones, too: 40,000 of 16 KB came at once, and took 900 MB."""
+    """Many small records must not exhaust memory either."""
     storage = await sqlite_kit.open()
     records = {b"%05d" % number: bytes(4000) for number in range(4000)}
     await storage.fold(list(records.items()))
@@ -237,7 +236,7 @@ async def test_many_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
 
 
 async def test_a_fold_of_many_records_takes_several_statements(sqlite_kit: Any) -> None:
-    """SQLite takes so many parameters, and some builds of it more."""
+    """SQLite limits the number of parameters in a statement."""
     storage = await sqlite_kit.open()
     for connection in (storage.queue.connection, storage._reader.connection):
         connection.raw.setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 32_766)
@@ -246,9 +245,8 @@ async def test_a_fold_of_many_records_takes_several_statements(sqlite_kit: Any) 
     assert storage.record_count == len(records)
 
 
-async def test_an_extent_that_nobody_noted_is_written_out_again(sqlite_kit: Any, told: Any) -> None:
-    """A node was killed while its journal grew, and the next one took the extent for one that is on the disk. The power
-    cut that lost it came after commits had gone there."""
+async def test_an_unrecorded_extent_is_rewritten(sqlite_kit: Any, told: Any) -> None:
+    """An extent left by a crash during growth may not be durable, so commits to it could be lost."""
     storage = await sqlite_kit.open()
     await storage.close()
     with (sqlite_kit.folder / "paxoskv.journal").open("r+b") as file:
@@ -258,7 +256,7 @@ async def test_an_extent_that_nobody_noted_is_written_out_again(sqlite_kit: Any,
 
 
 async def test_the_wal_starts_over_under_a_constant_load(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It has no end otherwise: a PASSIVE checkpoint alone is never complete while somebody reads."""
+    """PASSIVE checkpoints alone never reset the WAL while there are readers."""
     monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 100)
     storage = await sqlite_kit.open()
     reading = True
@@ -279,7 +277,7 @@ async def test_the_wal_starts_over_under_a_constant_load(sqlite_kit: Any, monkey
 
 
 async def test_rows_that_share_pages_share_checkpoints(sqlite_kit: Any) -> None:
-    """There was one after each slice, for a few dozen pages: a third of the time that a bulk load's slices took."""
+    """A checkpoint after every slice would slow bulk loads."""
     storage = await sqlite_kit.open()
     for part in range(30):
         await storage.fold([(b"%02d/%04d" % (part, n), b"x" * 50) for n in range(1000)])
@@ -290,13 +288,13 @@ async def test_rows_that_share_pages_share_checkpoints(sqlite_kit: Any) -> None:
 
 
 async def test_long_records_below_a_floor_are_not_read(sqlite_kit: Any) -> None:
-    """For a follower that had been away for seconds a leader read all of its store, a record at a time."""
+    """Catching up a follower must not read the leader's whole store."""
     storage = await sqlite_kit.open()
     await storage.fold([*[(b"%02d" % n, b"\1" * 300_000) for n in range(20)], (b"new", b"\2" * 300_000)])
     assert await storage.scan(b"", None, b"\2") == ([(b"new", b"\2" * 300_000)], None)
 
 
-async def test_nothing_is_changed_beside_a_checkpoint(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_write_runs_during_a_wal_checkpoint(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """SQLite's WAL-reset bug, before 3.51.3: a pass beside the commit that starts the WAL over can lose frames."""
     monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 50)
     storage = await sqlite_kit.open()
@@ -321,8 +319,8 @@ async def test_nothing_is_changed_beside_a_checkpoint(sqlite_kit: Any, monkeypat
     assert storage.queue.connection.run == change
 
 
-async def test_a_checkpoint_does_not_wait_with_what_waits_for_room(sqlite_kit: Any) -> None:
-    """It may make some; and nobody can read until it is done."""
+async def test_a_checkpoint_overtakes_writes_that_wait_for_space(sqlite_kit: Any) -> None:
+    """The checkpoint may free space."""
     storage = await sqlite_kit.open()
     storage.queue._is_blocked = True
     folding = asyncio.create_task(storage.fold([(b"k", b"record")]))
@@ -342,11 +340,10 @@ def want_of_room() -> sqlite3.OperationalError:
     return error
 
 
-async def test_what_waits_for_room_does_not_keep_a_checkpoint_or_the_journal_from_making_some(
+async def test_a_retried_write_blocks_neither_checkpoints_nor_journal_growth(
     sqlite_kit: Any, want_of_room: Exception, let_turn: Any
 ) -> None:
-    """What had failed went before the checkpoint that came meanwhile, and before the note that the journal has grown,
-    and all three waited for each other."""
+    """Requeueing the failed write ahead of the checkpoint and the journal's growth would deadlock all three."""
     storage = await sqlite_kit.open()
     has_room = asyncio.Event()
     tries = 0
@@ -375,7 +372,7 @@ async def test_what_waits_for_room_does_not_keep_a_checkpoint_or_the_journal_fro
 async def test_a_journal_that_cannot_grow_does_not_keep_the_wal_from_a_checkpoint(
     sqlite_kit: Any, let_turn: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """On a full disk the journal gets no room before records are written, and these none before a checkpoint."""
+    """On a full disk, trimming waits for record writes, which wait for a WAL checkpoint."""
     storage = await sqlite_kit.open()
     extend = Mock(side_effect=OSError(errno.ENOSPC, "injected"))
     monkeypatch.setattr(journal, "extend", extend)
@@ -390,11 +387,10 @@ async def test_a_journal_that_cannot_grow_does_not_keep_the_wal_from_a_checkpoin
     assert extend.call_count == 1, "growth is retried on a timer, not at every wakeup"
 
 
-async def test_the_journal_changes_when_the_data_file_knows(
+async def test_trims_and_growth_are_recorded_before_they_take_effect(
     sqlite_kit: Any, told: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A start goes by that: it would miss what was written over too early, and not find what is in an extent that was
-    not noted."""
+    """Recovery relies on the recorded trim point and length."""
     storage = await sqlite_kit.open()
     heard = told(storage)
     storage.append(1, b"row")
@@ -432,8 +428,8 @@ async def test_where_the_journal_cannot_grow_its_rows_wait_until_it_is_trimmed(
     await heard.until_committed(sequence)
 
 
-def test_an_extent_that_does_not_fit_gives_its_room_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It took the last of it from the records."""
+def test_failed_growth_releases_its_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A partial extent would take the space that records need."""
     write, calls = os.pwrite, 0
 
     def full(descriptor: int, data: Any, offset: int) -> int:
@@ -451,11 +447,8 @@ def test_an_extent_that_does_not_fit_gives_its_room_back(tmp_path: Path, monkeyp
     assert (tmp_path / "journal").stat().st_size == journal.EXTENT_BYTES
 
 
-def test_an_extent_that_cannot_be_written_over_leaves_the_file_as_long_as_it_is_noted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Extents that were given up are still there where nobody could note that the file is shorter. Cut off, it would
-    have been refused at the next start."""
+def test_failed_growth_keeps_the_recorded_length(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """If a shrink was not recorded, truncating the dropped extents would make the next start refuse the file."""
 
     def full(descriptor: int, data: Any, offset: int) -> int:
         raise OSError(errno.ENOSPC, "injected")
@@ -469,7 +462,7 @@ def test_an_extent_that_cannot_be_written_over_leaves_the_file_as_long_as_it_is_
 
 
 async def test_a_checkpoint_that_falls_due_while_closing_is_waited_for(sqlite_kit: Any, told: Any) -> None:
-    """The last commit was not done yet, all changes were, and the files were closed beside it."""
+    """The write queue can drain before the last journal commit, and then receive a checkpoint."""
     storage = await sqlite_kit.open()
     heard = told(storage)
     storage.stall(True)
@@ -497,7 +490,7 @@ async def test_a_checkpoint_that_falls_due_while_closing_is_waited_for(sqlite_ki
 
 
 async def test_a_foreign_lock_is_waited_for(sqlite_kit: Any, told: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An administrator's shell with an open transaction; nothing has been written, nothing is lost."""
+    """For example, an administrator's shell with an open transaction."""
     monkeypatch.setattr(health, "RETRY_S", 0.01)
     storage = await sqlite_kit.open()
     await storage.queue.connection.run("PRAGMA busy_timeout = 0")
@@ -511,7 +504,7 @@ async def test_a_foreign_lock_is_waited_for(sqlite_kit: Any, told: Any, monkeypa
                 await asyncio.sleep(0)
         assert not remembering.done()
         assert storage.disk_full is False
-        # Commits have nothing to do with it.
+        # Journal commits are unaffected.
         storage.append(1, b"row")
         await heard.until_committed(1)
         shell.execute("ROLLBACK")
@@ -531,7 +524,7 @@ async def test_the_extents_are_written_out_and_the_main_file_stays_small(tmp_pat
 async def test_trying_again_on_a_full_disk_holds_no_memory(
     sqlite_kit: Any, told: Any, let_turn: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each try carries a group of up to a megabyte, and a node with little to do hardly ever collects garbage."""
+    """Each retry holds up to a megabyte, and an idle node rarely collects garbage."""
     monkeypatch.setattr(health, "RETRY_S", 0.001)
     storage = await sqlite_kit.open()
     heard = told(storage)
@@ -589,7 +582,7 @@ def read_bytes() -> int:
 
 @counts_reads
 async def test_a_scan_of_large_records_reads_each_a_few_times_at_the_most(sqlite_kit: Any) -> None:
-    """Each page holds one of them, and all that follow were read for it, twice: a hundred values of 1 MB took 5 GB."""
+    """Each page holds one record, so reading ahead would make the scan quadratic."""
     storage = await sqlite_kit.open()
     records = [(b"%03d" % number, bytes(1_000_000)) for number in range(40)]
     for record in records:
@@ -612,7 +605,7 @@ async def test_a_scan_of_large_records_reads_each_a_few_times_at_the_most(sqlite
 async def test_a_page_of_a_scan_has_many_small_records_and_none_is_left_out_where_large_ones_follow(
     sqlite_kit: Any,
 ) -> None:
-    """Each had 256, so that a scan of 100,000 keys was 400 round trips."""
+    """Each page costs a round trip."""
     storage = await sqlite_kit.open()
     records = [(b"%04d" % number, bytes(20 if number % 2000 < 1900 else 3000)) for number in range(4000)]
     await storage.fold(records)
@@ -629,7 +622,7 @@ async def test_a_page_of_a_scan_has_many_small_records_and_none_is_left_out_wher
 
 @counts_reads
 async def test_large_records_are_not_read_to_find_other_keys(sqlite_kit: Any) -> None:
-    """They were, to compare their keys with others: 60 values of 1 MB made a cluster fifteen times slower."""
+    """Key comparisons must not read overflow pages."""
     storage = await sqlite_kit.open()
     for number in range(0, 40, 2):
         await storage.fold([(b"%03d" % number, bytes(1_000_000))])
@@ -643,7 +636,7 @@ async def test_large_records_are_not_read_to_find_other_keys(sqlite_kit: Any) ->
 
 
 async def test_large_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
-    """So that they need not fit into memory together."""
+    """This bounds the memory of one load."""
     storage = await sqlite_kit.open()
     records = {b"%03d" % number: bytes(1_000_000) for number in range(40)} | {b"small": b"v", b"absent": None}
     for key, record in records.items():
@@ -686,7 +679,7 @@ async def test_a_really_full_disk_keeps_everything_and_recovers(
     async with asyncio.timeout(20):
         while not storage.queue.is_full:  # noqa: ASYNC110
             await asyncio.sleep(0)
-    # More than one try at it, with checkpoints between.
+    # Allow several retries, with checkpoints between them.
     seen = await watch(storage)
     async with asyncio.timeout(20):
         while seen.count("INSERT INTO records") < 3:  # noqa: ASYNC110
@@ -767,9 +760,10 @@ async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
 
 @pytest.mark.parametrize("room_bytes", [0, 16 * 1024])
 async def test_a_start_on_a_full_disk_is_refused_for_that_reason(small_disk: Path, room_bytes: int) -> None:
-    """After an orderly end the WAL and its index are made anew, and SQLite says SQLITE_IOERR_SHMSIZE. The node was
-    taken for one that has lost its disk: to be left off, and its cluster to be copied to a new one. With a little room
-    on ext4, whose blocks have 1 KiB at this size, it died of SIGBUS."""
+    """Recreating the WAL index fails with SQLITE_IOERR_SHMSIZE, which must not be reported as data loss.
+
+    On a nearly full ext4 with 1 KiB blocks, it must not raise SIGBUS either.
+    """
     folder = small_disk / "data"
     for _ in range(2):
         await (await SqliteStorage.open(folder, NODE)).close()

@@ -1,4 +1,4 @@
-"""What only a real process shows: being killed, hanging, a failing fsync, and what reaches the kernel when."""
+"""Tests with real processes: SIGKILL, hung disks, failing fsyncs and the order of system calls."""
 
 # ruff: noqa: ASYNC220, ASYNC221
 # Waiting for a child blocks the loop, and nothing else runs on it.
@@ -40,7 +40,7 @@ def say(text):
     os.write(1, text.encode() + b"\\n")
 """
 
-# Appends numbered rows without end, folds and trims meanwhile, and says what it was told is committed.
+# Appends numbered rows, checkpoints and trims forever, and prints each acknowledgement.
 WRITER = (
     HEAD
     + """
@@ -89,7 +89,7 @@ async def test_after_sigkill_every_reported_row_is_there_in_order(
     rows = await read_journal(storage)
     numbers = [int(row.partition(b".")[0]) for row in rows]
     assert rows == [b"%d." % n + bytes(n * 37 % 9000) for n in numbers]
-    # Without gaps, from where the trim had come to, and nothing missing that was reported.
+    # The rows are contiguous from the trim point and include every acknowledged one.
     assert numbers == list(range(numbers[0], numbers[-1] + 1))
     assert numbers[0] <= heard[-1] <= numbers[-1]
     assert storage.incarnation == 2
@@ -142,8 +142,7 @@ async def test_another_process_is_named_by_its_pid(tmp_path: Path) -> None:
 
 @pytest.fixture
 def hanging_disk(tmp_path: Path) -> Iterator[tuple[Path, Callable[[bool], None]]]:
-    """A file system, and what has its disk hang or go on. The disk is a file in another one, which is frozen for
-    that."""
+    """A file system on a loop device, and a switch that hangs it by freezing the file system beneath."""
     if os.geteuid() or shutil.which("fsfreeze") is None:
         pytest.skip("needs root and fsfreeze")
 
@@ -168,10 +167,10 @@ def hanging_disk(tmp_path: Path) -> Iterator[tuple[Path, Callable[[bool], None]]
         yield above, lambda hang: run("fsfreeze", "--freeze" if hang else "--unfreeze", below)
 
 
-def test_a_killed_process_keeps_its_folder_until_the_disk_has_its_last_write(
+def test_a_killed_process_holds_the_lock_until_its_last_write_completes(
     hanging_disk: tuple[Path, Callable[[bool], None]],
 ) -> None:
-    """Its successor would write in the same place, and the old write could come after it."""
+    """Otherwise the old write could overwrite one by the next process."""
     folder, hang = hanging_disk
     device = folder.stat().st_dev
     in_flight = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/inflight")
@@ -199,7 +198,7 @@ def test_a_killed_process_keeps_its_folder_until_the_disk_has_its_last_write(
         child.stdin.write(b"\n")
         child.stdin.flush()
         assert child.stdout.readline() == b"writing\n"
-        # One that has not come to the disk yet dies with the process.
+        # A write that has not reached the device is cancelled with the process.
         while in_flight.read_text().split()[1] == "0":
             time.sleep(0.001)
         child.kill()
@@ -215,7 +214,7 @@ def test_a_killed_process_keeps_its_folder_until_the_disk_has_its_last_write(
     child.communicate()
 
 
-# Begins a program that says what is committed, and what has failed.
+# The start of a program that prints commits and failures.
 REPORTING = (
     HEAD
     + """
@@ -235,7 +234,7 @@ async def main():
 """
 )
 
-# What the journal writes is said to have failed while there is a file called `broken`.
+# Journal writes fail while a file called `broken` exists.
 DIRECT_SHIM = """
 #define _GNU_SOURCE
 #include <errno.h>
@@ -303,7 +302,7 @@ THREADED = "from paxoskv.storage import durable; durable.IO_URING = False\n"
 async def test_a_failed_fsync_ends_all_writing(
     tmp_path: Path, before: str, change: str, said: str, read_journal: Any
 ) -> None:
-    """(D2)"""
+    """The disk's contents are unknown after a failed fsync."""
     done = subprocess.run(
         [sys.executable, "-c", before + FSYNC.replace("CHANGE", change), str(tmp_path / "data")],
         env={**os.environ, "LD_PRELOAD": str(compiled_shim(SHIM, tmp_path)), "BROKEN": str(tmp_path / "broken")},
@@ -387,9 +386,8 @@ def test_an_exceeded_quota_is_waited_out_and_a_broken_disk_is_not(
     assert done.stdout.splitlines() == said, done.stderr
 
 
-def test_every_report_has_an_fsync_after_its_write(tmp_path: Path) -> None:
-    """(D1), as the kernel saw it: write to the journal, sync of it, report. What goes through an io_uring nobody sees
-    but the power-cut test."""
+def test_every_acknowledgement_follows_a_write_and_an_fsync(tmp_path: Path) -> None:
+    """strace must show write, sync, acknowledgement in that order. The power-cut tests cover io_uring."""
     if shutil.which("strace") is None:
         pytest.skip("needs strace")
     script = (
@@ -477,7 +475,7 @@ async def test_a_file_removed_or_replaced_under_the_running_node_is_a_failure(
         assert ("replaced" if replace else "vanished") in str(error)
         with pytest.raises(StorageError):
             await storage.fold([(b"k", b"v")])
-        # Closing touches nothing: by now the names may be another's.
+        # Closing touches nothing, since the paths may now belong to another process.
         files = sorted(os.listdir(folder))
         await storage.close()
         assert sorted(os.listdir(folder)) == files

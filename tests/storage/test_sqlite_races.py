@@ -1,6 +1,6 @@
-"""A read of SqliteStorage is several statements, and a checkpoint can come between any two.
+"""A read takes several statements, and a checkpoint can run between any two.
 
-The simulator's disk and the memory twin answer in one step, so only these tests see that.
+The simulated and in-memory disks read atomically, so only these tests cover that.
 """
 
 import random
@@ -19,7 +19,7 @@ from paxoskv.storage.sqlite import SqliteStorage
 def between_statements(
     storage: SqliteStorage, monkeypatch: pytest.MonkeyPatch, then: Callable[[], Awaitable[None]]
 ) -> None:
-    """Have `then` awaited after each statement that reads, but for its own."""
+    """Await `then` after each read statement, except those that it issues itself."""
     read = storage._reader._read
     is_inside = False
 
@@ -49,7 +49,7 @@ async def scan_all(storage: SqliteStorage, limit: int | None = None, heads: bool
 async def test_a_page_has_all_of_its_keys_though_their_records_grow_meanwhile(
     sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What no longer fitted into one load was taken for removed: a follower's snapshot lacked it for good."""
+    """Records that no longer fit into one load must not be treated as deleted."""
     storage = await sqlite_kit.open()
     growing = [b"a%02d" % number for number in range(12)]
     await storage.fold([(key, bytes(17_000)) for key in [*growing, b"untouched"]])
@@ -64,10 +64,10 @@ async def test_a_page_has_all_of_its_keys_though_their_records_grow_meanwhile(
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_whatever_a_checkpoint_does_meanwhile_reads_find_what_was_there(
+async def test_reads_are_correct_during_checkpoints(
     sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    """Each key that is there all the time, once, with a record that it had; and nothing looks like damage."""
+    """Each key that exists throughout is returned once, with a value that it had, and without a corruption error."""
     for name, value in (("SCAN_BYTES", 60_000), ("SCAN_ROWS", 4), ("KEYS_ROWS", 3), ("LOAD_BYTES_MAX", 70_000)):
         monkeypatch.setattr(record_reader, name, value)
     rng = random.Random(seed)
@@ -76,7 +76,7 @@ async def test_whatever_a_checkpoint_does_meanwhile_reads_find_what_was_there(
     stored: dict[bytes, bytes | None] = {}
     had: defaultdict[bytes, set[bytes | None]] = defaultdict(set)
 
-    async def execute(count: int = 6) -> None:
+    async def change(count: int = 6) -> None:
         for key in (changed := rng.sample(keys, count)):
             size = rng.choice((0, 50, 2000, 2000, 17_000, 80_000) if key < b"04" else (50, 2000, 17_000, 80_000))
             stored[key] = rng.randbytes(size) or None

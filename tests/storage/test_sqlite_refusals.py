@@ -1,4 +1,4 @@
-"""A data file that cannot be used is refused with a message, and its bytes stay as they were."""
+"""An unusable database is refused with a clear error and left unchanged."""
 
 import contextlib
 import os
@@ -20,7 +20,7 @@ NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 
 @pytest.fixture
 async def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A node's folder after a first life: 50 rows, 200 records, cleanly closed."""
+    """A cleanly closed data directory with 50 rows and 200 records."""
     monkeypatch.setattr(sqlite, "WAL_EXTENT_BYTES", 1 << 18)
     storage = await SqliteStorage.open(tmp_path / "data", NODE)
     for sequence in range(50):
@@ -107,7 +107,7 @@ WAYS_OUT = ("replace it", "use another data directory", "Use another data direct
 
 
 @pytest.mark.parametrize("case", CASES)
-async def test_an_unusable_file_is_refused_with_a_sentence_and_left_alone(folder: Path, case: str) -> None:
+async def test_an_unusable_file_is_refused_untouched(folder: Path, case: str) -> None:
     damage, what = CASES[case]
     damage(folder / datafile.FILE)
     files = {name for name in os.listdir(folder) if name != datafile.LOCK}
@@ -126,8 +126,8 @@ async def test_an_unusable_file_is_refused_with_a_sentence_and_left_alone(folder
             assert contents(folder) == before
 
 
-async def test_a_refused_node_leaves_what_the_wal_holds(folder: Path, tmp_path: Path) -> None:
-    """Closing a writing connection would carry the WAL over into the file of another node."""
+async def test_a_refusal_leaves_the_wal_untouched(folder: Path, tmp_path: Path) -> None:
+    """Closing a writable connection would checkpoint into another node's database."""
     storage = await SqliteStorage.open(folder, NODE)
     storage.append(1, b"row")
     await storage.remember_peer(2, "uuid")
@@ -144,7 +144,7 @@ async def test_a_refused_node_leaves_what_the_wal_holds(folder: Path, tmp_path: 
     assert after == before
 
 
-async def test_nodes_that_are_not_these_ones_are_refused_with_a_sentence(folder: Path) -> None:
+async def test_a_different_membership_is_refused(folder: Path) -> None:
     storage = await SqliteStorage.open(folder, NODE)
     await storage.remember(lambda membership: membership.joined(founding=True))
     await storage.close()
@@ -153,8 +153,8 @@ async def test_nodes_that_are_not_these_ones_are_refused_with_a_sentence(folder:
         await SqliteStorage.open(folder, more)
 
 
-async def test_pages_found_broken_while_running_give_a_sentence(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A large file is not read through at the start; then what reads the page must say it."""
+async def test_a_corrupt_page_found_at_run_time_is_reported(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A large file is not verified at startup, so the read must report the corruption."""
     monkeypatch.setattr(integrity, "CHECKED_BYTES_MAX", 0)
     path = folder / datafile.FILE
     with contextlib.closing(sqlite3.connect(path)) as connection:
@@ -185,7 +185,7 @@ async def test_a_folder_that_is_a_file_is_refused(tmp_path: Path, place: str) ->
     assert (tmp_path / "file").read_bytes() == b"precious"
 
 
-async def test_a_link_to_a_folder_that_is_gone_is_refused(tmp_path: Path) -> None:
+async def test_a_broken_symlink_is_refused(tmp_path: Path) -> None:
     (tmp_path / "data").symlink_to(tmp_path / "not mounted")
     with pytest.raises(StorageError, match="is a broken symbolic link"):
         await SqliteStorage.open(tmp_path / "data", NODE)
@@ -222,10 +222,8 @@ async def test_a_file_without_permission_is_refused(folder: Path) -> None:
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everything")
 @pytest.mark.parametrize("suffix", ["", "-shm"])
-async def test_a_read_only_file_is_named_and_the_right_to_write_it_is_all_that_it_takes(
-    folder: Path, suffix: str
-) -> None:
-    """SQLite gave the index of its WAL the mode of the data file, and the refusal never named the index."""
+async def test_a_read_only_file_is_named_and_works_once_writable(folder: Path, suffix: str) -> None:
+    """SQLite would copy the read-only mode to the WAL index, and not name the file in its error."""
     path = folder / (datafile.FILE + suffix)
     path.touch()
     path.chmod(0o444)
@@ -235,8 +233,8 @@ async def test_a_read_only_file_is_named_and_the_right_to_write_it_is_all_that_i
     await (await SqliteStorage.open(folder, NODE)).close()
 
 
-async def test_a_start_that_was_cut_off_is_done_over(tmp_path: Path) -> None:
-    """The file gets its name when it is complete, so under another name there may be anything."""
+async def test_an_interrupted_creation_is_repeated(tmp_path: Path) -> None:
+    """Files under the temporary name may hold anything."""
     folder = tmp_path / "data"
     folder.mkdir()
     for suffix in ("", "-wal", "-shm", "-journal"):
@@ -248,9 +246,7 @@ async def test_a_start_that_was_cut_off_is_done_over(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("step", ["connect", "sync_path", "rename"])
-async def test_a_start_cut_off_at_any_step_leaves_nothing_or_all(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
-) -> None:
+async def test_creation_is_atomic(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     def cut(*_: Any, **__: Any) -> None:
         raise OSError(5, "cut off")
 
