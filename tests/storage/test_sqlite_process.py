@@ -319,7 +319,7 @@ async def test_a_failed_fsync_ends_all_writing(
     storage = await SqliteStorage.open(tmp_path / "data", NODE)
     rows = await read_journal(storage)
     # What was in flight when the fsync failed may have got through; nothing later, and nothing is missing.
-    assert rows in ([b"good"], [b"good", b"bad", b"queued"])
+    assert rows in ([b"good"], [b"good", b"bad"])
     await storage.close()
 
 
