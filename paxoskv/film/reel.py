@@ -110,7 +110,7 @@ class _Packer:
         self._silent = False
         """True before the selected time range, where state is tracked but no events are emitted."""
         self._known: dict[str, int] = {}
-        self._asked: dict[tuple[int, str, int], list[Message]] = {}
+        self._requests: dict[tuple[int, str, int], list[Message]] = {}
         """Requests by (sender, message family, batch number)."""
         self._frames: dict[int | str, int] = {}
         self._calls: set[int] = set()
@@ -150,13 +150,13 @@ class _Packer:
         if handler is not None:
             handler(event)
         elif event["e"] in ("fault", "heal"):
-            self._put(event["e"], event["kind"], event.get("node"), event.get("peer"), event.get("text"))
+            self._emit(event["e"], event["kind"], event.get("node"), event.get("peer"), event.get("text"))
         elif event["e"] == "failure":
             proof = event.get("calls")
             numbers = [each for each in proof if isinstance(each, int)] if isinstance(proof, list) else []
-            self._put("failure", event["kind"], _cut(event["message"], 2000), numbers)
+            self._emit("failure", event["kind"], _cut(event["message"], 2000), numbers)
         elif event["e"] in ("pause", "resume"):
-            self._put("fault" if event["e"] == "pause" else "heal", "pause", event["node"], None, None)
+            self._emit("fault" if event["e"] == "pause" else "heal", "pause", event["node"], None, None)
 
     def finish(self) -> None:
         """Stop emitting events."""
@@ -167,7 +167,7 @@ class _Packer:
         for (node, key), state in self._states.items():
             self._show_state(node, key, state, key not in self._waiting.get(node, {}))
 
-    def _put(self, name: str, *fields: Any) -> None:
+    def _emit(self, name: str, *fields: Any) -> None:
         if self._silent:
             return
         reel = self._reel
@@ -187,11 +187,11 @@ class _Packer:
     def _start(self, event: Event) -> None:
         node = event["node"]
         self._journaled[node] = self._committed[node] = 0
-        self._put("start", node, event["incarnation"])
+        self._emit("start", node, event["incarnation"])
 
     def _crash(self, event: Event) -> None:
         node = event["node"]
-        self._put("crash", node)
+        self._emit("crash", node)
         self._journaled[node] = self._committed[node] = 0
         for key in self._waiting.pop(node, {}):
             state = self._states[node, key] = self._durable.get((node, key), [None] * len(self._states[node, key]))
@@ -199,12 +199,12 @@ class _Packer:
 
     def _journal(self, event: Event) -> None:
         self._journaled[event["node"]] = event["sequence"]
-        self._put("journal", event["node"], event["sequence"], event["bytes"])
+        self._emit("journal", event["node"], event["sequence"], event["bytes"])
 
     def _commit(self, event: Event) -> None:
         node, sequence = event["node"], event["sequence"]
         self._committed[node] = sequence
-        self._put("commit", node, sequence)
+        self._emit("commit", node, sequence)
         waiting = self._waiting.get(node, {})
         for key in [key for key, row in waiting.items() if row <= sequence]:
             del waiting[key]
@@ -243,7 +243,7 @@ class _Packer:
             self._choose(key, str(state[1]))
 
     def _show_state(self, node: int, key: str | None, state: Sequence[Any], durable: bool) -> None:
-        self._put("state" if key is not None else "node", node, *([] if key is None else [key]), *state, int(durable))
+        self._emit("state" if key is not None else "node", node, *([] if key is None else [key]), *state, int(durable))
 
     def _choose(self, key: str, accepted: str) -> None:
         """Emit `chosen` for the highest sequence number that a majority has durably reached under this ballot."""
@@ -264,7 +264,7 @@ class _Packer:
             self._chosen[key] = chosen
             name = f"{version[0]}.{version[1]}/{step}"
             holders = sorted(node for held_step, node in steps if held_step >= step)
-            self._put("chosen", key, name, self._values.get((key, name)), holders)
+            self._emit("chosen", key, name, self._values.get((key, name)), holders)
 
     # Frames.
 
@@ -291,17 +291,17 @@ class _Packer:
             said.append(self._intern({"kind": "more", "count": len(parts) - _MESSAGES_MAX}))
         if not self._silent and (concerns or (said and self._reel.begin["mode"] != "paxos")):
             number = self._frames[event["frame"]] = len(self._frames)
-            self._put("send", number, source, target, event.get("bytes", 0), said)
+            self._emit("send", number, source, target, event.get("bytes", 0), said)
 
     def _receive(self, event: Event) -> None:
         number = self._frames.get(event["frame"])
         if number is not None:
-            self._put("receive", number)
+            self._emit("receive", number)
 
     def _drop(self, event: Event) -> None:
         number = self._frames.get(event["frame"])
         if number is not None:
-            self._put("drop", number, event["reason"])
+            self._emit("drop", number, event["reason"])
 
     def _resolved(self, part: Message, source: int, target: int) -> Message:
         """Return the message with long values truncated and, for a reply, its request's key and ballot added."""
@@ -309,17 +309,17 @@ class _Packer:
         kind, batch = message["kind"], message.get("batch")
         if batch is None:
             return message
-        family = _FAMILY.get(kind)
-        if kind in _ASKS:
-            self._asked.setdefault((source, _ASKS[kind], batch), [])
-            asked = self._asked[source, _ASKS[kind], batch]
+        family = _REPLY_FAMILY.get(kind)
+        if kind in _REQUEST_FAMILY:
+            self._requests.setdefault((source, _REQUEST_FAMILY[kind], batch), [])
+            asked = self._requests[source, _REQUEST_FAMILY[kind], batch]
             # The same request goes to several peers.
             if not any(each is not message and each == message for each in asked):
                 asked.append(message)
         elif family is not None:
-            requests = self._asked.get((target, family, batch), [])
+            requests = self._requests.get((target, family, batch), [])
             index = message.get("index")
-            wanted = _ANSWERED.get(kind)
+            wanted = _REQUEST_KIND.get(kind)
             about = [each for each in requests if wanted is None or each["kind"] == wanted]
             if kind == "Refused":
                 about = [each for each in requests if each.get("key") == message.get("key")]
@@ -353,16 +353,16 @@ class _Packer:
         self._count(key)
         self._calls.add(event["call"])
         argument, condition = _cut(event.get("argument")), _cut(event.get("condition"))
-        self._put("call", event["call"], event["client"], event["node"], event["kind"], key, argument, condition)
+        self._emit("call", event["call"], event["client"], event["node"], event["kind"], key, argument, condition)
 
     def _return(self, event: Event) -> None:
         if event["call"] in self._calls:
             fields = (event["outcome"], event.get("status"), _cut(event.get("value")), event.get("version"))
-            self._put("return", event["call"], *fields)
+            self._emit("return", event["call"], *fields)
 
 
 # Message families. Each has its own batch numbers, which match replies to requests.
-_ASKS: Final = {
+_REQUEST_FAMILY: Final = {
     "Prepare": "proposals",
     "Accept": "proposals",
     "Read": "reads",
@@ -373,7 +373,7 @@ _ASKS: Final = {
     "Forget": "tombstones",
     "Copy": "copies",
 }
-_FAMILY: Final = {
+_REPLY_FAMILY: Final = {
     "Promised": "proposals",
     "Accepted": "proposals",
     "Refused": "proposals",
@@ -385,7 +385,7 @@ _FAMILY: Final = {
     "Forgotten": "tombstones",
     "Copied": "copies",
 }
-_ANSWERED: Final = {"Promised": "Prepare", "Accepted": "Accept"}
+_REQUEST_KIND: Final = {"Promised": "Prepare", "Accepted": "Accept"}
 
 
 def _keys_of(message: Message) -> set[str]:

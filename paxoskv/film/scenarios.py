@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.core import operations
-from paxoskv.film.theatre import Theatre
+from paxoskv.film.cluster import ScriptedCluster
 from paxoskv.trace import reading
 from paxoskv.trace.reading import Event
 
@@ -18,80 +18,80 @@ class Scenario:
     title: str
     sentence: str
     texts: dict[str, str]
-    script: Callable[[Theatre], None]
+    script: Callable[[ScriptedCluster], None]
     leader: int = 1
     """Raft: the initial leader."""
     seed: int = 1
     """Random seed, which determines for example whether an in-flight journal row survives a crash."""
 
 
-def _duel(theatre: Theatre) -> None:
-    theatre.at(0.3, lambda: theatre.ask(1, 1, operations.PUT, b"a", b"tea"))
-    theatre.at(0.42, lambda: theatre.ask(2, 3, operations.PUT, b"a", b"coffee"))
-    theatre.at(8.0, lambda: theatre.ask(3, 2, operations.GET, b"a"))
+def _duel(cluster: ScriptedCluster) -> None:
+    cluster.at(0.3, lambda: cluster.ask(1, 1, operations.PUT, b"a", b"tea"))
+    cluster.at(0.42, lambda: cluster.ask(2, 3, operations.PUT, b"a", b"coffee"))
+    cluster.at(8.0, lambda: cluster.ask(3, 2, operations.GET, b"a"))
 
 
-def _takeover(theatre: Theatre) -> None:
-    proposal = "Append" if theatre.is_led else "Accept"
+def _takeover(cluster: ScriptedCluster) -> None:
+    proposal = "Append" if cluster.has_leader else "Accept"
 
     def second() -> None:
         # Only node 2 gets the write: node 1 crashes before its own copy is durable.
-        theatre.lose(1, 3, proposal)
-        theatre.when("send", lambda: theatre.crash(1), source=1, target=3, says=proposal)
-        theatre.ask(1, 1, operations.PUT, b"a", b"cocoa", then=lambda: theatre.at(0.6, read))
+        cluster.lose(1, 3, proposal)
+        cluster.when("send", lambda: cluster.crash(1), source=1, target=3, message_kind=proposal)
+        cluster.ask(1, 1, operations.PUT, b"a", b"cocoa", then=lambda: cluster.at(0.6, read))
 
     def read() -> None:
-        theatre.ask(2, 3, operations.GET, b"a", then=lambda: theatre.at(0.4, write))
+        cluster.ask(2, 3, operations.GET, b"a", then=lambda: cluster.at(0.4, write))
 
     def write() -> None:
-        theatre.ask(2, 3, operations.PUT, b"a", b"coffee", then=lambda: theatre.at(0.4, lambda: theatre.restart(1)))
-        theatre.when("start", lambda: theatre.at(4, last), node=1)
+        cluster.ask(2, 3, operations.PUT, b"a", b"coffee", then=lambda: cluster.at(0.4, lambda: cluster.restart(1)))
+        cluster.when("start", lambda: cluster.at(4, last), node=1)
 
     def last() -> None:
-        theatre.ask(1, 1, operations.GET, b"a")
+        cluster.ask(1, 1, operations.GET, b"a")
 
-    theatre.at(0.3, lambda: theatre.ask(1, 1, operations.PUT, b"a", b"tea", then=lambda: theatre.at(0.8, second)))
+    cluster.at(0.3, lambda: cluster.ask(1, 1, operations.PUT, b"a", b"tea", then=lambda: cluster.at(0.8, second)))
 
 
-def _minority(theatre: Theatre) -> None:
+def _minority(cluster: ScriptedCluster) -> None:
     def cut() -> None:
-        theatre.cut_off(3)
-        theatre.at(0.4, lambda: theatre.ask(1, 3, operations.PUT, b"a", b"water", patience_ms=4000))
-        theatre.at(0.7, lambda: theatre.ask(2, 1, operations.PUT, b"a", b"coffee", then=others))
+        cluster.isolate(3)
+        cluster.at(0.4, lambda: cluster.ask(1, 3, operations.PUT, b"a", b"water", timeout_ms=4000))
+        cluster.at(0.7, lambda: cluster.ask(2, 1, operations.PUT, b"a", b"coffee", then=others))
 
     def others() -> None:
-        theatre.at(0.5, lambda: theatre.ask(3, 2, operations.GET, b"a", then=heal))
+        cluster.at(0.5, lambda: cluster.ask(3, 2, operations.GET, b"a", then=heal))
 
     def heal() -> None:
-        theatre.at(1.5, lambda: theatre.reconnect(3))
+        cluster.at(1.5, lambda: cluster.reconnect(3))
 
-    theatre.at(0.3, lambda: theatre.ask(1, 3, operations.PUT, b"a", b"tea", then=lambda: theatre.at(0.8, cut)))
+    cluster.at(0.3, lambda: cluster.ask(1, 3, operations.PUT, b"a", b"tea", then=lambda: cluster.at(0.8, cut)))
 
 
-def _lost_ack(theatre: Theatre) -> None:
-    acknowledgement = "Appended" if theatre.is_led else "Accepted"
+def _lost_ack(cluster: ScriptedCluster) -> None:
+    acknowledgement = "Appended" if cluster.has_leader else "Accepted"
 
     def again() -> None:
-        theatre.lose(2, 1, acknowledgement)
-        theatre.lose(3, 1, acknowledgement)
-        theatre.ask(1, 1, operations.INCR, b"a", 1, then=lambda: theatre.at(0.6, look))
+        cluster.lose(2, 1, acknowledgement)
+        cluster.lose(3, 1, acknowledgement)
+        cluster.ask(1, 1, operations.INCR, b"a", 1, then=lambda: cluster.at(0.6, look))
 
     def look() -> None:
-        theatre.ask(2, 2, operations.GET, b"a")
+        cluster.ask(2, 2, operations.GET, b"a")
 
-    theatre.at(0.3, lambda: theatre.ask(1, 1, operations.INCR, b"a", 1, then=lambda: theatre.at(0.8, again)))
+    cluster.at(0.3, lambda: cluster.ask(1, 1, operations.INCR, b"a", 1, then=lambda: cluster.at(0.8, again)))
 
 
-def _hot_key(theatre: Theatre) -> None:
+def _hot_key(cluster: ScriptedCluster) -> None:
     for client in range(1, 13):
         node = 1 + client % 3
         first = 0.3 if node == 1 else 0.9
-        theatre.at(first + 0.01 * client, lambda client=client, node=node: ask(client, node))  # type: ignore[misc]
+        cluster.at(first + 0.01 * client, lambda client=client, node=node: ask(client, node))  # type: ignore[misc]
 
     def ask(client: int, node: int) -> None:
-        theatre.ask(client, node, operations.INCR, b"a", 1)
+        cluster.ask(client, node, operations.INCR, b"a", 1)
 
-    theatre.at(7.0, lambda: theatre.ask(13, 2, operations.GET, b"a"))
+    cluster.at(7.0, lambda: cluster.ask(13, 2, operations.GET, b"a"))
 
 
 SCENARIOS: Final[dict[str, Scenario]] = {
@@ -114,7 +114,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
         Scenario(
             "takeover",
             "A node dies in the middle of a write",
-            "The node that coordinates a write crashes when only one other has heard of it; somebody else finishes it.",
+            "A coordinator crashes after its write has reached only one peer; another node completes the write.",
             {
                 "paxos": "Node 1 dies when one other node has accepted its write. Its client will never know; but the "
                 "next reader, through node 3, meets the half-done write, and finishes it before it answers. Who writes "
@@ -130,7 +130,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
         Scenario(
             "minority",
             "Cut off",
-            "One node of three loses its links: it can do nothing, the others go on.",
+            "One node of three is partitioned and loses its quorum; the majority keeps serving.",
             {
                 "paxos": "Node 3 is cut off, and the client that talks to it waits: one node of three is no majority. "
                 "The other two go on as if nothing had happened. When the link heals, the write that waited goes "
@@ -145,7 +145,7 @@ SCENARIOS: Final[dict[str, Scenario]] = {
         Scenario(
             "lost-ack",
             "The acknowledgements get lost",
-            "A write is on a majority of disks, but nobody says so: it is sent again, and counts once.",
+            "A write is durable, but its acknowledgements are lost; it is retried and takes effect once.",
             {
                 "paxos": "The second increment is on every disk, but both acknowledgements get lost. Node 1 cannot "
                 "know that, so it sends the same step of the same ballot again; who has it already only says so once "
@@ -175,7 +175,7 @@ def perform(name: str, mode: str) -> list[Event]:
     """Run a scenario and return its trace."""
     scenario = SCENARIOS[name]
     lines: list[str] = []
-    theatre = Theatre(mode, scenario.title, scenario.texts[mode], lines.append, scenario.leader, scenario.seed)
-    scenario.script(theatre)
-    theatre.play()
+    cluster = ScriptedCluster(mode, scenario.title, scenario.texts[mode], lines.append, scenario.leader, scenario.seed)
+    scenario.script(cluster)
+    cluster.play()
     return list(reading.parse((line + "\n" for line in lines), f"the scenario {name}"))

@@ -257,12 +257,12 @@ def draw(
     else:
         # An initial ballot is used once per key, so more keys exercise it more often. Without preferred coordinators,
         # every key needs phase 1.
-        begun = random.Random(f"{seed} homes")
-        if begun.random() < 0.5:
-            configuration = replace(configuration, homes=True, keys=begun.choice((configuration.keys, 12, 40)))
-            forgetting = random.Random(f"{seed} forgetting")
-            if forgetting.random() < 0.2:
-                configuration = _with_room_to_wait(_draw_forgetting(forgetting, configuration))
+        homes_rng = random.Random(f"{seed} homes")
+        if homes_rng.random() < 0.5:
+            configuration = replace(configuration, homes=True, keys=homes_rng.choice((configuration.keys, 12, 40)))
+            gc_rng = random.Random(f"{seed} forgetting")
+            if gc_rng.random() < 0.2:
+                configuration = _with_parking_slots(_draw_tombstone_gc(gc_rng, configuration))
     slow = random.Random(f"{seed} old answers")
     is_slow = slow.random() < 0.1
     if is_slow:
@@ -293,7 +293,7 @@ def draw_swarm(
         configuration = perhaps(lag=3)
     else:
         if rng.random() < _SWARM_SHARE:
-            configuration = _draw_forgetting(rng, replace(configuration, homes=True))
+            configuration = _draw_tombstone_gc(rng, replace(configuration, homes=True))
         # Two unused draws, so that recorded seeds keep their configurations.
         rng.randrange(3)
         rng.random()
@@ -306,7 +306,7 @@ def draw_swarm(
     configuration = perhaps(in_flight=4)
     configuration = perhaps(backlog_bytes=_LITTLE_BACKLOG_BYTES[mode])
     configuration = perhaps(cache_bytes=rng.choice((1, 1500, 4000)), journal_bytes=rng.choice((100, 1000, 20_000)))
-    configuration = _with_room_to_wait(configuration)
+    configuration = _with_parking_slots(configuration)
     found = _draw_faults(seed, configuration) + _draw_replacements(seed, configuration, _SWARM_SHARE)
     if rng.random() < _SWARM_SHARE:
         found += _draw_power_cuts(rng, configuration)
@@ -315,14 +315,14 @@ def draw_swarm(
     return replace(configuration, faults=found)
 
 
-def _with_room_to_wait(configuration: Configuration) -> Configuration:
+def _with_parking_slots(configuration: Configuration) -> Configuration:
     """Add parking slots for fast sweeps, which would otherwise occupy the only slot and starve reads."""
     if configuration.sweep_pace < 1 and configuration.parked_messages == 1:
         return replace(configuration, parked_messages=configuration.nodes + 1)
     return configuration
 
 
-def _draw_forgetting(rng: random.Random, configuration: Configuration) -> Configuration:
+def _draw_tombstone_gc(rng: random.Random, configuration: Configuration) -> Configuration:
     """Stress tombstone collection: keys are deleted and recreated, and tombstones are collected once checkpointed."""
     wire = configuration.wire
     round_s = 2 * wire.delay_s_max + configuration.commit_s_max
@@ -369,10 +369,10 @@ def _draw_power_cuts(rng: random.Random, configuration: Configuration) -> tuple[
     for _ in range(rng.choice((0, 2, 5, 10))):
         # Biased towards the start of the run, while some keys are still unwritten.
         operation = int(configuration.operations * rng.random() ** 2)
-        everybody = range(1, configuration.nodes + 1)
+        all_nodes = range(1, configuration.nodes + 1)
         lasts_s = configuration.commit_s_max * rng.uniform(0.5, 5)
-        struck = everybody if rng.random() < 0.5 else [rng.choice(everybody)]
-        found += [Fault(CRASH, operation, 0.0, lasts_s, node, node, amount=0.0) for node in struck]
+        crashed = all_nodes if rng.random() < 0.5 else [rng.choice(all_nodes)]
+        found += [Fault(CRASH, operation, 0.0, lasts_s, node, node, amount=0.0) for node in crashed]
     return tuple(found)
 
 
@@ -439,18 +439,18 @@ def _draw_faults(seed: int, configuration: Configuration) -> tuple[Fault, ...]:
     kinds = list(by_weight)
     weights = list(by_weight.values())
     if configuration.mode == "raft" and rng.random() < 0.3:
-        return _draw_falling_leaders(rng, configuration)
+        return _draw_leader_failures(rng, configuration)
     restarts = random.Random(f"{seed} restarts")
     if configuration.mode == "paxos" and configuration.nodes > 2 and restarts.random() < 0.08:
         return _draw_restarts(restarts, configuration)
     # Restrict each run to a few fault kinds, so that faults of one kind overlap.
-    taste = rng.choices(kinds, weights, k=rng.choice((1, 2, 3, 6)))
+    enabled_kinds = rng.choices(kinds, weights, k=rng.choice((1, 2, 3, 6)))
     found = []
     for _ in range(rng.choice((0, 2, 5, 10, 20))):
         node = rng.randint(1, configuration.nodes)
         peer = rng.choice([other for other in range(1, configuration.nodes + 1) if other != node] or [node])
         fault = Fault(
-            kind=rng.choice(taste),
+            kind=rng.choice(enabled_kinds),
             operation=rng.randrange(max(1, configuration.operations)),
             delay_s=rng.uniform(0, 0.003),
             lasts_s=rng.choice((0.001, 0.005, 0.03, 0.2)) * rng.uniform(0.5, 2),
@@ -458,11 +458,11 @@ def _draw_faults(seed: int, configuration: Configuration) -> tuple[Fault, ...]:
             peer=peer,
             amount=rng.random(),
         )
-        found.append(_with_an_eye_to_elections(rng, configuration, fault) if configuration.mode == "raft" else fault)
+        found.append(_bias_to_elections(rng, configuration, fault) if configuration.mode == "raft" else fault)
     return tuple(sorted(found, key=lambda fault: (fault.operation, fault.delay_s)))
 
 
-def _with_an_eye_to_elections(rng: random.Random, configuration: Configuration, fault: Fault) -> Fault:
+def _bias_to_elections(rng: random.Random, configuration: Configuration, fault: Fault) -> Fault:
     """Bias a fault towards hitting the leader and towards overlapping an election."""
     if rng.random() < 0.4:
         fault = replace(fault, node=LEADER)
@@ -473,7 +473,7 @@ def _with_an_eye_to_elections(rng: random.Random, configuration: Configuration, 
     return fault
 
 
-def _draw_falling_leaders(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
+def _draw_leader_failures(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
     """Fail successive leaders soon after their election, while former leaders come back.
 
     This leaves entries of several terms on a minority each, as in figures 3.6 and 3.7 of the Raft dissertation.
@@ -484,7 +484,7 @@ def _draw_falling_leaders(rng: random.Random, configuration: Configuration) -> t
     wire = configuration.wire
     soon_s = 4 * (wire.delay_s_max + configuration.commit_s_max)
 
-    def fall(operation: int, delay_s: float) -> Fault:
+    def leader_fault(operation: int, delay_s: float) -> Fault:
         return Fault(
             kind=rng.choice(kinds),
             operation=operation,
@@ -496,11 +496,11 @@ def _draw_falling_leaders(rng: random.Random, configuration: Configuration) -> t
         )
 
     first = sorted(rng.randrange(max(1, configuration.operations)) for _ in range(4))
-    found = [fall(operation, 0.0) for operation in first]
+    found = [leader_fault(operation, 0.0) for operation in first]
     # A zero delay hits the iteration that wins the election, so the term's first entry may reach only the leader's
     # disk.
     delays_s = (0.0, 0.0, soon_s / 2, soon_s, soon_s, 4 * configuration.election_s)
-    found += [fall(AT_ELECTION, rng.uniform(0, rng.choice(delays_s))) for _ in range(rng.choice((6, 12, 24)))]
+    found += [leader_fault(AT_ELECTION, rng.uniform(0, rng.choice(delays_s))) for _ in range(rng.choice((6, 12, 24)))]
     return tuple(found)
 
 

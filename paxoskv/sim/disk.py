@@ -15,8 +15,8 @@ _CHECKSUM_BYTES = 4
 _SCAN_RECORDS = 3
 _LISTED_KEYS = 16
 # Probability that a read, or a checkpoint write, is slow.
-_READS_SLOWLY = 0.4
-_FOLDS_SLOWLY = 0.1
+_SLOW_READ_PROBABILITY = 0.4
+_SLOW_FLUSH_PROBABILITY = 0.1
 
 
 class Disk:
@@ -63,9 +63,9 @@ class Disk:
         """Number of trimmed rows, which is the index of the first remaining row."""
         self._queue: list[tuple[int, bytes]] = []
         self._committing: list[tuple[int, bytes]] = []
-        self._hanging: list[Callable[[], None]] = []
+        self._deferred: list[Callable[[], None]] = []
         """Completions deferred until the stall ends."""
-        self._life = 0
+        self._generation = 0
 
     # The journal.
 
@@ -133,15 +133,15 @@ class Disk:
             return
         parts = [keys] if self._slow.random() < 0.5 else [keys[index : index + 1] for index in range(len(keys))]
         for part in parts:
-            self._slowly(_READS_SLOWLY, self._read, part, then)
+            self._slowly(_SLOW_READ_PROBABILITY, self._read, part, then)
 
     def _read(self, keys: Sequence[bytes], then: Callable[[Mapping[bytes, bytes | None]], None]) -> None:
-        self._slowly(_READS_SLOWLY, then, {key: self.records.get(key) for key in keys})
+        self._slowly(_SLOW_READ_PROBABILITY, then, {key: self.records.get(key) for key in keys})
 
     def list_keys(self, then: Callable[[Iterable[bytes], bool], None]) -> None:
         """List stored keys by calling `then(keys, is_complete)`: immediately, or in batches on a slow disk."""
         if self._slow_s_max:
-            self._slowly(_READS_SLOWLY, self._list, b"", then)
+            self._slowly(_SLOW_READ_PROBABILITY, self._list, b"", then)
         else:
             then([key for key in self.records if key], True)
 
@@ -149,7 +149,7 @@ class Disk:
         keys = sorted([key for key in self.records if key > after])[:_LISTED_KEYS]
         then(keys, not keys)
         if keys:
-            self._slowly(_READS_SLOWLY, self._list, keys[-1], then)
+            self._slowly(_SLOW_READ_PROBABILITY, self._list, keys[-1], then)
 
     def scan(self, scan: Scan, then: Callable[[int, Sequence[tuple[bytes, bytes]], bytes | None], None]) -> None:
         """Read a few records in key order. They may be stale on arrival."""
@@ -162,9 +162,9 @@ class Disk:
             most = HEAD_BYTES if scan.heads else None
             found = [(key, self.records[key][:most]) for key in looked if self.records[key] >= scan.floor]
             last = looked[-1] if len(looked) < len(keys) else None
-            self._slowly(_READS_SLOWLY, then, scan.number, found, last)
+            self._slowly(_SLOW_READ_PROBABILITY, then, scan.number, found, last)
 
-        self._slowly(_READS_SLOWLY, read)
+        self._slowly(_SLOW_READ_PROBABILITY, read)
 
     def fold(self, records: Sequence[tuple[bytes, bytes | None]], then: Callable[[], None]) -> None:
         """Atomically write one checkpoint slice. A record of None deletes its key."""
@@ -177,7 +177,7 @@ class Disk:
                     self.records[key] = record
             then()
 
-        self._slowly(_FOLDS_SLOWLY, folded)
+        self._slowly(_SLOW_FLUSH_PROBABILITY, folded)
 
     def joined(self, then: Callable[[], None]) -> None:
         """Durably record that the node has caught up."""
@@ -205,8 +205,8 @@ class Disk:
             self._rows.append(torn[: self._rng.randrange(len(torn))])
         self._committing = []
         self._queue = []
-        self._hanging = []
-        self._life += 1
+        self._deferred = []
+        self._generation += 1
         return last
 
     def stall(self) -> None:
@@ -217,8 +217,8 @@ class Disk:
         """Undo one `stall`."""
         self.stalled -= 1
         if not self.stalled:
-            hanging, self._hanging = self._hanging, []
-            for action in hanging:
+            deferred, self._deferred = self._deferred, []
+            for action in deferred:
                 self._later(action)
 
     def fill(self) -> None:
@@ -230,7 +230,7 @@ class Disk:
         self.full -= 1
         self._begin_commit()
 
-    def hurry(self) -> None:
+    def stop_slow_requests(self) -> None:
         """Stop injecting slow requests."""
         self._slow_s_max = 0.0
 
@@ -238,17 +238,19 @@ class Disk:
         """Schedule `action` after the commit latency or, with probability `share`, after a much longer delay."""
         then = partial(action, *arguments) if arguments else action
         if self._slow_s_max and self._slow.random() < share:
-            self._timeline.after(self._slow.uniform(0, self._slow_s_max), self._end, self._life, then)
+            self._timeline.after(self._slow.uniform(0, self._slow_s_max), self._end, self._generation, then)
         else:
             self._later(then)
 
     def _later(self, action: Callable[[], None]) -> None:
-        self._timeline.after(self._rng.uniform(self._commit_s_min, self._commit_s_max), self._end, self._life, action)
+        self._timeline.after(
+            self._rng.uniform(self._commit_s_min, self._commit_s_max), self._end, self._generation, action
+        )
 
-    def _end(self, life: int, action: Callable[[], None]) -> None:
-        if life != self._life:
+    def _end(self, generation: int, action: Callable[[], None]) -> None:
+        if generation != self._generation:
             return
         if self.stalled:
-            self._hanging.append(action)
+            self._deferred.append(action)
         else:
             action()

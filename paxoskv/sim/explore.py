@@ -86,7 +86,7 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
                 after.duplicates -= 1
                 after.at(target, World.deliver, *after.frames[index])
 
-            yield Step(f"{text}, and once more later", double)
+            yield Step(f"{text}, leaving a duplicate in flight", double)
     for number, there in world.nodes.items():
         if there.queued:
 
@@ -101,7 +101,7 @@ def steps(world: World, bounds: Bounds) -> Iterator[Step]:
                     after.crashes -= 1
                     after.crash(number, keeping)
 
-                yield Step(f"node {number} crashes and starts again", crash)
+                yield Step(f"node {number} crashes and restarts", crash)
     yield from world.passing()
 
 
@@ -142,23 +142,23 @@ def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda stat
         following: list[tuple[bytes, World]] = []
         for here, world in layer:
             quiet = True
-            telling = 0
+            effective_deliveries = 0
             for text, act, target in steps(world, bounds):
                 quiet = False
                 after = world.copy()
-                told = len(after.events)
+                events_before = len(after.events)
                 transitions += 1
                 try:
                     act(after)
                 except Exception as error:
                     return result(_raised(error), here, text, False)
-                if any(answer is not None for _, answer in after.events[told:]) and (
-                    illegal := _judge(tuple(after.events), bounds)
+                if any(answer is not None for _, answer in after.events[events_before:]) and (
+                    illegal := _check_history(tuple(after.events), bounds)
                 ):
                     return result(illegal, here, text, False)
-                if bounds.reduced and target and after.is_but_for_a_frame(world, target):
+                if bounds.reduced and target and after.is_noop_delivery(world, target):
                     continue
-                telling += bool(target)
+                effective_deliveries += bool(target)
                 after.prune()
                 found = after.identity()
                 if found not in parents:
@@ -166,14 +166,14 @@ def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda stat
                     after.seal()
                     following.append((found, after))
             # The state is quiescent: no frame in flight has any effect.
-            if quiet or not telling:
+            if quiet or not effective_deliveries:
                 # Also check the symmetric states that this one represents.
                 for names in world.namings:
                     end = world.copy()
                     end.call(names)
-                    if illegal := _end(end, bounds):
+                    if illegal := _check_final_reads(end, bounds):
                         asked = ", then ".join(map(str, end.nodes))
-                        return result(illegal, here, f"everything arrives, and nodes are asked: {asked}", False)
+                        return result(illegal, here, f"the cluster quiesces, and keys are read at nodes {asked}", False)
                     outcomes.add(tuple([event for event in end.events if event[1] is not None]))
             if len(parents) >= bounds.states_max:
                 return result("", b"", "", False)
@@ -182,7 +182,7 @@ def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda stat
     return result("", b"", "", True)
 
 
-def _end(world: World, bounds: Bounds) -> str:
+def _check_final_reads(world: World, bounds: Bounds) -> str:
     """Run to quiescence, then read every key at every node. Returns the violation, or "" if there is none."""
     try:
         world.settle()
@@ -194,7 +194,7 @@ def _end(world: World, bounds: Bounds) -> str:
                 number += 1
     except Exception as error:
         return _raised(error)
-    return _judge(tuple(world.events), bounds)
+    return _check_history(tuple(world.events), bounds)
 
 
 def _raised(error: Exception) -> str:
@@ -203,7 +203,7 @@ def _raised(error: Exception) -> str:
 
 
 @lru_cache(maxsize=10_000)
-def _judge(events: tuple[tuple[int, Result | None], ...], bounds: Bounds) -> str:
+def _check_history(events: tuple[tuple[int, Result | None], ...], bounds: Bounds) -> str:
     """Check the events for linearizability. Returns the violation, or "" if there is none."""
     calls: dict[int, int] = {}
     returns: dict[int, tuple[int, Result]] = {}

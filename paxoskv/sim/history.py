@@ -54,7 +54,7 @@ def _gets(numbers: Iterator[int], call: Call, page: ScanOperation, keys: Sequenc
     assert call.finish is not None
     shown = {item.key: item for item in page.items}
     unknown = shown.keys() - set(keys)
-    assert not unknown, f"a scan shows {sorted(unknown)}, which nobody wrote"
+    assert not unknown, f"a scan returned keys that were never written: {sorted(unknown)}"
     for key in keys:
         if key < page.key or (page.following is not None and key >= page.following):
             assert key not in shown, f"a page from {page.key!r} to {page.following!r} shows {key!r}"

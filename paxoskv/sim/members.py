@@ -27,7 +27,7 @@ class Members:
         self._successors: dict[int, int] = {}
         self._epoch = 1
         for replica in self.present.values():
-            replica.belong(self._epoch, self.present)
+            replica.set_membership(self._epoch, self.present)
 
     def now(self, number: int) -> int:
         """Return the id of the latest replacement for node `number`, or `number` if it was not replaced."""
@@ -46,7 +46,7 @@ class Members:
         self._epoch += 1
         epoch = self._epoch
         new = max(self.everybody) + 1
-        gone = self.present[number]
+        replaced = self.present[number]
         newcomer = self._build(new)
         newcomer.disk.joining, newcomer.disk.founding = True, False
         newcomer.keep_down()  # Otherwise a healed fault could start it before it has a membership.
@@ -60,21 +60,21 @@ class Members:
         def move(replica: Replica) -> None:
             if replica.epoch < epoch:
                 replica.crash()
-                replica.belong(epoch, members)
+                replica.set_membership(epoch, members)
                 replica.let_up() if replica is newcomer else replica.start()
 
-        def bury() -> None:
+        def retire() -> None:
             if not grows and self.present.pop(number, None) is not None:
-                gone.keep_down()
+                replaced.keep_down()
 
         def end() -> None:
-            bury()
+            retire()
             for replica in members.values():
                 move(replica)
 
         for replica in members.values():
             self._timeline.after(lasts_s * rng.random(), move, replica)
-        self._timeline.after(lasts_s * rng.choice((0.0, rng.random(), 1.0)), bury)
+        self._timeline.after(lasts_s * rng.choice((0.0, rng.random(), 1.0)), retire)
         return end
 
     def _is_settled(self, replica: Replica) -> bool:

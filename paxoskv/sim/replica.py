@@ -57,7 +57,7 @@ class Replica:
         self.epoch = 1
         self.peers: dict[int, Replica] = {}
         self.crashes = 0
-        self._marks = Counter(
+        self._coverage = Counter(
             dict.fromkeys(("crashes", "stale_frames", "checkpoints", "torn_rows", "failed_commits", "nodes joined"), 0)
         )
         self.die_after: int | None = None
@@ -95,7 +95,7 @@ class Replica:
         self._scans: list[ScanOperation] = []
         self._messages: list[tuple[int, list[Any]]] = []
         self._committed = 0
-        self._on_disk = 0
+        self._durable_sequence = 0
         """The highest durable journal sequence number."""
         self._scheduled = False
         self._tick_due = False
@@ -103,11 +103,11 @@ class Replica:
         self._checkpointing = False
         self._leading = False
         self._joining = self.disk.joining
-        self._life = self.crashes
+        self._generation = self.crashes
 
     def marks(self) -> Counter[str]:
         """Return the node's and its engine's coverage counters, summed over all incarnations."""
-        marks = self._marks.copy()
+        marks = self._coverage.copy()
         if self.engine is not None:
             status = self.engine.status()
             marks.update({name: count for name, count in status["engine"].items() if type(count) is int})
@@ -136,7 +136,7 @@ class Replica:
         self._offset += seconds
         self._set_timer()
 
-    def belong(self, epoch: int, members: "Mapping[int, Replica]") -> None:
+    def set_membership(self, epoch: int, members: "Mapping[int, Replica]") -> None:
         """Set the epoch and the membership, which includes this node. The node must be down."""
         assert self.engine is None
         self.epoch = epoch
@@ -159,7 +159,7 @@ class Replica:
             self._configuration,
         )
         rows = [msgpack.unpackb(row, use_list=False) for row in disk.replay()]
-        self._marks["torn_rows"] = disk.torn
+        self._coverage["torn_rows"] = disk.torn
         for row in [(), *rows]:
             journal = [self._decode(encoded) for encoded in row]
             for _ in range(_LOADS_MAX):
@@ -170,7 +170,7 @@ class Replica:
                 part = sorted(missing)[:_LOAD_RECORDS]
                 engine.loaded({key: disk.records.get(key) for key in part}, self.clock())
             else:
-                raise AssertionError("a start that asks for the same records again and again")
+                raise AssertionError("recovery keeps requesting the same records")
         if engine.wants_keys:
             disk.list_keys(engine.stored)
         self._clear()
@@ -187,8 +187,8 @@ class Replica:
         """Kill the node's process immediately."""
         if self.engine is None:
             return
-        self._marks = self.marks()
-        self._marks["crashes"] += 1
+        self._coverage = self.marks()
+        self._coverage["crashes"] += 1
         self.engine = None
         self.die_after = None
         self.crashes += 1
@@ -222,7 +222,7 @@ class Replica:
 
     def _on_commit_failed(self) -> None:
         # Fail-stop: after a failed commit, a later success from the same disk cannot be trusted.
-        self._marks["failed_commits"] += 1
+        self._coverage["failed_commits"] += 1
         self.keep_down()
         self._timeline.after(self._rng.uniform(0.001, 0.05), self.let_up)
 
@@ -231,7 +231,7 @@ class Replica:
     def connected(self, other: "Replica") -> None:
         """Report a connection to the peer's current incarnation. Nodes in different epochs do not connect."""
         if self.engine is not None and other.engine is not None and self.epoch == other.epoch:
-            self._introduce(other.number, other.disk.incarnation)
+            self._record_incarnation(other.number, other.disk.incarnation)
             self.engine.peer_up(other.number, other.disk.incarnation, self.clock())
             self._schedule()
 
@@ -241,7 +241,7 @@ class Replica:
             self.engine.peer_lost(other.number, self.clock())
             self._schedule()
 
-    def _introduce(self, sender: int, incarnation: int) -> None:
+    def _record_incarnation(self, sender: int, incarnation: int) -> None:
         """Record a peer's incarnation and discard queued messages from its previous one."""
         if self._incarnations.get(sender) != incarnation:
             self._incarnations[sender] = incarnation
@@ -260,18 +260,18 @@ class Replica:
             or header.recipient_incarnation != self.disk.incarnation
             or (self._incarnations.get(source, 0) > header.incarnation)
         ):
-            self._marks["stale_frames"] += 1
+            self._coverage["stale_frames"] += 1
             return False
-        self._introduce(source, header.incarnation)
+        self._record_incarnation(source, header.incarnation)
         decode = self._decode
         self._messages.append((source, [decode(message) for message in encoded]))
         self._schedule()
         return True
 
-    def hear(self, source: int) -> None:
+    def receive_partial_frame(self, source: int) -> None:
         """Record that part of a peer's frame has arrived."""
         if self.engine is not None and not self._paused and source in self._incarnations:
-            self._marks["parts_of_frames"] += 1
+            self._coverage["parts_of_frames"] += 1
             self.engine.record_peer_activity(source, self.clock())
             self._schedule()
 
@@ -295,7 +295,7 @@ class Replica:
             self._schedule()
 
     def _on_committed(self, sequence: int) -> None:
-        self._committed = self._on_disk = sequence
+        self._committed = self._durable_sequence = sequence
         self._watch.committed(self.number, sequence)
         if self._trace is not None:
             self._trace.committed(self.number, sequence)
@@ -308,10 +308,10 @@ class Replica:
             return
         self._scheduled = True
         turn_s = self._turn_s
-        self._timeline.after(turn_s * self._rng.random() if turn_s else 0.0, self._turn, self._life)
+        self._timeline.after(turn_s * self._rng.random() if turn_s else 0.0, self._turn, self._generation)
 
-    def _turn(self, life: int) -> None:
-        if life != self._life or self.engine is None:
+    def _turn(self, generation: int) -> None:
+        if generation != self._generation or self.engine is None:
             return
         self._scheduled = False
         if self._paused:
@@ -343,11 +343,11 @@ class Replica:
             if self._leading:
                 self.on_elected()
         if self.die_after is not None and effects.journal:
-            self._die_in_turn(effects)
+            self._crash_during_effects(effects)
         else:
-            self._carry_out(effects)
+            self._execute_effects(effects)
 
-    def _carry_out(self, effects: Effects[Any]) -> None:
+    def _execute_effects(self, effects: Effects[Any]) -> None:
         for target, messages in effects.sends.items():
             self._send(target, messages)
         if effects.journal:
@@ -371,13 +371,16 @@ class Replica:
     def _joined(self) -> None:
         assert self.engine is not None
         self.engine.joined(False, self.clock())
-        self._marks["nodes joined"] += 1
+        self._coverage["nodes joined"] += 1
         self._schedule()
 
-    def _die_in_turn(self, effects: Effects[Any]) -> None:
+    def _crash_during_effects(self, effects: Effects[Any]) -> None:
         """Execute a random subset of the effects, then crash."""
         steps: list[Callable[[], object]] = [
-            *[lambda target=target, said=said: self._send(target, said) for target, said in effects.sends.items()],
+            *[
+                lambda target=target, messages=messages: self._send(target, messages)
+                for target, messages in effects.sends.items()
+            ],
             lambda: self._append(effects),
             *[lambda reply=o.reply, result=r: self.on_answer(reply, result) for o, r in effects.answers],
         ]
@@ -410,8 +413,8 @@ class Replica:
             saved = self.disk.records.get(key)
             if saved is not None and saved != record:
                 # The read is stale: the record was rewritten while the read was in flight.
-                self._marks["old_answers"] += 1
-                assert not self._mode.is_older(self.engine, key, saved), f"an old answer of storage took {key!r} back"
+                self._coverage["old_answers"] += 1
+                assert not self._mode.is_older(self.engine, key, saved), f"a stale storage read rolled back {key!r}"
         self._schedule()
 
     def _scanned(self, number: int, records: Any, last: bytes | None) -> None:
@@ -434,10 +437,10 @@ class Replica:
                 due += math.ulp(2 * deadline)
         if due < self._timer_at:
             self._timer_at = due
-            self._timeline.after(due - now, self._on_timer, self._life, due)
+            self._timeline.after(due - now, self._on_timer, self._generation, due)
 
-    def _on_timer(self, life: int, due: float) -> None:
-        if life != self._life:
+    def _on_timer(self, generation: int, due: float) -> None:
+        if generation != self._generation:
             return
         if self._timer_at == due:
             self._timer_at = float("inf")
@@ -452,13 +455,13 @@ class Replica:
         self._checkpointing = True
         boundary = self.disk.boundary()
         is_listing = self.engine.wants_keys
-        self.engine.begin_checkpoint(self._on_disk)
+        self.engine.begin_checkpoint(self._durable_sequence)
         if self.engine.wants_keys and not is_listing:
-            self._marks["key_lists_renewed"] += 1
+            self._coverage["key_lists_renewed"] += 1
             self.disk.list_keys(self.engine.stored)
-        self._fold(boundary)
+        self._flush_slice(boundary)
 
-    def _fold(self, boundary: int) -> None:
+    def _flush_slice(self, boundary: int) -> None:
         engine = self.engine
         assert engine is not None
         records = engine.checkpoint_slice(_SLICE_RECORDS)
@@ -466,11 +469,11 @@ class Replica:
         def folded() -> None:
             engine.folded([key for key, _ in records])
             self._schedule()
-            self._fold(boundary)
+            self._flush_slice(boundary)
 
         def trimmed() -> None:
             self._checkpointing = False
-            self._marks["checkpoints"] += 1
+            self._coverage["checkpoints"] += 1
 
         if records:
             self.disk.fold(records, folded)
@@ -478,4 +481,4 @@ class Replica:
             self.disk.trim(boundary, trimmed)
         else:
             self._checkpointing = False
-            self._marks["checkpoints_that_keep_the_journal"] += 1
+            self._coverage["checkpoints_that_keep_the_journal"] += 1

@@ -72,8 +72,8 @@ class Totals:
 
 def simulate(configuration: Configuration, trace: Trace | None = None) -> Report:
     """Run one simulation and check its invariants, liveness and linearizability."""
-    universe = Simulation(configuration, trace)
-    outcome = universe.run()
+    simulation = Simulation(configuration, trace)
+    outcome = simulation.run()
     failure, undecided = outcome.failure, 0
     proof: list[int] = []
     if failure is None:
@@ -119,7 +119,7 @@ def simulate_all(universes: Simulations, seeds: Iterable[int], jobs: int = 1) ->
     """Run the seeds in `jobs` processes and yield their reports in order. Raises ValueError on invalid overrides."""
     if jobs == 1:
         thresholds = gc.get_threshold()
-        _collect_seldom()
+        _raise_gc_threshold()
         try:
             yield from map(universes.simulate, seeds)
         finally:
@@ -131,14 +131,14 @@ def simulate_all(universes: Simulations, seeds: Iterable[int], jobs: int = 1) ->
     resource_tracker.ensure_running()
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
     try:
-        pool = multiprocessing.get_context("spawn").Pool(jobs, _collect_seldom)
+        pool = multiprocessing.get_context("spawn").Pool(jobs, _raise_gc_threshold)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     with pool:
         yield from pool.imap(universes.simulate, seeds, chunksize=4)
 
 
-def _collect_seldom() -> None:
+def _raise_gc_threshold() -> None:
     """Run the garbage collector less often, since most of a run's objects stay live until it ends."""
     gc.set_threshold(_COLLECTED_OBJECTS)
 
@@ -154,7 +154,7 @@ def change(configuration: Configuration, changes: Sequence[str]) -> Configuratio
     for text in changes:
         name, equals, value = text.partition("=")
         if not equals:
-            raise ValueError(f"{text!r} changes nothing; write NAME=VALUE, such as operations=40")
+            raise ValueError(f"invalid override {text!r}: expected NAME=VALUE, such as operations=40")
         if name == "faults":
             drawn = range(len(configuration.faults))
             try:
@@ -174,11 +174,11 @@ def change(configuration: Configuration, changes: Sequence[str]) -> Configuratio
             configuration = replace(configuration, wire=wire)
         else:
             known = sorted([*_TYPES[Configuration], *_TYPES[Wire]])
-            raise ValueError(f"there is no {name!r} to change; there are {', '.join(known)}")
+            raise ValueError(f"unknown parameter {name!r}; choose from {', '.join(known)}")
     if configuration.expiring and configuration.workload != "register":
         raise ValueError(
             f"workload={configuration.workload}: values of seed {configuration.seed} expire, which only the workload "
-            "register takes into account; change expiring=0, too"
+            "register supports; change expiring=0, too"
         )
     return configuration
 
@@ -191,22 +191,22 @@ _TYPES: Final[dict[type, dict[str, Any]]] = {
 
 def _parse(kind: Any, text: str, value: str) -> Any:
     try:
-        found = _TRUTHS[value.lower()] if kind is bool else kind(value)
+        found = _BOOLEANS[value.lower()] if kind is bool else kind(value)
     except KeyError:
         raise ValueError(f"{text!r}: {value!r} is neither true nor false") from None
     except ValueError:
-        raise ValueError(f"{text!r}: {value!r} is no {kind.__name__}") from None
+        raise ValueError(f"{text!r}: {value!r} is not a valid {kind.__name__}") from None
     name = text.partition("=")[0]
-    least, most = (1 if name in _ONE_AT_LEAST else 0), (1 if name in _SHARES else math.inf)
+    least, most = (1 if name in _ONE_AT_LEAST else 0), (1 if name in _PROBABILITIES else math.inf)
     if kind in (int, float) and not (least <= found <= most and math.isfinite(found)):
         bounds = f"from {least} to {most}" if most == 1 else f"{least} or above"
-        raise ValueError(f"{text!r} makes no universe: {name} is a number {bounds}")
+        raise ValueError(f"{text!r} makes no universe: {name} must be a number {bounds}")
     return found
 
 
-_TRUTHS: Final = {"true": True, "1": True, "false": False, "0": False}
+_BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 _ONE_AT_LEAST: Final = frozenset(("clients", "in_flight", "keys", "nodes", "operations"))
-_SHARES: Final = frozenset(("duplicate", "expiring", "hot", "loss", "reads", "sticky", "straggle"))
+_PROBABILITIES: Final = frozenset(("duplicate", "expiring", "hot", "loss", "reads", "sticky", "straggle"))
 
 
 def shrink(configuration: Configuration, kind: str, tried: Callable[[int], object] = lambda count: None) -> list[str]:
@@ -217,7 +217,7 @@ def shrink(configuration: Configuration, kind: str, tried: Callable[[int], objec
     """
     attempts = 0
     kept = list(range(len(configuration.faults)))
-    settled: dict[str, str] = {}
+    overrides: dict[str, str] = {}
 
     def changes(faults: list[int], others: dict[str, str]) -> list[str]:
         found = [f"{name}={value}" for name, value in others.items()]
@@ -235,9 +235,9 @@ def shrink(configuration: Configuration, kind: str, tried: Callable[[int], objec
         return failure is not None and failure.kind == kind
 
     def attempt(name: str, value: object) -> bool:
-        others = {**settled, name: str(value)}
+        others = {**overrides, name: str(value)}
         if fails(kept, others):
-            settled[name] = str(value)
+            overrides[name] = str(value)
             return True
         return False
 
@@ -248,13 +248,13 @@ def shrink(configuration: Configuration, kind: str, tried: Callable[[int], objec
         while size:
             for start in range(0, len(kept), size):
                 fewer = kept[:start] + kept[start + size :]
-                if len(fewer) < len(kept) and fails(fewer, settled):
+                if len(fewer) < len(kept) and fails(fewer, overrides):
                     kept = fewer
                     progress = True
                     break
             else:
                 size //= 2
-        now = change(configuration, changes(kept, settled))
+        now = change(configuration, changes(kept, overrides))
         operations = now.operations
         for count in (operations // 4, operations // 2, operations * 3 // 4, operations * 9 // 10, operations - 1):
             if 0 < count < operations and attempt("operations", count):
@@ -274,4 +274,4 @@ def shrink(configuration: Configuration, kind: str, tried: Callable[[int], objec
             ("journal_bytes", [1 << 25] if now.journal_bytes < 1 << 25 else []),
         ):
             progress = any(attempt(name, value) for value in smaller) or progress
-    return changes(kept, settled)
+    return changes(kept, overrides)

@@ -36,14 +36,14 @@ UNKNOWN: Final = "unknown"
 _CLIENT_DELAY_S: Final = 0.0001
 _LIFETIMES_MS: Final = (0, 1, 3, 10, 50, 1000)
 # How long a client waits beyond the timeout that it sent to the node.
-_CLIENT_PATIENCE_S: Final = 0.1
+_CLIENT_GRACE_S: Final = 0.1
 # Liveness bounds after all faults are healed, in virtual seconds.
 _PROBE_S_MAX: Final = 5.0
 _CATCHING_UP_S_MAX: Final = 100.0
 _PROBE_PAUSE_S: Final = 0.5
-_WHOLE_S_MAX: Final = 120.0
-_AUDITS_S: Final = 1300.0  # Extra time for two periodic anti-entropy passes at a sweep_pace of 1.
-_SETTLED_S_MAX: Final = 60.0
+_REPAIR_S_MAX: Final = 120.0
+_ANTI_ENTROPY_S: Final = 1300.0  # Extra time for two periodic anti-entropy passes at a sweep_pace of 1.
+_IDLE_S_MAX: Final = 60.0
 _LATE_S_MAX: Final = 1.0
 _LEADER_S_MAX: Final = 30.0
 
@@ -94,7 +94,7 @@ class Outcome:
 
 
 @dataclass(slots=True, eq=False)
-class _Strike:
+class _Injection:
     """The state of an injected fault."""
 
     fault: Fault
@@ -107,7 +107,7 @@ class _Strike:
     """Whether a flapping link is currently cut."""
 
 
-class Stuck(Exception):
+class LivenessError(Exception):
     """A liveness bound was exceeded."""
 
 
@@ -138,7 +138,7 @@ class Simulation:
         self._at_elections = deque(f for f in configuration.faults if f.operation == configurations.AT_ELECTION)
         for fault in configuration.faults:
             self._faults.setdefault(fault.operation, []).append(fault)
-        self._strikes: list[_Strike] = []
+        self._injections: list[_Injection] = []
         self._healing = False
         self._issued = 0
         self._processes = configuration.clients + configuration.scanners
@@ -171,22 +171,22 @@ class Simulation:
         """Run both phases. The caller checks the returned history for linearizability."""
         failure = None
         try:
-            self._work()
+            self._run_workload()
             self._heal()
             if self.configuration.sweeps:
-                self._wait_until_whole()
+                self._wait_for_repair()
             self._probe()
-            self._settle()
+            self._wait_until_idle()
         # Each handler uses a different variable because mypyc allows only one type per variable.
-        except Stuck as stuck:
-            failure = Failure("liveness", str(stuck))
+        except LivenessError as timeout:
+            failure = Failure("liveness", str(timeout))
         except AssertionError as violation:
             frame = traceback.extract_tb(violation.__traceback__)[-1]
-            failure = Failure("assertion", f"{violation or frame.line} ({_place(frame)})")
+            failure = Failure("assertion", f"{violation or frame.line} ({_location(frame)})")
         except Exception as error:
             # Engines must not raise: a real node would crash, possibly again after every restart.
             frame = traceback.extract_tb(error.__traceback__)[-1]
-            failure = Failure("exception", f"{type(error).__name__}: {error} ({_place(frame)})")
+            failure = Failure("exception", f"{type(error).__name__}: {error} ({_location(frame)})")
         return Outcome(
             self.configuration,
             failure,
@@ -196,14 +196,14 @@ class Simulation:
             self.timeline.steps,
             self._network.frames,
             sum(replica.crashes for replica in self._members.everybody.values()),
-            self._marks(),
+            self._coverage(),
         )
 
-    def _marks(self) -> Counter[str]:
+    def _coverage(self) -> Counter[str]:
         """Return all coverage counters, including those that are zero."""
         kinds = configurations.fault_kinds(self.configuration.mode)
         marks: Counter[str] = Counter({f"fault {kind}": 0 for kind in kinds})
-        marks.update(f"fault {strike.fault.kind}" for strike in self._strikes)
+        marks.update(f"fault {injection.fault.kind}" for injection in self._injections)
         marks.update({"frames lost": self._network.lost, "frames doubled": self._network.duplicated})
         for replica in self._members.everybody.values():
             marks.update(replica.marks())
@@ -211,28 +211,28 @@ class Simulation:
 
     # Safety phase.
 
-    def _work(self) -> None:
+    def _run_workload(self) -> None:
         for replica in self._replicas.values():
             replica.start()
         if self._mode.leads is not None and not self.timeline.run(_LEADER_S_MAX, lambda: self._leader() is not None):
-            raise Stuck("nobody was elected, though nothing was wrong yet")
+            raise LivenessError("no leader was elected in a fault-free cluster")
         for client in self._clients:
             client.begin()
         bound = self.configuration.operations * (self.configuration.timeout_s_max + 1.0)
         clients = len(self._clients)
         if not self.timeline.run(self.timeline.now + bound, lambda: self.finished == clients):
-            raise Stuck(f"after {bound:.0f} s {len(self._waiting)} calls had not even timed out")
+            raise LivenessError(f"{len(self._waiting)} calls neither completed nor timed out in {bound:.0f} s")
 
     def take_request(self) -> Request | None:
         """Return the workload's next request, or None once all operations have been issued."""
-        return self._workload.draw() if self.take_turn() else None
+        return self._workload.draw() if self.claim_operation() else None
 
-    def take_turn(self) -> bool:
+    def claim_operation(self) -> bool:
         """Claim the next operation number and schedule its faults. Returns False if none is left."""
         if self._issued >= self.configuration.operations:
             return False
         for fault in self._faults.get(self._issued, ()):
-            self.timeline.after(fault.delay_s, self._strike, fault)
+            self.timeline.after(fault.delay_s, self._inject, fault)
         self._issued += 1
         return True
 
@@ -273,13 +273,13 @@ class Simulation:
                 self._complete(call, FAILED)
 
         self.timeline.after(_CLIENT_DELAY_S, arrive)
-        self.timeline.after(timeout_s + _CLIENT_PATIENCE_S, lambda: self._complete(call, UNKNOWN))
+        self.timeline.after(timeout_s + _CLIENT_GRACE_S, lambda: self._complete(call, UNKNOWN))
         return call
 
     def _answered(self, reply: Call, result: Result) -> None:
-        self.timeline.after(_CLIENT_DELAY_S, lambda: self._take_answer(reply, result))
+        self.timeline.after(_CLIENT_DELAY_S, lambda: self._record_result(reply, result))
 
-    def _take_answer(self, call: Call, result: Result) -> None:
+    def _record_result(self, call: Call, result: Result) -> None:
         if self._waiting.get(call.process) is not call:
             return
         if result.status < operations.ERROR_STATUS_MIN:
@@ -326,7 +326,7 @@ class Simulation:
                 )
 
     def _deliver_part(self, source: int, target: int) -> None:
-        self._members.everybody[target].hear(source)
+        self._members.everybody[target].receive_partial_frame(source)
 
     # Faults.
 
@@ -343,11 +343,11 @@ class Simulation:
         if self._issued and self._at_elections:
             fault = self._at_elections.popleft()
             if fault.kind == configurations.CRASH_IN_TURN and not fault.delay_s:
-                self._strike(fault)
+                self._inject(fault)
                 return
-            self.timeline.after(fault.delay_s, lambda: self._strike(fault))
+            self.timeline.after(fault.delay_s, lambda: self._inject(fault))
 
-    def _strike(self, fault: Fault) -> None:
+    def _inject(self, fault: Fault) -> None:
         if self._healing:
             return
         node, peer = self._members.now(fault.node), self._members.now(fault.peer)
@@ -359,22 +359,22 @@ class Simulation:
                 numbers = sorted(self._replicas)
                 peer = numbers[(numbers.index(node) + 1) % len(numbers)]
         fault = replace(fault, node=node, peer=peer)
-        strike = _Strike(fault, list(self._members.everybody[node].peers.values()))
-        self._strikes.append(strike)
+        injection = _Injection(fault, list(self._members.everybody[node].peers.values()))
+        self._injections.append(injection)
         if self._trace is not None:
             self._trace.fault(fault, begins=True)
-        self._toggle(strike, True)
-        self.timeline.after(fault.lasts_s, lambda: self._end(strike))
+        self._toggle(injection, True)
+        self.timeline.after(fault.lasts_s, lambda: self._end(injection))
 
-    def _end(self, strike: _Strike) -> None:
-        if not strike.over:
-            strike.over = True
+    def _end(self, injection: _Injection) -> None:
+        if not injection.over:
+            injection.over = True
             if self._trace is not None:
-                self._trace.fault(strike.fault, begins=False)
-            self._toggle(strike, False)
+                self._trace.fault(injection.fault, begins=False)
+            self._toggle(injection, False)
 
-    def _toggle(self, strike: _Strike, begins: bool) -> None:
-        fault = strike.fault
+    def _toggle(self, injection: _Injection, begins: bool) -> None:
+        fault = injection.fault
         replica = self._members.everybody[fault.node]
         link = self._network.link(fault.node, fault.peer)
         sign = 1 if begins else -1
@@ -386,12 +386,12 @@ class Simulation:
         elif kind == configurations.PAUSE:
             replica.pause() if begins else replica.resume()
         elif kind == configurations.PARTITION:
-            for other in strike.peers:
+            for other in injection.peers:
                 self._cut(replica, other, begins, both=True)
         elif kind == configurations.CUT_ONE_WAY:
             self._cut(replica, self._members.everybody[fault.peer], begins, both=False)
         elif kind == configurations.FLAP:
-            self._flap(strike)
+            self._flap(injection)
         elif kind == configurations.SLOW_LINK:
             link.slow_s += sign * fault.amount * (0.02 + self.configuration.election_s)
         elif kind == configurations.LOSSY_LINK:
@@ -404,9 +404,9 @@ class Simulation:
             replica.disk.fail_next = begins
         elif kind == configurations.REPLACE:
             if begins:
-                strike.end = self._members.replace(fault.node, fault.lasts_s, self._rng(f"epoch after {fault.node}"))
-            elif strike.end is not None:
-                strike.end()
+                injection.end = self._members.replace(fault.node, fault.lasts_s, self._rng(f"epoch after {fault.node}"))
+            elif injection.end is not None:
+                injection.end()
         elif kind == configurations.TRANSFER:
             leader = self._leader()
             if begins and leader is not None:
@@ -416,16 +416,16 @@ class Simulation:
             replica.jump(fault.amount * 10)
             replica.jump_wall(fault.amount - 0.5)
 
-    def _flap(self, strike: _Strike) -> None:
+    def _flap(self, injection: _Injection) -> None:
         """Toggle a link about twenty times and leave it connected."""
-        if strike.over and not strike.cut:
+        if injection.over and not injection.cut:
             return
-        strike.cut = not strike.cut
-        fault = strike.fault
+        injection.cut = not injection.cut
+        fault = injection.fault
         everybody = self._members.everybody
-        self._cut(everybody[fault.node], everybody[fault.peer], strike.cut, both=True)
-        if not strike.over:
-            self.timeline.after(fault.lasts_s / 20, lambda: None if strike.over else self._flap(strike))
+        self._cut(everybody[fault.node], everybody[fault.peer], injection.cut, both=True)
+        if not injection.over:
+            self.timeline.after(fault.lasts_s / 20, lambda: None if injection.over else self._flap(injection))
 
     def _cut(self, replica: Replica, other: Replica, begins: bool, both: bool) -> None:
         """Cut or restore a link in one or both directions, and notify the sender."""
@@ -441,33 +441,33 @@ class Simulation:
     def _heal(self) -> None:
         """End every fault and wait for all nodes to restart."""
         self._healing = True
-        for strike in self._strikes:
-            self._end(strike)
+        for injection in self._injections:
+            self._end(injection)
         self._network.heal()
         for replica in self._replicas.values():
             replica.die_after = None
             replica.disk.fail_next = False
-            replica.disk.hurry()
+            replica.disk.stop_slow_requests()
             for other in replica.peers.values():
                 replica.connected(other)
 
-        def is_everybody_up() -> bool:
+        def all_nodes_up() -> bool:
             return all([replica.up for replica in self._replicas.values()])
 
         # `Timeline.run` tests its condition only after an action, so test it again in case none was due.
-        if not self.timeline.run(self.timeline.now + 1.0, is_everybody_up) and not is_everybody_up():
-            raise Stuck("a node did not start again")
+        if not self.timeline.run(self.timeline.now + 1.0, all_nodes_up) and not all_nodes_up():
+            raise LivenessError("a node did not restart")
         # Let delayed frames that are still in flight arrive.
         self.timeline.run(self.timeline.now + _LATE_S_MAX)
 
     # Liveness phase.
 
-    def _wait_until_whole(self) -> None:
+    def _wait_for_repair(self) -> None:
         """Wait for background repair to make the replicas converge. Client traffic would mask a missed repair."""
-        until = self.timeline.now + _WHOLE_S_MAX + _AUDITS_S * self.configuration.sweep_pace
+        until = self.timeline.now + _REPAIR_S_MAX + _ANTI_ENTROPY_S * self.configuration.sweep_pace
         while differs := self._difference(self._mode.content):
             if self.timeline.now >= until:
-                raise Stuck(f"while nobody asked for it, {differs}")
+                raise LivenessError(f"without client traffic, {differs}")
             self.timeline.run(self.timeline.now + 0.25)
 
     def _probe(self) -> None:
@@ -486,20 +486,24 @@ class Simulation:
                 self._probe_with(number, (operations.GET, key, None, None))
 
     def _probe_with(self, number: int, request: Request) -> None:
-        call = self._try(partial(self._ask, number, request))
+        call = self._retry(partial(self._ask, number, request))
         if call.outcome != OK or (call.status != operations.OK and request[0] == operations.GET):
             name = operations.KIND_NAMES[request[0]]
-            raise Stuck(f"after the faults a {name} of {request[1]!r} through node {number} ended as {call.outcome}")
+            raise LivenessError(
+                f"after the faults a {name} of {request[1]!r} through node {number} ended as {call.outcome}"
+            )
 
     def _probe_scan(self, number: int) -> None:
         """Scan all keys through one node and check that every page makes progress."""
         start: bytes | None = b""
         while start is not None:
-            call = self._try(partial(self._ask_scan, number, start))
+            call = self._retry(partial(self._ask_scan, number, start))
             if call.outcome != OK or call.page is None:
-                raise Stuck(f"after the faults a scan from {start!r} on through node {number} ended as {call.outcome}")
+                raise LivenessError(
+                    f"after the faults a scan from {start!r} through node {number} ended as {call.outcome}"
+                )
             following = call.page.following
-            assert following is None or following > start, f"a page that begins at {start!r} goes on at {following!r}"
+            assert following is None or following > start, f"a page that begins at {start!r} continues at {following!r}"
             start = following
 
     def _ask(self, number: int, request: Request) -> Call:
@@ -508,7 +512,7 @@ class Simulation:
     def _ask_scan(self, number: int, start: bytes) -> Call:
         return self.scan(self.new_process(0), number, start, False, None, _PROBE_S_MAX)
 
-    def _try(self, ask: Callable[[], Call]) -> Call:
+    def _retry(self, ask: Callable[[], Call]) -> Call:
         # Raft probes are retried: installing a snapshot can lose an operation's result, and a lagging node rejects
         # clients.
         call = self._wait(ask())
@@ -523,13 +527,13 @@ class Simulation:
         self.timeline.run(self.timeline.now + _PROBE_S_MAX + 1, lambda: self._waiting.get(call.process) is not call)
         return call
 
-    def _settle(self) -> None:
+    def _wait_until_idle(self) -> None:
         """Wait until all engines are idle and the replicas have converged."""
         engines = [replica.engine for replica in self._replicas.values() if replica.engine is not None]
         assert len(engines) == len(self._replicas)
         quiet = self._mode.quiet and not self.configuration.sweeps
 
-        def settled() -> bool:
+        def is_idle() -> bool:
             return (
                 all(
                     engine.health().operations_in_flight == 0 and (not quiet or engine.deadline() is None)
@@ -538,13 +542,13 @@ class Simulation:
                 and self._difference(self._mode.state) is None
             )
 
-        until = self.timeline.now + _SETTLED_S_MAX
-        while not settled():
+        until = self.timeline.now + _IDLE_S_MAX
+        while not is_idle():
             if self.timeline.now >= until:
                 waits = [engine.deadline() is not None for engine in engines]
-                raise Stuck(
+                raise LivenessError(
                     self._difference(self._mode.state)
-                    or f"{_SETTLED_S_MAX:.0f} s after the last call, nodes still wait: {waits}"
+                    or f"{_IDLE_S_MAX:.0f} s after the last call, nodes are not idle: {waits}"
                 )
             self.timeline.run(min(until, self.timeline.now + 0.25))
 
@@ -565,67 +569,67 @@ class Simulation:
 class _Client:
     """A closed-loop client with a random think time between requests."""
 
-    def __init__(self, universe: Simulation, number: int) -> None:
+    def __init__(self, simulation: Simulation, number: int) -> None:
         self.node = 0
         self.finished = False
-        self.rng = random.Random(f"{universe.configuration.seed} client {number}")
-        self._universe = universe
+        self.rng = random.Random(f"{simulation.configuration.seed} client {number}")
+        self._simulation = simulation
         self._number = number
         self._process = number
 
     def begin(self) -> None:
         """Schedule the first request after a short random delay."""
-        self._universe.timeline.after(self.rng.uniform(0, 0.001), self._ask)
+        self._simulation.timeline.after(self.rng.uniform(0, 0.001), self._ask)
 
     def _ask(self) -> None:
-        universe = self._universe
-        request = universe.take_request()
+        simulation = self._simulation
+        request = simulation.take_request()
         if request is None:
             self._finish()
             return
-        configuration = universe.configuration
-        self.node = universe.choose(self)
+        configuration = simulation.configuration
+        self.node = simulation.choose(self)
         timeout_s = self.rng.uniform(configuration.timeout_s_min, configuration.timeout_s_max)
-        universe.issue(self._process, self.node, request, timeout_s)
+        simulation.issue(self._process, self.node, request, timeout_s)
 
     def _finish(self) -> None:
         self.finished = True
-        self._universe.finished += 1
+        self._simulation.finished += 1
 
     def completed(self, outcome: str) -> None:
         """Handle a call's outcome and schedule the next request."""
         if outcome == UNKNOWN:
-            self._process = self._universe.new_process(self._number)
+            self._process = self._simulation.new_process(self._number)
         if not self.finished:
-            pause = self.rng.uniform(0, 2 * self._universe.configuration.think_s)
-            self._universe.timeline.after(pause if outcome == OK else pause + 0.002, self._ask)
+            pause = self.rng.uniform(0, 2 * self._simulation.configuration.think_s)
+            self._simulation.timeline.after(pause if outcome == OK else pause + 0.002, self._ask)
 
 
 class _Scanner(_Client):
     """A client that repeatedly scans all keys, choosing a node for each page."""
 
-    def __init__(self, universe: Simulation, number: int) -> None:
-        super().__init__(universe, number)
+    def __init__(self, simulation: Simulation, number: int) -> None:
+        super().__init__(simulation, number)
         self._call: Call | None = None
         self._start = b""
 
     def _ask(self) -> None:
-        universe = self._universe
-        if not universe.take_turn():
+        simulation = self._simulation
+        if not simulation.claim_operation():
             self._finish()
             return
-        configuration = universe.configuration
-        self.node = universe.choose(self)
+        configuration = simulation.configuration
+        self.node = simulation.choose(self)
         timeout_s = self.rng.uniform(configuration.timeout_s_min, configuration.timeout_s_max)
         keys_only = self.rng.random() < 0.2
         limit = self.rng.choice((None, None, 1, 3))
-        self._call = universe.scan(self._process, self.node, self._start, keys_only, limit, timeout_s)
+        self._call = simulation.scan(self._process, self.node, self._start, keys_only, limit, timeout_s)
 
     def completed(self, outcome: str) -> None:
         assert self._call is not None
         page = self._call.page
         if outcome == OK and page is not None:
-            assert page.following is None or page.following > self._start, "a scan gets on"
+            assert page.following is None or page.following > self._start, "a scan must make progress"
             self._start = page.following or b""
         super().completed(outcome)
 
@@ -643,5 +647,5 @@ def _seen(call: Call) -> tuple[bytes | None, int]:
     return call.value, call.version
 
 
-def _place(frame: traceback.FrameSummary) -> str:
+def _location(frame: traceback.FrameSummary) -> str:
     return f"{frame.name}, {frame.filename.split('/')[-1]}:{frame.lineno}"

@@ -185,8 +185,8 @@ class World(ABC):
         self.events: list[tuple[int, Result | None]] = []
         """The history as (operation number, result) pairs. A result of None marks an invocation."""
         self.slow_disks = bounds.slow_disks
-        everybody = range(1, bounds.nodes + 1)
-        self.namings = namings(bounds.nodes, self.fixed(bounds) if bounds.symmetric else everybody)
+        all_nodes = range(1, bounds.nodes + 1)
+        self.namings = namings(bounds.nodes, self.fixed(bounds) if bounds.symmetric else all_nodes)
         """The node permutations under which states are equivalent."""
         self.order = self.namings[0]
         """The permutation that orders the nodes when one step involves several of them."""
@@ -243,7 +243,7 @@ class World(ABC):
     def form(self, number: int) -> object:
         """Return the canonical form of one node's engine."""
 
-    def is_but_for_a_frame(self, before: "World", target: int) -> bool:
+    def is_noop_delivery(self, before: "World", target: int) -> bool:
         """Whether delivering a frame to `target` in state `before` only consumed the frame."""
         node, then = self.nodes[target], before.nodes[target]
         return (
@@ -282,14 +282,14 @@ class World(ABC):
         """
         node = self.nodes[number]
         state = (node.pack(), node.incarnation, node.queued, tuple(node.seen.items()))
-        question = (state, self.now, self.order, self.past(), act, arguments)
-        known = self._outcomes.get(question)
+        memo_key = (state, self.now, self.order, self.past(), act, arguments)
+        known = self._outcomes.get(memo_key)
         if known is None:
             rows, frames, events = len(node.rows), len(self.frames), len(self.events)
             act(self, *arguments)
             if len(self._outcomes) >= _OUTCOMES_MAX:
                 self._outcomes.clear()
-            self._outcomes[question] = _Outcome(
+            self._outcomes[memo_key] = _Outcome(
                 node.copy(), node.rows[rows:], self.frames[frames:], self.events[events:], self.past()
             )
             return

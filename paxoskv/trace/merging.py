@@ -21,7 +21,7 @@ _LOST_S: Final = 0.001
 
 
 @dataclass(slots=True)
-class _Life:
+class _Incarnation:
     """The events of one incarnation of a node."""
 
     begin: Event
@@ -30,16 +30,16 @@ class _Life:
 
 def merge(traces: Iterable[Iterable[Event]], faults: Iterable[Event] = ()) -> list[Event]:
     """Merge live traces. `faults` are externally recorded events, timed by the machine's monotonic clock."""
-    lives = _lives(traces)
-    begins = [life.begin for life in lives.values()]
+    processes = _by_incarnation(traces)
+    begins = [process.begin for process in processes.values()]
     one_machine = len({begin.get("machine") for begin in begins}) <= 1
     events = list(faults)
-    for (node, incarnation), life in lives.items():
-        shift = 0.0 if one_machine else float(life.begin.get("offset", 0.0))
-        body = sorted(life.events, key=_time)
+    for (node, incarnation), process in processes.items():
+        shift = 0.0 if one_machine else float(process.begin.get("offset", 0.0))
+        body = sorted(process.events, key=_time)
         stopped = bool(body) and body[-1]["e"] == "stop"
-        if not stopped and any(other == node and later > incarnation for other, later in lives):
-            body.append({"t": body[-1]["t"] if body else life.begin["t"], "e": "crash", "node": node})
+        if not stopped and any(other == node and later > incarnation for other, later in processes):
+            body.append({"t": body[-1]["t"] if body else process.begin["t"], "e": "crash", "node": node})
         events += [{**event, "t": event["t"] + shift} for event in body if event["e"] != "stop"]
     events.sort(key=_time)
     origin = events[0]["t"] if events else 0.0
@@ -60,23 +60,23 @@ def _time(event: Event) -> float:
     return float(event["t"])
 
 
-def _lives(traces: Iterable[Iterable[Event]]) -> dict[tuple[int, int], _Life]:
+def _by_incarnation(traces: Iterable[Iterable[Event]]) -> dict[tuple[int, int], _Incarnation]:
     """Group events by (node, incarnation). One incarnation may span several files."""
-    lives: dict[tuple[int, int], _Life] = {}
+    processes: dict[tuple[int, int], _Incarnation] = {}
     for trace in traces:
-        life = None
+        process = None
         for event in trace:
             if event["e"] == "begin":
-                life = lives.setdefault((event.get("node", 0), event.get("incarnation", 0)), _Life(event))
+                process = processes.setdefault((event.get("node", 0), event.get("incarnation", 0)), _Incarnation(event))
             else:
-                assert life is not None, "a trace begins with its begin"
-                life.events.append(event)
-    return lives
+                assert process is not None, "a trace begins with its begin"
+                process.events.append(event)
+    return processes
 
 
 def _matched(events: Sequence[Event]) -> list[Event]:
     """Give each frame a unique number, and add a `drop` event for each frame that was never received."""
-    flying: dict[tuple[Any, int, int], deque[int]] = {}
+    in_flight: dict[tuple[Any, int, int], deque[int]] = {}
     frames: dict[int, Event] = {}
     found: list[Event] = []
     early: dict[tuple[Any, int, int], deque[Event]] = {}
@@ -95,8 +95,8 @@ def _matched(events: Sequence[Event]) -> list[Event]:
                 found.append({**waiting.popleft(), "t": event["t"], "frame": number})
                 frames[number] = {}
             else:
-                flying.setdefault(link, deque()).append(number)
-        elif numbers := flying.get(link):
+                in_flight.setdefault(link, deque()).append(number)
+        elif numbers := in_flight.get(link):
             # A drop matches the newest send, and a receive matches the oldest.
             number = numbers.pop() if kind == "drop" else numbers.popleft()
             frames[number] = {}

@@ -11,7 +11,7 @@ Event = dict[str, Any]
 
 _NUMBER: Final = (int, float)
 _FRAME: Final = (int, str)
-_WANTED: Final[dict[str, dict[str, tuple[type, ...]]]] = {
+_REQUIRED_FIELDS: Final[dict[str, dict[str, tuple[type, ...]]]] = {
     "begin": {"version": (int,), "source": (str,), "mode": (str,), "nodes": (list,)},
     "start": {"node": (int,), "incarnation": (int,)},
     "crash": {"node": (int,)},
@@ -64,34 +64,36 @@ def parse(lines: Iterable[str], name: str, progress: Callable[[int], object] = l
         except (ValueError, RecursionError):
             if not empty and not line.endswith("\n"):
                 return
-            raise NotATrace(_sentence(name, number, f"expected one JSON object, found {_short(line)}", empty)) from None
-        wrong = _what_is_wrong(event, empty)
-        if wrong:
-            raise NotATrace(_sentence(name, number, wrong, empty))
+            raise NotATrace(
+                _error_message(name, number, f"expected one JSON object, found {_short(line)}", empty)
+            ) from None
+        problem = _validate(event, empty)
+        if problem:
+            raise NotATrace(_error_message(name, number, problem, empty))
         empty = False
-        if event["e"] in _WANTED:
+        if event["e"] in _REQUIRED_FIELDS:
             yield event
     if empty:
         raise NotATrace(f"{name} is empty; a trace begins with a line such as " + _EXAMPLE)
 
 
 def _refuse(constant: str) -> None:
-    raise ValueError(f"{constant} is no JSON")
+    raise ValueError(f"{constant} is not valid JSON")
 
 
 _EXAMPLE: Final = '{"t":0,"e":"begin","version":1,"source":"simulation","mode":"paxos","nodes":[1,2,3]}'
 
 
-def _sentence(name: str, number: int, wrong: str, first: bool) -> str:
-    sentence = f"{name}, line {number}: {wrong}"
+def _error_message(name: str, number: int, problem: str, first: bool) -> str:
+    message = f"{name}, line {number}: {problem}"
     if first:
-        sentence += (
+        message += (
             "; a trace comes from `paxoskv simulate --trace`, `paxoskv serve --trace` or `paxoskv verify --trace`"
         )
-    return sentence
+    return message
 
 
-def _what_is_wrong(event: Any, first: bool) -> str:
+def _validate(event: Any, first: bool) -> str:
     if not isinstance(event, dict):
         return f"expected one JSON object, found {_short(json.dumps(event))}"
     name = event.get("e")
@@ -101,15 +103,15 @@ def _what_is_wrong(event: Any, first: bool) -> str:
         return f'expected an event, with "e", found {_short(json.dumps(event))}'
     if not _is(event.get("t"), _NUMBER):
         return f'expected "t", the time in seconds, as a number, found {_short(json.dumps(event))}'
-    for field, types in _WANTED.get(name, {}).items():
+    for field, types in _REQUIRED_FIELDS.get(name, {}).items():
         if not _is(event.get(field), types):
             wanted = " or ".join(_TYPE_NAMES[each] for each in types)
             found = json.dumps(event[field]) if field in event else "nothing"
             return f"expected {field!r} of {name!r} to be {wanted}, found {_short(found)}"
     if name == "begin" and not (event["nodes"] and all(_is(node, (int,)) for node in event["nodes"])):
-        return f"expected 'nodes' of 'begin' to be the numbers of the nodes, found {_short(json.dumps(event['nodes']))}"
+        return f"expected 'nodes' of 'begin' to be a list of node ids, found {_short(json.dumps(event['nodes']))}"
     if name == "begin" and event["version"] != VERSION:
-        return f"it is a trace of version {event['version']}; this paxoskv reads version {VERSION}"
+        return f"unsupported trace version {event['version']}; this paxoskv reads version {VERSION}"
     return ""
 
 

@@ -75,7 +75,7 @@ def at_step(page: Page, step: int) -> Any:
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.parametrize("name", list(SCENARIOS))
-def test_a_scenario_says_what_it_shows(page: Page, show: Show, name: str, mode: str) -> None:
+def test_scenario_has_title_description_and_captions(page: Page, show: Show, name: str, mode: str) -> None:
     show(scenario(name, mode))
     assert page.run("byId('title').innerText") == SCENARIOS[name].title
     assert SCENARIOS[name].texts[mode] in page.run("byId('stages').innerText")
@@ -90,7 +90,7 @@ def test_a_scenario_says_what_it_shows(page: Page, show: Show, name: str, mode: 
         assert "NaN" not in text
 
 
-def test_stepping_forth_and_back_shows_the_same(page: Page, show: Show) -> None:
+def test_stepping_forward_and_backward_shows_the_same_states(page: Page, show: Show) -> None:
     show(scenario("takeover"))
     steps = page.run("film.clock.steps")
     forth = []
@@ -108,7 +108,7 @@ def test_stepping_forth_and_back_shows_the_same(page: Page, show: Show) -> None:
 
 
 @pytest.mark.parametrize(("seed", "mode"), [(17, "paxos"), (5, "raft")])
-def test_a_moment_looked_up_is_the_one_that_was_played_to(page: Page, show: Show, seed: int, mode: str) -> None:
+def test_seeking_matches_playback(page: Page, show: Show, seed: int, mode: str) -> None:
     """Checkpoints and searches give the same state as a replay of all events."""
     show(universe(seed, mode))
     wrong = page.run(
@@ -159,7 +159,7 @@ def test_it_plays_and_pauses(page: Page, show: Show) -> None:
     assert page.run("film.at") < page.run("film.clock.end") / 2
 
 
-def test_it_begins_by_itself_unless_somebody_minds(page: Page, tmp_path: Path) -> None:
+def test_autoplays_unless_reduced_motion_is_set(page: Page, tmp_path: Path) -> None:
     page.media("light", "no-preference")
     try:
         write_html(tmp_path / "moving.html", [scenario("duel")])
@@ -171,7 +171,7 @@ def test_it_begins_by_itself_unless_somebody_minds(page: Page, tmp_path: Path) -
         page.media("light")
 
 
-def test_a_key_alone(page: Page, show: Show) -> None:
+def test_key_filter_shows_one_key(page: Page, show: Show) -> None:
     reel = universe(9, operations=80, changes=["keys=3", "hot=0"])
     assert len(reel.keys) > 1
     show(reel)
@@ -194,7 +194,7 @@ def test_a_key_alone(page: Page, show: Show) -> None:
     assert page.run("film.filter") is None
 
 
-def test_the_violation_is_a_jump_away(page: Page, show: Show) -> None:
+def test_button_jumps_to_the_violation(page: Page, show: Show) -> None:
     message = 'get "a" returned "1", which <b>nobody</b> wrote'
     failure: Event = {"t": 10.0, "e": "failure", "kind": "illegal", "message": message}
     show(universe(17, extra=[failure]))
@@ -207,7 +207,7 @@ def test_the_violation_is_a_jump_away(page: Page, show: Show) -> None:
     assert page.run("byId('to-failure').hidden") is True
 
 
-def test_the_calls_that_prove_a_violation_are_jumped_to_one_after_the_other(page: Page, show: Show) -> None:
+def test_button_steps_through_the_counterexample(page: Page, show: Show) -> None:
     failure: Event = {
         "t": 10.0,
         "e": "failure",
@@ -229,7 +229,7 @@ def test_the_calls_that_prove_a_violation_are_jumped_to_one_after_the_other(page
     assert seen[3] == seen[0]
 
 
-def test_what_is_under_the_pointer_tells_everything(page: Page, show: Show) -> None:
+def test_tooltips_describe_nodes_calls_and_frames(page: Page, show: Show) -> None:
     show(scenario("duel"))
     found = set()
     for step in range(0, page.run("film.clock.steps"), 3):
@@ -309,7 +309,7 @@ def test_hostile_text_is_text(page: Page, show: Show) -> None:
     assert page.run("byId('title').innerText").startswith(nasty[:-1])
 
 
-def test_a_hundred_thousand_events_are_no_trouble(page: Page, show: Show) -> None:
+def test_seeking_scales_to_a_hundred_thousand_events(page: Page, show: Show) -> None:
     reel = universe(17, operations=300)
     while len(reel.events) < 100_000:
         events, times = list(reel.events), list(reel.times)

@@ -37,7 +37,7 @@ def of(film: Reel, name: str) -> list[list[Any]]:
     return [event[1:] for event in film.events if event[0] == name]
 
 
-def test_answers_name_what_they_answer() -> None:
+def test_replies_get_the_key_and_ballot_of_their_request() -> None:
     film = reel(
         send(1, 1, 2, kind="Prepare", batch=7, key="a", ballot="1.1"),
         send(2, 1, 3, kind="Prepare", batch=7, key="a", ballot="1.1"),
@@ -72,7 +72,7 @@ def test_a_state_is_in_memory_first_and_on_disk_with_its_row() -> None:
     assert [event[0] for event in film.events][-3:] == ["commit", "commit", "state"], "not with the row before its own"
 
 
-def test_a_crash_takes_back_what_was_in_memory_only() -> None:
+def test_crash_rolls_back_volatile_state() -> None:
     film = reel(journal(1, 1), state(1, "1.1"), commit(1, 1), journal(1, 2), state(1, "2.2"), {"e": "crash", "node": 1})
     assert of(film, "state")[-1] == [1, "a", "1.1", "-", None, 1]
 
@@ -90,7 +90,7 @@ def test_chosen_is_what_a_majority_of_disks_holds_under_one_ballot() -> None:
     assert of(film, "chosen") == [], "memory is no disk"
 
 
-def test_only_what_concerns_a_key_is_left() -> None:
+def test_key_filter_omits_other_keys() -> None:
     call = {"e": "call", "call": 1, "client": 1, "node": 1, "kind": "get", "argument": None, "condition": None}
     film = reel(
         {**call, "key": "a"},
@@ -108,7 +108,7 @@ def test_only_what_concerns_a_key_is_left() -> None:
     assert film.to_json()["keys"] == ["a"]
 
 
-def test_a_cut_begins_with_what_there_was_then() -> None:
+def test_time_range_starts_with_the_current_state() -> None:
     film = reel(state(1, "1.1"), state(2, "1.1"), state(1, "2.2"), {"e": "crash", "node": 3}, cut=Cut(3.5, 9.0))
     assert of(film, "state") == [[1, "a", "2.2", "-", None, 1], [2, "a", "1.1", "-", None, 1]]
     assert of(film, "crash") == [[3]]
@@ -117,7 +117,7 @@ def test_a_cut_begins_with_what_there_was_then() -> None:
     assert reel(state(1, "1.1"), cut=Cut(2.0, 3.0)).events == [], "nothing happens after its begin"
 
 
-def test_of_a_huge_trace_the_beginning_is_shown_and_the_rest_is_named() -> None:
+def test_long_trace_is_truncated_with_a_notice() -> None:
     film = reel(*[{"e": "crash", "node": 1}] * 50, events_max=20)
     assert len(film.events) == 20
     assert "20 events" in film.left_out
@@ -126,7 +126,7 @@ def test_of_a_huge_trace_the_beginning_is_shown_and_the_rest_is_named() -> None:
     assert not reel(*[{"e": "crash", "node": 1}] * 20, events_max=20).left_out, "all of it is there"
 
 
-def test_what_must_not_happen_is_in_every_film() -> None:
+def test_failure_survives_truncation() -> None:
     crashes: list[Event] = [{"e": "crash", "node": 1}] * 50
     film = reel(*crashes, {"e": "failure", "kind": "illegal", "message": "two values"}, events_max=20)
     assert film.events[-1] == ["failure", "illegal", "two values", []]

@@ -22,7 +22,7 @@ def answers(events: list[Event]) -> list[tuple[str, object, str, object]]:
 
 
 @pytest.mark.parametrize(("name", "mode"), ALL)
-def test_a_scenario_happens_the_same_way_every_time(name: str, mode: str) -> None:
+def test_scenario_is_deterministic(name: str, mode: str) -> None:
     first = perform(name, mode)
     assert json.dumps(perform(name, mode)) == json.dumps(first)
     begin = first[0]
@@ -35,7 +35,7 @@ def test_a_scenario_happens_the_same_way_every_time(name: str, mode: str) -> Non
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_both_duellists_win_one_after_the_other(mode: str) -> None:
+def test_competing_writes_both_succeed_in_order(mode: str) -> None:
     events = perform("duel", mode)
     assert [each[2] for each in answers(events)] == ["ok"] * 3
     last_write = answers(events)[1][1]
@@ -46,7 +46,7 @@ def test_both_duellists_win_one_after_the_other(mode: str) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_half_done_write_is_finished_by_who_comes_next(mode: str) -> None:
+def test_partial_write_is_completed_after_a_crash(mode: str) -> None:
     events = perform("takeover", mode)
     assert answers(events) == [
         ("put", "tea", "ok", None),
@@ -64,9 +64,9 @@ def test_a_minority_waits_and_the_majority_goes_on(mode: str) -> None:
     healed = next(event["t"] for event in events if event["e"] == "heal")
     ends = {event["call"]: event for event in events if event["e"] == "return"}
     calls = {event["argument"]: event for event in events if event["e"] == "call"}
-    lonely, other = ends[calls["water"]["call"]], ends[calls["coffee"]["call"]]
-    assert other["t"] < healed < lonely["t"]
-    assert lonely["outcome"] == other["outcome"] == "ok"
+    isolated, other = ends[calls["water"]["call"]], ends[calls["coffee"]["call"]]
+    assert other["t"] < healed < isolated["t"]
+    assert isolated["outcome"] == other["outcome"] == "ok"
 
 
 @pytest.mark.parametrize("mode", MODES)

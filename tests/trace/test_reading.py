@@ -15,13 +15,13 @@ def read(text: str) -> list[reading.Event]:
     return list(reading.parse(text.splitlines(keepends=True), "here"))
 
 
-def refusal(text: str) -> str:
+def error_message(text: str) -> str:
     with pytest.raises(NotATrace) as caught:
         read(text)
     return str(caught.value)
 
 
-def test_events_come_in_order_and_unknown_ones_are_left_alone() -> None:
+def test_unknown_events_are_skipped() -> None:
     events = read(BEGIN + '{"t":0.1,"e":"sneeze","node":1}\n\n' + START)
     assert [event["e"] for event in events] == ["begin", "start"]
 
@@ -47,27 +47,27 @@ def test_events_come_in_order_and_unknown_ones_are_left_alone() -> None:
         (BEGIN.replace('"version":1', '"version":7'), ["line 1", "version 7", "reads version 1"]),
     ],
 )
-def test_what_cannot_be_read_is_named(text: str, words: list[str]) -> None:
-    sentence = refusal(text)
+def test_invalid_input_gets_a_specific_error(text: str, words: list[str]) -> None:
+    message = error_message(text)
     for word in words:
-        assert word in sentence
-    assert len(sentence) < 400
+        assert word in message
+    assert len(message) < 400
 
 
-def test_a_line_that_its_writer_could_not_finish_ends_the_trace() -> None:
+def test_truncated_final_line_is_ignored() -> None:
     """The writer was killed in the middle of a line."""
     assert [event["e"] for event in read(BEGIN + START + START[:20])] == ["begin", "start"]
     # A truncated line elsewhere is an error.
-    assert "line 2" in refusal(BEGIN + START[:20] + "\n" + START)
+    assert "line 2" in error_message(BEGIN + START[:20] + "\n" + START)
 
 
-def test_files_that_are_not_there_are_named(tmp_path: Path) -> None:
+def test_missing_files_and_directories_are_rejected(tmp_path: Path) -> None:
     for path, words in ((tmp_path / "none.jsonl", "there is no file"), (tmp_path, "is a folder")):
         with pytest.raises(NotATrace, match=words):
             list(reading.read(path))
 
 
-def test_progress_is_told_of_long_files() -> None:
+def test_progress_is_reported_for_long_files() -> None:
     told: list[int] = []
     list(reading.parse([BEGIN, *[START] * 25_000], "here", told.append))
     assert told == [10_000, 20_000]

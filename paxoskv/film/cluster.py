@@ -27,7 +27,7 @@ MS: Final = 0.001
 
 _NODES: Final = 3
 _CLIENT_DELAY_S: Final = 0.1 * MS
-_PATIENCE_S: Final = 1 * MS
+_CLIENT_GRACE_S: Final = 1 * MS
 _ELECTION_S_MAX: Final = 5.0
 _SEEDS_MAX: Final = 200
 _QUIET_S: Final = 0.02
@@ -37,7 +37,7 @@ _END_S: Final = 10.0
 Fields = dict[str, Any]
 
 
-class Theatre:
+class ScriptedCluster:
     """A simulated three-node cluster with scripted clients and faults.
 
     The trace starts once the cluster is ready, which in Raft mode means that node `leader` has been elected.
@@ -48,16 +48,16 @@ class Theatre:
     ) -> None:
         """Build the cluster with the first seed, counting from `seed`, that elects `leader`."""
         for number in count(seed):
-            assert number < seed + _SEEDS_MAX, f"some seed makes node {leader} the leader"
+            assert number < seed + _SEEDS_MAX, f"no seed makes node {leader} the leader"
             self._build(_configuration(number, mode), write)
             if self._warm_up(leader):
                 break
-        self._trace.raise_curtain(title, text, {number: each.engine for number, each in self._replicas.items()})
+        self._trace.start_recording(title, text, {number: each.engine for number, each in self._replicas.items()})
 
     def _build(self, configuration: Configuration, write: Callable[[str], object]) -> None:
         self._timeline = Timeline()
         self._mode = mode_of(configuration.mode)
-        self._trace = _Curtain(write, self._saw)
+        self._trace = _DeferredTrace(write, self._on_event)
         self._trace.prepare(self._timeline, configuration, self._mode)
         self._network = Network(
             self._timeline,
@@ -79,10 +79,10 @@ class Theatre:
             for number in range(1, _NODES + 1)
         }
         for replica in self._replicas.values():
-            replica.belong(1, self._replicas)
+            replica.set_membership(1, self._replicas)
             replica.on_answer = self._answered
             replica.on_crash = self._crashed
-        self._cues: list[_Cue] = []
+        self._triggers: list[_Trigger] = []
         self._waiting: list[Call] = []
         self._planned = 0
         self._then: dict[int, Callable[[], object]] = {}
@@ -104,7 +104,7 @@ class Theatre:
     # Scripting interface.
 
     @property
-    def is_led(self) -> bool:
+    def has_leader(self) -> bool:
         """Whether this mode has a leader."""
         return self._mode.leads is not None
 
@@ -125,7 +125,7 @@ class Theatre:
         kind: int,
         key: bytes,
         argument: bytes | int | None = None,
-        patience_ms: float = 3000,
+        timeout_ms: float = 3000,
         then: Callable[[], object] = lambda: None,
     ) -> None:
         """Send a client request to a node and call `then` when it completes."""
@@ -137,22 +137,22 @@ class Theatre:
 
         def arrive() -> None:
             replica = self._replicas[node]
-            deadline = replica.clock() + patience_ms * MS
+            deadline = replica.clock() + timeout_ms * MS
             if not replica.submit(Operation(kind, key, argument, None, deadline, reply=call)):
                 self._complete(call, FAILED)
 
         self._timeline.after(_CLIENT_DELAY_S, arrive)
-        self._timeline.after(patience_ms * MS + _PATIENCE_S, lambda: self._complete(call, UNKNOWN))
+        self._timeline.after(timeout_ms * MS + _CLIENT_GRACE_S, lambda: self._complete(call, UNKNOWN))
 
     def when(self, event: str, action: Callable[[], object], times: int = 1, **fields: Any) -> None:
         """Run `action` on each of the next `times` matching trace events.
 
-        `fields` must equal the event's fields, except `says`, which matches the kind of any message in the frame.
+        `fields` must equal the event's fields, except `message_kind`, which matches any message in the frame.
         """
-        self._cues.append(_Cue(event, fields, action, times))
+        self._triggers.append(_Trigger(event, fields, action, times))
 
-    def lose(self, source: int, target: int, says: str, times: int = 1) -> None:
-        """Drop the next `times` frames from `source` to `target` that contain a message of kind `says`."""
+    def lose(self, source: int, target: int, message_kind: str, times: int = 1) -> None:
+        """Drop the next `times` frames from `source` to `target` that contain a message of kind `message_kind`."""
         link = self._network.link(source, target)
 
         def strike() -> None:
@@ -162,7 +162,7 @@ class Theatre:
         def mend() -> None:
             link.loss -= 1.0
 
-        self.when("send", strike, times, source=source, target=target, says=says)
+        self.when("send", strike, times, source=source, target=target, message_kind=message_kind)
 
     def crash(self, node: int) -> None:
         """Crash a node."""
@@ -172,7 +172,7 @@ class Theatre:
         """Restart a crashed node from its disk."""
         self._replicas[node].let_up()
 
-    def cut_off(self, node: int) -> None:
+    def isolate(self, node: int) -> None:
         """Partition a node from all its peers."""
         self._trace.fault(_partition(node), begins=True)
         for source, target in self._links_of(node):
@@ -180,7 +180,7 @@ class Theatre:
             source.disconnected(target)
 
     def reconnect(self, node: int) -> None:
-        """Undo `cut_off`."""
+        """Undo `isolate`."""
         self._trace.fault(_partition(node), begins=False)
         for source, target in self._links_of(node):
             self._network.link(source.number, target.number).cuts -= 1
@@ -194,17 +194,17 @@ class Theatre:
         """Run until all calls and scheduled actions have completed, then for another `quiet_ms`."""
         until = self._timeline.now + _END_S
         self._timeline.run(until, lambda: not self._waiting and not self._planned)
-        assert not self._waiting, "everybody has an answer"
+        assert not self._waiting, "every call must complete"
         self._timeline.run(self._timeline.now + quiet_ms * MS)
 
     # Event handlers.
 
-    def _saw(self, event: str, fields: Fields) -> None:
-        for cue in [cue for cue in self._cues if cue.fits(event, fields)]:
-            cue.times -= 1
-            if not cue.times:
-                self._cues.remove(cue)
-            cue.action()
+    def _on_event(self, event: str, fields: Fields) -> None:
+        for trigger in [trigger for trigger in self._triggers if trigger.matches(event, fields)]:
+            trigger.times -= 1
+            if not trigger.times:
+                self._triggers.remove(trigger)
+            trigger.action()
 
     def _deliver(self, identifier: int, source: int, target: int, frame: bytes) -> None:
         if self._replicas[target].deliver(source, frame):
@@ -235,35 +235,38 @@ class Theatre:
         self._then.pop(id(call))()
 
 
-class _Cue:
+class _Trigger:
     """An action triggered by a trace event."""
 
     def __init__(self, event: str, fields: Fields, action: Callable[[], object], times: int) -> None:
         self.times = times
         self.action = action
         self._event = event
-        self._says = fields.pop("says", None)
+        self._message_kind = fields.pop("message_kind", None)
         self._fields = fields
 
-    def fits(self, event: str, fields: Fields) -> bool:
+    def matches(self, event: str, fields: Fields) -> bool:
         """Whether the event matches this trigger."""
         return (
             event == self._event
             and all(fields.get(name) == value for name, value in self._fields.items())
-            and (self._says is None or any(said["kind"] == self._says for said in fields.get("says", ())))
+            and (
+                self._message_kind is None
+                or any(message["kind"] == self._message_kind for message in fields.get("messages", ()))
+            )
         )
 
 
-class _Curtain(Trace):
+class _DeferredTrace(Trace):
     """A trace that omits the cluster's warm-up and reports each event to a callback."""
 
-    def __init__(self, write: Callable[[str], object], saw: Callable[[str, Fields], None]) -> None:
+    def __init__(self, write: Callable[[str], object], on_event: Callable[[str, Fields], None]) -> None:
         super().__init__(write)
-        self._shown = False
+        self._recording = False
         self._began = 0.0
-        self._saw = saw
+        self._on_event = on_event
         self._now = lambda: self._timeline.now - self._began
-        self._said: dict[int | str, list[Fields]] = {}
+        self._messages: dict[int | str, list[Fields]] = {}
         self._before: set[int | str] = set()
         """Frames sent before recording started."""
 
@@ -272,10 +275,10 @@ class _Curtain(Trace):
         self._configuration = configuration
         self.follow(timeline, configuration, mode)
 
-    def raise_curtain(self, title: str, text: str, engines: dict[int, Any]) -> None:
+    def start_recording(self, title: str, text: str, engines: dict[int, Any]) -> None:
         """Start the trace with the current state of each node."""
         self._began = self._timeline.now
-        self._shown = True
+        self._recording = True
         self.forget()
         self.begin(self._timeline, self._configuration, self._mode, title, text)
         for number, engine in engines.items():
@@ -284,7 +287,7 @@ class _Curtain(Trace):
 
     def event(self, name: str, **fields: Any) -> None:
         frame = fields.get("frame")
-        if not self._shown:
+        if not self._recording:
             if name == "send":
                 self._before.add(fields["frame"])
             return
@@ -292,8 +295,8 @@ class _Curtain(Trace):
             return
         super().event(name, **fields)
         if name == "send":
-            self._said[fields["frame"]] = fields["messages"]
-        self._saw(name, {**fields, "says": self._said.get(fields.get("frame", -1), [])})
+            self._messages[fields["frame"]] = fields["messages"]
+        self._on_event(name, {**fields, "messages": self._messages.get(fields.get("frame", -1), [])})
 
 
 def _partition(node: int) -> Fault:
