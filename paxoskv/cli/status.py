@@ -49,16 +49,16 @@ _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("cached bytes", _at("cached_bytes")),
     ("operations", _at("engine", "operations")),
     ("operations in flight", _at("operations_in_flight")),
-    ("operations per turn", _at("batches", "operations_per_turn")),
+    ("operations per batch", _at("batches", "operations_per_turn")),
     ("disk", _at("disk")),
     ("write stalls (s)", _at("write_stall_s")),
     ("journal rows", _at("storage", "journal_rows")),
     ("commit p50 (ms)", _at("storage", "commit_p50_ms")),
     ("commit p99 (ms)", _at("storage", "commit_p99_ms")),
-    ("turns per commit", _at("storage", "rows_per_commit")),
+    ("batches per commit", _at("storage", "rows_per_commit")),
     ("bytes per commit", _at("storage", "bytes_per_commit")),
     ("preemptions", _at("engine", "preemptions")),
-    ("relays sent", _at("engine", "relays_sent")),
+    ("forwards sent", _at("engine", "relays_sent")),
     ("unknown outcomes", _at("engine", "unknown_outcomes")),
     ("dropped peer frames", _dropped),
 ]
@@ -82,15 +82,14 @@ _RAFT_ROWS: list[tuple[str, Callable[[Status], object]]] = [
 _NAME_WIDTH = max(len(name) for name, _ in [*_ROWS, *_RAFT_ROWS])
 
 
-@click.command(short_help="Show how each node is doing.")
+@click.command(short_help="Show the state of each node.")
 @endpoints_option
 @timeout_option
 @json_option("Print a JSON array of one object for each node.")
 def status(endpoints: str, timeout: float, as_json: bool) -> None:
-    """Show, for each node, whether it is up, what it holds, how its disk does, and what it has been through.
+    """Show each node's state, peers, key count, disk latency and counters.
 
-    In raft mode also its role, its term and whom it takes for the leader, how far its log is committed and applied, and
-    for the leader how far each follower's log is the same.
+    In Raft mode, also show its role, term, leader and log positions.
 
     Exits with 3 if no node answers.
 

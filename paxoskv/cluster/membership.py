@@ -1,7 +1,7 @@
-"""What a disk knows of its cluster's nodes, and how they may change; protocol.md section 7.
+"""The stored cluster membership and the rules for changing it (protocol.md section 7).
 
-A change is a new cluster.toml of a higher epoch. Each disk keeps the highest epoch that it was used with, and its node
-never goes back to a lower one: so no quorum of the former nodes is left once there is one of the present ones.
+A change is a new cluster.toml with a higher epoch. A node never returns to a lower epoch, so once the new configuration
+has a quorum, the old one has none.
 """
 
 from collections.abc import Iterable, Mapping
@@ -11,7 +11,7 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Whose disk this is. A file with another identity is refused."""
+    """The node that a data directory belongs to. A directory with another identity is refused."""
 
     cluster: str
     node: int
@@ -19,11 +19,11 @@ class Identity:
     nodes: tuple[int, ...]
     """All nodes of the cluster, ascending."""
     epoch: int = 1
-    """Of cluster.toml. `nodes` change with a higher one only, and how they may says `membership`."""
+    """The epoch in cluster.toml. `nodes` may change only with a higher one."""
 
 
 def named(nodes: Iterable[int]) -> str:
-    """Ids for a sentence, and for a row of `meta`."""
+    """Format node ids for error messages and stored metadata."""
     return ", ".join(map(str, nodes))
 
 
@@ -33,25 +33,25 @@ def _ids(text: str) -> tuple[int, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """The nodes of a cluster, as one disk knows them."""
+    """The membership as stored by one node."""
 
     epoch: int
     nodes: tuple[int, ...]
     voters: tuple[int, ...]
-    """Those that are known to vote, without this one."""
+    """The peers that are known to vote."""
     founding: bool
-    """They are the ones that the cluster began with; or, as long as the disk is `joining`, may be."""
+    """Whether this is the cluster's initial configuration. Provisional while `joining`."""
     joining: bool
-    """The disk has never voted: it waits for its cluster to begin, or has to copy what the others have."""
+    """Whether the node has yet to vote: it is waiting for a new cluster to form, or copying data."""
 
     @classmethod
     def of_new_disk(cls, identity: Identity) -> "Membership":
-        """Whether the cluster is as new, the others will say."""
+        """Return the state of an empty data directory, whose peers will tell whether the cluster is new."""
         return cls(identity.epoch, identity.nodes, (), founding=True, joining=True)
 
     @classmethod
     def from_facts(cls, facts: Mapping[str, Any]) -> "Membership":
-        """The inverse of `facts`. Raises ValueError."""
+        """Parse stored metadata. Raises ValueError."""
         return cls(
             facts["epoch"],
             _ids(facts["nodes"]),
@@ -61,7 +61,7 @@ class Membership:
         )
 
     def facts(self) -> dict[str, int | str]:
-        """As rows of `meta`."""
+        """Return the metadata to store."""
         return {
             "epoch": self.epoch,
             "nodes": named(self.nodes),
@@ -71,13 +71,13 @@ class Membership:
         }
 
     def objection(self, identity: Identity) -> tuple[str, str] | None:
-        """Why the disk cannot be used with that epoch and those nodes, and the way out; None if it can."""
+        """Return the reason and remedy if changing to this configuration is unsafe, else None."""
         if identity.epoch < self.epoch:
             return (
                 f"was used with epoch {self.epoch}, and its cluster.toml has epoch {identity.epoch}, which is older",
                 "Give it the newest cluster.toml.",
             )
-        # A disk that has never voted has nothing to lose: it will copy from whoever belongs to the cluster then.
+        # A node that has never voted has no promises to keep.
         if identity.nodes == self.nodes or self.joining:
             return None
         has = f"belongs to a cluster of the nodes {named(self.nodes)}, and its cluster.toml has {named(identity.nodes)}"
@@ -102,13 +102,13 @@ class Membership:
         if len(stay) <= len(identity.nodes) // 2:
             return (
                 f"{has}, of which no majority is known to vote (only {named(sorted(stay))})",
-                "Change fewer nodes at a time, and only when `paxoskv status` says joining of none. If this node "
-                "slept through earlier changes, start it once with each file in between.",
+                "Wait until `paxoskv status` shows no joining node, then change fewer nodes at once. If this node "
+                "missed earlier changes, start it once with each missed cluster.toml, in epoch order.",
             )
         return None
 
     def moved(self, identity: Identity) -> "Membership":
-        """After a start with that epoch and those nodes, to which there is no objection."""
+        """Return the membership after a permitted change of configuration."""
         return replace(
             self,
             epoch=identity.epoch,
@@ -118,9 +118,9 @@ class Membership:
         )
 
     def joined(self, founding: bool) -> "Membership":
-        """The disk votes from now on. `founding`: so does the whole cluster."""
+        """Return the membership after this node has become a voter."""
         return replace(self, founding=founding, joining=False)
 
     def heard_of(self, voter: int) -> "Membership":
-        """That node votes."""
+        """Return the membership with one more known voter."""
         return replace(self, voters=tuple(sorted({*self.voters, voter})))

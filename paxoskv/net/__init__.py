@@ -1,1 +1,1 @@
-"""What our ends of connections have in common, whatever is spoken: event loops, sockets, names, slow readers."""
+"""Protocol-independent networking: event loops, socket options, name resolution and buffer limits."""

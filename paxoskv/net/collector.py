@@ -1,4 +1,4 @@
-"""The garbage collector, which stops a loop and everybody on it."""
+"""Control of Python's garbage collector, whose pauses block the event loop."""
 
 import contextlib
 import ctypes
@@ -7,28 +7,27 @@ import sys
 from collections.abc import Iterator
 from typing import Final
 
-# A cached record takes fewer blocks of the interpreter's memory than one for so many of its bytes.
+# A cached record uses at most one allocator block for this many bytes.
 _BYTES_OF_A_BLOCK: Final = 48
 _SPARE_BLOCKS: Final = 300_000
 
 
 class Collector:
-    """Collections of a process with a large cache, which is in no cycle, in place of the interpreter's own.
+    """Replaces automatic garbage collection in a process with a large, acyclic cache.
 
-    Those come when objects have become more. In a full cache they do not, while all of it becomes new: then one
-    collection looked at every record, for a quarter of a second.
+    Automatic collection is triggered by growth in the object count. A full cache turns over without growing, so all
+    records pile up in the young generation and one collection pauses for a quarter of a second.
     """
 
     def __init__(self, cached_bytes: int) -> None:
-        """What lives now lives on."""
+        """Freeze the existing objects and disable automatic collection."""
         gc.collect()
         gc.freeze()
         gc.disable()
         self._blocks = _other_blocks(cached_bytes)
 
     def collect(self, cached_bytes: int) -> None:
-        """Look at what was made since the last call, which should be a moment ago; and at everything, if memory has
-        grown by more than the cache accounts for."""
+        """Collect the young generations, and everything if memory outside the cache has grown. Call this often."""
         gc.collect(1)
         if _other_blocks(cached_bytes) > 2 * self._blocks + _SPARE_BLOCKS:
             gc.collect()
@@ -40,7 +39,7 @@ def _other_blocks(cached_bytes: int) -> int:
 
 
 def give_back_memory() -> None:
-    """What large values have taken once, glibc keeps for as long as anything lies behind it. Can take tens of ms."""
+    """Return glibc's free heap memory to the system. This can take tens of milliseconds."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:
         trim(ctypes.c_size_t(0))
@@ -48,8 +47,7 @@ def give_back_memory() -> None:
 
 @contextlib.contextmanager
 def suspended() -> Iterator[None]:
-    """No collections meanwhile: each stops all clients at once, for 40 ms after some 10,000 recorded calls, and that
-    would be taken for the cluster's doing. What is in no cycle is freed all the same."""
+    """Disable collection while recording, because its pauses would be mistaken for cluster latency."""
     gc.collect()
     gc.freeze()
     gc.disable()

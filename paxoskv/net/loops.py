@@ -1,4 +1,4 @@
-"""The event loop: uvloop's where it can be had."""
+"""Event loop selection: uvloop if it is available."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -6,7 +6,7 @@ from typing import Any
 
 
 def run(main: Callable[[], Coroutine[Any, Any, int]]) -> int:
-    """asyncio.run on uvloop, or on asyncio's own loop where uvloop cannot be had."""
+    """Run a coroutine on uvloop, falling back to asyncio's own loop."""
     try:
         import uvloop
     except ImportError:

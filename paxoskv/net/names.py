@@ -1,7 +1,7 @@
-"""From a host's name to its addresses, for an event loop that must not wait for a name server.
+"""Name resolution on dedicated threads.
 
-asyncio looks names up in the threads that `asyncio.to_thread` and the application use, too. A name server that hangs
-would take them all, and hold up the end of `asyncio.run` besides.
+asyncio resolves names in its default executor. A hung name server would exhaust that, and block the end of
+`asyncio.run`.
 """
 
 import asyncio
@@ -13,19 +13,18 @@ from collections.abc import Iterator
 
 
 class Name:
-    """One host's. Of all that want to know its addresses, one asks."""
+    """Resolves one host name. Concurrent callers share a lookup."""
 
     def __init__(self, host: str) -> None:
         self._host = host
         self._lookup: asyncio.Future[list[str]] | None = None
         self._known: list[str] = []
-        """What it had when a name server last answered."""
+        """Addresses from the last successful lookup."""
 
     async def attempts(self, seconds: float) -> Iterator[tuple[str, float]]:
-        """Its addresses, best first and at least one, each with its share of what is left of the time when it is taken:
-        the first may lead nowhere, as where only half of a network speaks IPv6.
+        """Return the addresses to try, best first, each with its share of the remaining time.
 
-        While no name server answers, they are those that it had before. Raises OSError when there are none.
+        If no name server answers, use the last known addresses. Raise OSError if there are none.
         """
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
@@ -46,10 +45,10 @@ class Name:
         if lookup is None:
             lookup = asyncio.get_running_loop().create_future()
             threading.Thread(target=self._look_up, args=(lookup,), name=f"lookup of {self._host}", daemon=True).start()
-            self._lookup = lookup  # Not before: there may be no thread to be had.
+            self._lookup = lookup  # Set last, because starting the thread can fail.
         await asyncio.wait([lookup], timeout=seconds)
         if not lookup.done():
-            raise TimeoutError  # It goes on, for who asks next.
+            raise TimeoutError  # The lookup continues for the next caller.
         self._lookup = None
         return lookup.result()
 
@@ -69,7 +68,7 @@ class Name:
                 lookup.set_result(found)
             else:
                 lookup.set_exception(error)
-                lookup.exception()  # Nobody may be waiting for it any more.
+                lookup.exception()  # Mark it retrieved; all callers may have timed out.
 
         with contextlib.suppress(RuntimeError):  # The loop is closed.
             lookup.get_loop().call_soon_threadsafe(tell)

@@ -1,4 +1,4 @@
-"""How long a client is put up with that asks and does not read what it is told; whatever it speaks."""
+"""Disconnects clients that do not read their responses."""
 
 import asyncio
 import fcntl
@@ -7,15 +7,15 @@ import termios
 from collections.abc import Callable, Collection
 from typing import Final
 
-# Where room is short, it is taken from who has read nothing for so many looks.
+# Under memory pressure, a client counts as idle after this many checks without progress.
 _IDLE_LOOKS_MAX: Final = 4
-# A client's kernel takes a little after the client has stopped. So patience begins anew with whatever was taken last,
-# which is found out so often within it.
+# Progress checks per timeout. The timeout restarts at the last progress, since a stopped client's kernel still accepts
+# some data.
 _CHECKS: Final = 30
 
 
 class OutputBacklog:
-    """Looks after what one connection has written, while its transport says that too much of it lies here."""
+    """Watches one connection while its write buffer is over the high-water mark."""
 
     def __init__(
         self,
@@ -24,10 +24,9 @@ class OutputBacklog:
         give_up: Callable[[], None],
         watched: "set[OutputBacklog]",
     ) -> None:
-        """`give_up` is called when the client has taken nothing for so long. `watched` is all of these that are watched
-        at the moment; it adds and removes itself."""
+        """Call `give_up` after `patience_s` without progress. The instance is in `watched` while it is watching."""
         self.written_bytes = 0
-        """To be counted before each write, which may be what begins the watch."""
+        """The connection must update this before each write, which may start the watch."""
         self._transport = transport
         self._patience_s = patience_s
         self._give_up = give_up
@@ -38,30 +37,30 @@ class OutputBacklog:
 
     @property
     def waiting_bytes(self) -> int:
-        """What lies here now."""
+        """Size of the transport's write buffer."""
         return self._transport.get_write_buffer_size()
 
     def watch(self) -> None:
-        """From now on the client has to take something every so often."""
+        """Start requiring progress from the client."""
         self._watched.add(self)
         self._check_later(self._taken_bytes(), _CHECKS)
 
     def rest(self) -> None:
-        """It has caught up, or is gone."""
+        """Stop watching: the client has caught up or disconnected."""
         self._watched.discard(self)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def look(self) -> bool:
-        """Whether the client has taken nothing since some calls of this."""
+        """Sample the client's progress and return whether it is idle."""
         taken_bytes = self._taken_bytes()
         self._idle_looks = self._idle_looks + 1 if taken_bytes == self._seen_taken_bytes else 0
         self._seen_taken_bytes = taken_bytes
         return self._idle_looks >= _IDLE_LOOKS_MAX
 
     def give_up(self) -> None:
-        """Wait for the client no longer."""
+        """Disconnect the client."""
         self.rest()
         self._give_up()
 
@@ -70,7 +69,7 @@ class OutputBacklog:
         self._timer = loop.call_later(self._patience_s / _CHECKS, self._check, taken_bytes, checks_left)
 
     def _check(self, former_bytes: int, checks_left: int) -> None:
-        # A slow client goes on for ever: what counts is that it takes something.
+        # Any progress is enough, however slow.
         if (taken_bytes := self._taken_bytes()) != former_bytes:
             self._check_later(taken_bytes, _CHECKS)
         elif checks_left > 1:
@@ -79,12 +78,12 @@ class OutputBacklog:
             self.give_up()
 
     def _taken_bytes(self) -> int:
-        # The kernel holds megabytes, and asks for more only when a third of them is gone: seconds, for a slow reader.
+        # The kernel buffers megabytes and refills only when a third has drained, which would hide slow progress.
         return self.written_bytes - self.waiting_bytes - _unacknowledged_bytes(self._transport)
 
 
 def _unacknowledged_bytes(transport: asyncio.BaseTransport) -> int:
-    """What the kernel has taken, and the other end has not; 0 where it does not say, or the connection is closed."""
+    """Return the size of the kernel's send queue, or 0 if it is unknown."""
     descriptor = transport.get_extra_info("socket").fileno()
     if descriptor < 0:
         return 0
@@ -96,9 +95,11 @@ def _unacknowledged_bytes(transport: asyncio.BaseTransport) -> int:
 
 
 def make_room(watched: Collection[OutputBacklog], bytes_max: int, has_refused: bool) -> int:
-    """To be called regularly; `has_refused` says that a value was refused for lack of room since the last call. If so,
-    or if `bytes_max` are owed, give up those who do not read, the one that is owed most first, for as long as that
-    helps: until half of it is free, or the rest of them hold no more than an eighth. Answers how many it were."""
+    """Disconnect idle clients if the total backlog has reached `bytes_max` or a response was refused. Return how many.
+
+    Call this periodically. The largest backlogs go first, until half of the limit is free or idle clients hold at most
+    an eighth of it.
+    """
     output_backlog_bytes = sum([unread.waiting_bytes for unread in watched])
     idle = sorted([unread for unread in watched if unread.look()], key=lambda unread: unread.waiting_bytes)
     if output_backlog_bytes < bytes_max and not has_refused:

@@ -1,26 +1,25 @@
-"""Requests of which a part has come, and how much memory all of them may take; whatever their clients speak."""
+"""A node-wide memory limit for partially received requests."""
 
 from collections.abc import Callable
 from typing import Final
 
 BYTES_MAX: Final = 256 * 1024 * 1024
-"""As much as the values of operations in flight, which is what these would become."""
+"""Equal to the limit on values in flight."""
 SMALL_BYTES: Final = 16 * 1024
-"""Up to so much is not counted: a pipeline is cut somewhere, and nothing is gained by refusing it."""
+"""Smaller remainders are normal in a pipeline and are not counted."""
 
 GiveUp = Callable[[], None]
-"""Forgets what has come of a connection's request, and sees to it that the client hears of it."""
+"""Discards a connection's partial request and notifies its client."""
 
 
 class PartialRequests:
-    """Those of one node. Where they take too much, who has sent nothing for the longest time is given up.
+    """Tracks partial requests and, over the limit, drops the one that has been idle longest.
 
-    Not the largest, which may be the only one that gets anywhere; and nobody is made to wait, since he would wait for
-    those who never finish.
+    Dropping the largest could hit the only one that makes progress, and pausing reads could wait for ever.
     """
 
     def __init__(self, tell: Callable[[str], None], bytes_max: int = BYTES_MAX) -> None:
-        """`tell` hears the reason whenever somebody is given up."""
+        """`tell` is called with the reason for each dropped request."""
         self.bytes = 0
         self.reason = (
             f"requests that have not all arrived take over {bytes_max >> 20} MiB of this node, and this one had stood "
@@ -29,12 +28,12 @@ class PartialRequests:
         self._tell = tell
         self._bytes_max = bytes_max
         self._sizes: dict[GiveUp, int] = {}
-        """Who was heard last is the last."""
+        """Sizes by connection, least recently active first."""
 
     def holds(self, give_up: GiveUp, size: int) -> bool:
-        """More has come on a connection, which keeps so many bytes now; 0 when it has ended. Never gives up this one.
+        """Record a connection's buffered size, 0 when it closes. This may drop other connections' requests.
 
-        Answers whether it is counted. As long as it is not, only sizes above SMALL_BYTES need be told.
+        Return whether it is now counted. While it is not, only sizes above SMALL_BYTES need to be reported.
         """
         self.bytes -= self._sizes.pop(give_up, 0)
         if size <= SMALL_BYTES:

@@ -1,4 +1,5 @@
-"""The driver that serves: asyncio on uvloop, real sockets, SQLite.
+"""The server: drives an engine with asyncio, sockets and storage.
 
-`run` starts a node from its configuration; `node` turns the engine; `clients` and `peers` are the two ports.
+`run` starts and stops the process, and `node` connects the components. Client requests enter through `dispatcher`, peer
+messages through `peers`, and `driver` runs the engine's iterations.
 """

@@ -1,4 +1,4 @@
-"""The client port: frames in, operations out; answers back in whatever order they come."""
+"""A native client connection: decodes requests and writes their results in completion order."""
 
 import asyncio
 import json
@@ -17,16 +17,15 @@ from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.handshake import validate
 
-# Operations in flight on one connection past which it is not read from any more.
+# Reading pauses at this many operations in flight.
 _IN_FLIGHT_MAX: Final = 8192
-# Pages of scans among them, each of which a few bytes ask for and every node makes.
+# Scans have a lower limit, because a small request makes every node build a page.
 _SCANS_MAX: Final = 256
 UNREAD_S_MAX: Final = 30.0
-"""How long a client may take nothing of the answers that it is owed."""
-# And how many these may be; as many as an honest client can have asked for at once.
+"""How long a client may leave its responses unread."""
+# Limit on unread responses, large enough for any well-behaved client.
 _UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
-# Who says nothing more in the middle of a frame is given up after so many looks, so far apart. Not by the clock: a node
-# that did not run itself has not read, either.
+# Timeout for a partial frame. It is counted in checks, so that a pause of this node does not count.
 _TRUNCATED_LOOKS_MAX: Final = 3
 TRUNCATED_LOOK_S: Final = 10.0
 _BAD: Final = errors.BadRequest.status
@@ -36,7 +35,7 @@ _BESIDE_VALUE: Final = {operations.SETRANGE: operations.OFFSET_BYTES}
 
 
 class ClientConnection(asyncio.Protocol):
-    """One client that speaks our frames."""
+    """One connection that uses the native protocol."""
 
     def __init__(
         self, context: NodeContext, dispatcher: Dispatcher, on_closed: Callable[["ClientConnection"], None]
@@ -49,7 +48,7 @@ class ClientConnection(asyncio.Protocol):
         self._peername = "?"
         self._in_flight = 0
         self._scans = 0
-        """Of what is in flight."""
+        """Number of scans in flight."""
         self._writable = True
         self._unread: OutputBacklog | None = None
         self._reading = True
@@ -60,11 +59,11 @@ class ClientConnection(asyncio.Protocol):
         self._pinned_id = ""
         self._look_timer: asyncio.TimerHandle | None = None
         self._quiet_looks = 0
-        """Since a part of the frame came that is not whole yet."""
+        """Checks since the last bytes of a partial frame arrived."""
         self._is_counted = False
-        """Among those with a large part of a request."""
+        """Whether `PartialRequests` counts this connection."""
 
-    # asyncio's side.
+    # asyncio callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -83,7 +82,7 @@ class ClientConnection(asyncio.Protocol):
         self._drop_unfinished()
         if self._unread is not None:
             self._unread.rest()
-            self._unread = None  # It knows this connection, which need not wait for the garbage collector.
+            self._unread = None  # Break the reference cycle.
 
     def pause_writing(self) -> None:
         self._writable = False
@@ -122,7 +121,7 @@ class ClientConnection(asyncio.Protocol):
         elif self._is_counted:
             self._drop_unfinished()
 
-    # Ours.
+    # Request handling.
 
     def _drop_unfinished(self) -> None:
         self._frames.clear()
@@ -135,7 +134,7 @@ class ClientConnection(asyncio.Protocol):
         self._look_timer = asyncio.get_running_loop().call_later(TRUNCATED_LOOK_S, self._look)
 
     def _look(self) -> None:
-        """Whether the rest of a frame comes. Its beginning can take megabytes."""
+        """Close the connection if a partial frame, which can hold megabytes, has stalled."""
         self._look_timer = None
         if not self._frames:
             return
@@ -182,7 +181,7 @@ class ClientConnection(asyncio.Protocol):
                 self._send_hello(hello)
 
     def send_leader_hint(self) -> None:
-        """Tell the client which node takes writes with the least detour."""
+        """Tell the client the best node for writes."""
         if self._client_hello is not None:
             self._write(framing.pack((wire.WRITES_TO, self._dispatcher.leader_hint)))
 
@@ -211,7 +210,7 @@ class ClientConnection(asyncio.Protocol):
             elif rejection is not None:
                 self.answer(identifier, rejection.status, rejection.value, 0)
             else:
-                # Once and for all, by the clock of the node that takes it: the operation may travel.
+                # Fix the expiry now, by this node's clock, because the operation may be forwarded.
                 expiry = request.expiry if request.lifetime_ms is None else wall_ms + request.lifetime_ms
                 deadline = now + request.timeout_ms / 1000
                 accepted.append(Operation(request.kind, key, argument, condition, deadline, (self, identifier), expiry))
@@ -292,7 +291,7 @@ class ClientConnection(asyncio.Protocol):
         self._answers.append(wire.Answer(identifier, status, value, version))
 
     def flush(self) -> None:
-        """Write the answers of this turn, in one frame where they fit."""
+        """Write this iteration's results, in one frame if they fit."""
         answers = self._answers
         self._answers = []
         if self._transport is None:
@@ -347,7 +346,7 @@ class ClientConnection(asyncio.Protocol):
 
 
 class PageReply:
-    """Stands for the connection in a scan's `reply`."""
+    """The reply target of a scan."""
 
     def __init__(self, connection: ClientConnection, operation: ScanOperation, start: bytes) -> None:
         self.connection = connection
@@ -356,7 +355,7 @@ class PageReply:
 
     def completed(self, identifier: int, result: Result) -> bool:
         """Write the page; nothing is left to flush."""
-        self._operation.reply = None  # In a circle, the page's values would live until the collector comes.
+        self._operation.reply = None  # Break the cycle that would keep the page in memory.
         self.connection.paged(identifier, self._operation, self._start, result.status, result.value)
         return False
 

@@ -1,4 +1,4 @@
-"""Wall clocks that jump, or differ between nodes. Only times to live depend on them, so they are only told of."""
+"""Warnings about wall-clock jumps and skew, which affect only expiry."""
 
 from typing import Final
 
@@ -9,7 +9,7 @@ _EFFECT: Final = "values expire too early or too late by as much; have the clock
 
 
 class Clocks:
-    """What one node has seen of its own and of its peers'. Times are in milliseconds since the epoch."""
+    """Monitors this node's and its peers' wall clocks. Times are in milliseconds since the epoch."""
 
     def __init__(self, log: NodeLog) -> None:
         self._log = log
@@ -17,13 +17,13 @@ class Clocks:
         self._ahead: set[int] = set()
 
     def check(self, wall_ms: int, steady_s: float) -> None:
-        """The own clock shows that, when one that nobody sets shows so many seconds."""
+        """Warn if the wall clock has jumped relative to the monotonic clock."""
         before, self._offset_ms = self._offset_ms, wall_ms - int(steady_s * 1000)
         if before is not None and abs(self._offset_ms - before) > _TOLERANCE_MS:
             self._log.warning("clock jumped", seconds=round((self._offset_ms - before) / 1000), effect=_EFFECT)
 
     def record_peer_clock(self, peer: int, theirs_ms: int, own_ms: int) -> None:
-        """A peer's word of its clock has come. One that seems behind may only be late, and notices it itself if not."""
+        """Warn if a peer's clock is ahead. One that seems behind may just be a delayed heartbeat."""
         ahead_ms = theirs_ms - own_ms
         if ahead_ms > _TOLERANCE_MS and peer not in self._ahead:
             self._ahead.add(peer)

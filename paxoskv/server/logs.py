@@ -1,10 +1,9 @@
-"""One line for each event that a person may need: time, level, and name=value pairs, the node and the event first.
+"""Structured logging: one line per event, with time, level and name=value pairs.
 
 2026-11-24T10:00:00.123Z info node=2 event="peer connected" peer=3 incarnation=1
 
-A thread of its own writes them. Whoever should read the other end of standard error may not, and a file may lie on a
-disk that hangs, the node's own for one: the node goes on, and what comes on top of some lines meanwhile is counted and
-dropped.
+A separate thread writes the lines, so an unread pipe or a hung disk cannot block the node. When its queue is full,
+lines are counted and dropped.
 """
 
 import contextlib
@@ -17,7 +16,7 @@ import time
 import traceback
 from typing import Any, Final
 
-# Of one value: whatever somebody sent, a line stays one that can be read.
+# Longer values are truncated.
 _CHARACTERS_MAX = 1000
 _LINES_MAX: Final = 1000
 LEVELS: Final = ("debug", "info", "warning", "error")
@@ -31,7 +30,7 @@ class NodeLog:
         self._told = LEVELS[LEVELS.index(level) :]
         self._descriptor = sys.stderr.fileno()
         self._lines: queue.Queue[str] = queue.Queue(_LINES_MAX)
-        # Counted by those who log, and by the thread: neither changes the other's.
+        # One counter for the callers and one for the writer thread, so that no lock is needed.
         self._lost = 0
         self._lost_told = 0
         threading.Thread(target=self._write, name=f"paxoskv log {node}", daemon=True).start()
@@ -49,12 +48,12 @@ class NodeLog:
         self._say("error", event, fields)
 
     def traceback(self, error: BaseException | None) -> None:
-        """How it came to that, in lines as Python prints them."""
+        """Log an exception's traceback."""
         if error is not None:
             self._put("".join(traceback.format_exception(error)).rstrip())
 
     def flush(self, timeout_s: float = 1.0) -> bool:
-        """Wait until everything is written, but no longer than that; whether it is."""
+        """Wait until all lines are written. Return False on timeout."""
         lines = self._lines
         with lines.all_tasks_done:
             return lines.all_tasks_done.wait_for(lambda: not lines.unfinished_tasks, timeout_s)
@@ -75,12 +74,12 @@ class NodeLog:
         pairs = [f"{name}={_value(value)}" for name, value in {"node": self._node, "event": event, **fields}.items()]
         return " ".join([f"{moment}.{milliseconds:03d}Z", level, *pairs])
 
-    # In the thread.
+    # The writer thread.
 
     def _write(self) -> None:
         while True:
             line = self._lines.get()
-            # Nobody is left to be told that nobody listens.
+            # There is nowhere to report a failure to log.
             with contextlib.suppress(OSError):
                 self._put_out(line)
                 lost = self._lost - self._lost_told
@@ -90,7 +89,7 @@ class NodeLog:
             self._lines.task_done()
 
     def _put_out(self, line: str) -> None:
-        # Not the text stream, whose lock a write that hangs would hold.
+        # Bypass sys.stderr, whose lock a blocked write would hold.
         rest = f"{line}\n".encode()
         while rest:
             rest = rest[os.write(self._descriptor, rest) :]

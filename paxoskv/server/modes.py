@@ -16,15 +16,15 @@ from paxoskv.wire import paxos, peer, raft
 
 @dataclass(frozen=True, slots=True)
 class Mode:
-    """One engine, and its messages as bytes."""
+    """An engine and its message codec."""
 
     codec: peer.Codec[Any]
     build: Callable[[ClusterConfig, int, Options, Storage], Engine[Any]]
     own_bytes: int
-    """What a node with small values takes besides its records, as measured (docs/operating.md, Disks)."""
+    """Measured memory use outside the record cache, with small values (docs/guides/tune.md)."""
 
     def memory_needed(self, cache_bytes: int) -> int:
-        """Bytes that a node comes to whose cache is full, if values are small."""
+        """Estimate a node's memory use with a full cache and small values."""
         return cache_bytes + cache_bytes // 8 + self.own_bytes
 
 
@@ -62,6 +62,6 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
 
 MODES: Final[Mapping[str, Mode]] = {
     "paxos": Mode(paxos.CODEC, _paxos, own_bytes=96 * 1024 * 1024),
-    # With its log, and what a follower has not applied yet while it catches up.
+    # Includes the log and the entries that a lagging follower has not applied.
     "raft": Mode(raft.CODEC, _raft, own_bytes=352 * 1024 * 1024),
 }

@@ -17,23 +17,22 @@ from paxoskv.wire import framing, peer
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 2.0
 _CONNECT_TIMEOUT_S: Final = 2.0
-# A peer that takes nothing for so long, or has so much to take: what comes on top is dropped. Paxos allows loss, the
-# quorum goes on; and a node that was paused has less to catch up with when it wakes, while its repair runs beside the
-# load. The kernel takes what it can send in gulps, on a link of 100 Mbit/s some tenths of a second apart.
+# Frames are dropped when a peer has read nothing for this long or has this much queued. The engines tolerate loss, and
+# a paused node then has less to process when it resumes.
 _BLOCKED_S_MAX: Final = 0.5
 _BLOCKED_BYTES: Final = 256 * 1024
 _QUEUE_BYTES_MAX: Final = 32 * 1024 * 1024
-# A leaderless cluster goes on without who is so far behind, if the others are a majority. Large proposals would only
-# make its votes and answers later still: what it misses it gets as its link allows.
+# In Paxos mode, large proposals skip a peer that lags this much while a majority keeps up. They would only delay its
+# votes; hinted handoff fills the gaps.
 _LAG_S_MAX: Final = 0.25
 _SMALL_BYTES: Final = 4096
-# What it has taken in less time says nothing of how fast it is.
+# Minimum interval for estimating a peer's read rate.
 _RATE_SAMPLE_S: Final = 0.05
-# Counted in looks and not in seconds, so that a node which did not run itself blames nobody for that.
+# Counted in checks rather than seconds, so that a pause of this node does not make it suspect its peers.
 _SUSPECT_CHECKS: Final = 4
-# After so many the connection is given up for a new one, which may find a way where this one is stuck.
+# Reconnect after this many silent checks, since a new connection may take a working route.
 _RECONNECT_CHECKS: Final = 14
-# The same where the peer says that nothing comes. Not at once: who was paused reads that of the past.
+# Reconnect when the peer has reported for this many checks that it receives nothing. A single report may be stale.
 _UNHEARD_CHECKS: Final = 3
 _LONG_SILENT: Final = "nothing has come from it for long; see that it can reach this node's peer port"
 _UNACKNOWLEDGED: Final = (
@@ -42,7 +41,7 @@ _UNACKNOWLEDGED: Final = (
 
 
 class PeerLink:
-    """The way to one peer: connects, says HELLO, sends, and connects again."""
+    """Maintains the outgoing connection to one peer."""
 
     def __init__(self, context: NodeContext, host: PeerHost, target: NodeConfig) -> None:
         self._context = context
@@ -51,13 +50,13 @@ class PeerLink:
         self._name = Name(target.peer.host)
         self._connection: _Outgoing | None = None
         self._incarnation = 0
-        """Of the peer, to which the connection leads."""
+        """The incarnation of the connected peer."""
         self._dialing: asyncio.Timeout | None = None
-        """Ends the attempt to connect that is under way."""
+        """Cancels the current connection attempt."""
         self._wakeup = asyncio.Event()
         self._frame_bytes_max = context.config.limits.frame_bytes_max
         self._header: peer.Header | None = None
-        """Of the last frame; the next one's is mostly the same."""
+        """The last frame's header, which is usually reused."""
         self.dropped_frames = 0
         self.sent_frames = 0
         self.reason = "not connected yet"
@@ -69,22 +68,22 @@ class PeerLink:
         self.capabilities: tuple[str, ...] = ()
         """The negotiated protocol version and the peer's capabilities, as of the latest handshake."""
         self.silent_checks = 0
-        """How often `check_liveness` was called since anything came from the peer;"""
+        """Liveness checks since data last arrived from the peer."""
         self._unheard_checks: int | None = None
-        """and since it says that nothing comes from here, if it does."""
+        """Liveness checks since the peer began to report that it receives nothing, or None."""
 
     @property
     def state(self) -> str:
-        """One of "up", "down" and "silent", which is: connected, and nothing comes from it."""
+        """One of "up", "down" and "silent" (connected but unresponsive)."""
         return "down" if self._connection is None else "silent" if self.silent_checks > _SUSPECT_CHECKS else "up"
 
     @property
     def up(self) -> bool:
-        """Connected, introduced to each other, and heard of."""
+        """Whether the peer is connected and responsive."""
         return self.state == "up"
 
     def check_liveness(self) -> None:
-        """To be called as often as peers say `Kept`. TCP knows nothing of a paused peer, or of a stuck tunnel."""
+        """Run the failure detector once per heartbeat interval. TCP does not detect a paused peer or a stuck tunnel."""
         connection = self._connection
         if connection is None:
             return
@@ -102,13 +101,13 @@ class PeerLink:
             self._host.on_unreachable(self.target.id)
 
     def record_heartbeat(self, hears: bool) -> None:
-        """The peer says whether anything comes from this node."""
+        """Record whether the peer reports that it receives this node's data."""
         self._unheard_checks = None if hears else self._unheard_checks or 0
         if self._connection is None:
             self.wake()
 
     def record_activity(self) -> None:
-        """Something has come from the peer."""
+        """Record that data has arrived from the peer."""
         was_silent = self.state == "silent"
         self.silent_checks = 0
         if was_silent:
@@ -118,11 +117,11 @@ class PeerLink:
 
     @property
     def is_writable(self) -> bool:
-        """What is sent now leaves now."""
+        """Whether the link is connected and free of backpressure."""
         return self._connection is not None and not self._connection.is_blocked
 
     def send(self, messages: list[Any]) -> None:
-        """Send one turn's messages, or drop them when the peer is not there or does not keep up."""
+        """Send one iteration's messages, or drop them if the peer is down or too far behind."""
         connection = self._connection
         if connection is None:
             self.dropped_frames += 1
@@ -160,17 +159,17 @@ class PeerLink:
                 transport.write(frame)
 
     def send_heartbeat(self, frame: bytes) -> None:
-        """Send something that only matters if it comes at once."""
+        """Send a heartbeat, unless it would have to queue."""
         if self.is_writable and self._connection is not None and not self._connection.transport.is_closing():
             self._connection.transport.write(frame)
 
     def wake(self) -> None:
-        """The peer was heard of: connect now rather than when the back-off ends."""
+        """Connect now instead of waiting for the backoff."""
         self._wakeup.set()
 
     def record_restart(self, incarnation: int) -> None:
-        """The peer was started anew. After a power cut TCP does not know that, nor that it may be elsewhere now: what
-        leads to its former self, or was dialed while it was gone, would keep its answers from it for seconds."""
+        """Drop connections and attempts that predate the peer's restart. After a power cut they would hang for
+        seconds."""
         if self._connection is not None:
             if self._incarnation != incarnation:
                 self._connection.abort("it was started again")
@@ -229,7 +228,7 @@ class PeerLink:
         self.capabilities, self.refusal = hello.capabilities, ""
         self.attempted.set()
         if self.state == "silent":
-            # That the way there works says nothing of the way back, which is another connection.
+            # The incoming direction is a separate connection and may still be broken.
             self.silent_checks = _SUSPECT_CHECKS + 1
             self.reason = _LONG_SILENT
         else:
@@ -247,7 +246,7 @@ class PeerLink:
         return _Outgoing(self._context, self._host.hello())
 
     async def _dial(self) -> "_Outgoing":
-        """As `_connect`, which begins anew when the peer is `record_restart`."""
+        """Connect, starting over if the peer restarts meanwhile."""
         while True:
             dialing = self._dialing = asyncio.timeout(None)
             try:
@@ -260,7 +259,7 @@ class PeerLink:
                 self._dialing = None
 
     async def _connect(self) -> "_Outgoing":
-        """To one of the addresses that the peer's host has. Raises OSError with the reason."""
+        """Connect to one of the peer's addresses. Raises OSError with the reasons."""
         loop = asyncio.get_running_loop()
         name, port = self.target.peer
         reasons: list[str] = []
@@ -276,7 +275,7 @@ class PeerLink:
 
 
 class _Outgoing(asyncio.Protocol):
-    """A connection that this node made. Nothing comes on it but the answer to HELLO, or GOODBYE."""
+    """An outgoing connection. It receives only the handshake reply or GOODBYE."""
 
     def __init__(self, context: NodeContext, hello: peer.PeerHello) -> None:
         self._context = context
@@ -291,10 +290,10 @@ class _Outgoing(asyncio.Protocol):
         self.written_bytes = 0
         self._taken_bytes = 0
         self._taken_at = 0.0
-        """When the peer had taken something since the last look, while it is blocked."""
+        """When the blocked connection last made progress."""
         self._blocked_at = 0.0
         self._taken_before = 0
-        """What it had taken by then."""
+        """Bytes delivered when the connection became blocked."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -313,14 +312,14 @@ class _Outgoing(asyncio.Protocol):
         self.is_blocked = False
 
     def lag_s(self, now: float) -> float:
-        """How long what is written now will wait here, while it is blocked, going by what the peer has taken since."""
+        """Estimate the queueing delay of a blocked connection from the peer's read rate."""
         waiting_bytes = self.transport.get_write_buffer_size()
         taken_bytes = self.written_bytes - waiting_bytes - self._taken_before
         seconds = now - self._blocked_at
         return waiting_bytes * seconds / max(taken_bytes, 1) if seconds > _RATE_SAMPLE_S else 0.0
 
     def is_stuck(self, now: float) -> bool:
-        """Whether a peer that is blocked has taken nothing for too long, or too much waits for it."""
+        """Whether a blocked connection has stalled for too long or queued too much."""
         waiting_bytes = self.transport.get_write_buffer_size()
         taken_bytes = self.written_bytes - waiting_bytes
         if taken_bytes > self._taken_bytes:
@@ -348,6 +347,6 @@ class _Outgoing(asyncio.Protocol):
             self._error = ProtocolError(_UNACKNOWLEDGED if isinstance(exc, TimeoutError) else str(exc))
         if not self.handshake.done():
             self.handshake.set_exception(self._error)
-            self.handshake.exception()  # It may be that nobody waits for it any more.
+            self.handshake.exception()  # Mark it retrieved; the waiter may be gone.
         if not self.lost.done():
             self.lost.set_result(str(self._error))

@@ -1,7 +1,6 @@
-"""What a node knows of the others and their disks, and whom it takes for whom; protocol.md section 7.
+"""Checks the identity of peers and their disks, and decides when a new disk may vote (protocol.md section 7).
 
-A vote stands on a disk that remembers it. Whether one does its own node cannot always tell: another disk may be in its
-place, or an older copy of it. The others can.
+A node cannot tell that its own disk was replaced or restored from a copy, and has therefore lost votes. Its peers can.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -11,42 +10,42 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.wire import framing, peer
 
 _NODES_SHOWN_MAX: Final = 16
-# A new node waits for so long to meet all the others, if they are new as well, since keys have homes then;
+# How long a node of a new cluster waits to connect to all peers, which enables initial ballots.
 _BEGIN_S: Final = 10.0
-# and for so long once somebody has met them all. They were up then, so links are made by now, or cannot be.
+# The shorter wait once some peer has connected to all nodes.
 _LINKS_S: Final = 2.0
 
 
 def format_nodes(nodes: Sequence[int]) -> str:
-    """Ids for a sentence."""
+    """Format node ids for an error message."""
     return ", ".join(map(str, nodes[:_NODES_SHOWN_MAX])) + (", ..." if len(nodes) > _NODES_SHOWN_MAX else "")
 
 
 class PeerRegistry:
-    """One node's."""
+    """What one node knows about its peers."""
 
     def __init__(self, own: peer.PeerHello, uuids: Mapping[int, str], voters: Iterable[int]) -> None:
-        """`own` is how the node introduces itself; `uuids` and `voters` are what its disk remembers."""
+        """`own` is this node's handshake. `uuids` and `voters` come from its disk."""
         self.incarnations: dict[int, int] = {}
-        """The last ones that were heard of."""
+        """Each peer's latest known incarnation."""
         self.commits: dict[int, int] = {}
-        """How many each one's disk had, when it last said so."""
+        """Each peer's last reported commit count."""
         self.voters = set(voters)
         self._own = own
         self._others = frozenset(own.nodes) - {own.node}
         self._uuids = dict(uuids)
         self._nonces: dict[int, int] = {}
         self._previous_nonces: dict[int, int] = {}
-        """Of the processes before those."""
+        """The nonce of each peer's previous process."""
         self._founding: dict[int, bool] = {}
-        """Those to whom there was a link, and whether they take the cluster for the one that it began as."""
+        """For each peer that has accepted this node: whether it reports the initial configuration."""
         self._founders: set[int] = set()
-        """Those who had met all others when they voted first."""
+        """Peers that had connected to all nodes before their first vote."""
         self._vouched_s = float("inf")
-        """How long after the start one of them was met."""
+        """This node's uptime when it first connected to such a peer."""
 
     def check(self, hello: peer.PeerHello, expected: int | None = None) -> None:
-        """Raise ProtocolError, with a sentence, unless this is a node of our cluster on the disk that we know."""
+        """Raise ProtocolError unless the peer has this cluster's configuration and its known disk."""
         own = self._own
         if hello.cluster != own.cluster:
             raise ProtocolError(
@@ -60,16 +59,15 @@ class PeerRegistry:
                 f"its configuration has epoch {hello.epoch}, this node's {own.epoch}; give both the same cluster.toml"
             )
         if hello.nodes != own.nodes:
-            # Majorities of one list need not meet those of another, and a key's home would not be the same.
+            # Majorities of different node lists need not intersect.
             raise ProtocolError(
                 f"its cluster.toml has the nodes {format_nodes(hello.nodes)}, this node's "
-                f"{format_nodes(own.nodes)}; give both "
-                "the same"
+                f"{format_nodes(own.nodes)}; give both the same"
             )
         for name in ("key_bytes_max", "value_bytes_max"):
             theirs, ours = getattr(hello, name), getattr(own, name)
             if theirs != ours:
-                # What the larger one allows would not fit the other's frames, and would break the connection each time.
+                # A value within the larger limit would exceed the other node's frame limit and break the connection.
                 raise ProtocolError(
                     f"its cluster.toml has {name} = {theirs}, this node's {ours}; give both the same file, and start "
                     "them again"
@@ -101,9 +99,8 @@ class PeerRegistry:
         if is_another and hello.commits < commits:
             raise ProtocolError(
                 f"node {number} has forgotten what it has voted: its disk had {commits} commits and was started with "
-                f"{hello.commits}. Either it was restored from a copy, or loses what it was told to "
-                "keep. Put a new node "
-                "with an id of its own in its place (docs/guides/replace-a-node.md)"
+                f"{hello.commits}. It was restored from a copy or has lost durable writes. Replace it with a "
+                "node that has a new id (docs/guides/replace-a-node.md)"
             )
         if hello.incarnation < self.incarnations.get(number, 0) + is_another:
             raise ProtocolError(
@@ -113,7 +110,7 @@ class PeerRegistry:
             )
 
     def record_hello(self, hello: peer.PeerHello) -> tuple[bool, bool]:
-        """Take note of a node that was found right. Whether its disk is new here, and whether its incarnation is."""
+        """Record a checked handshake. Return whether the peer's disk is new, and whether its incarnation is."""
         number = hello.node
         is_new_disk = number not in self._uuids
         is_new = self.incarnations.get(number) != hello.incarnation
@@ -125,11 +122,11 @@ class PeerRegistry:
         return is_new_disk, is_new
 
     def record_connection(self, hello: peer.PeerHello) -> None:
-        """That one has taken this node for the one that it knows, if it knew any."""
+        """Record that a peer has accepted this node and its disk."""
         self._founding[hello.node] = hello.founding
 
     def record_heartbeat(self, number: int, commits: int, votes: bool, founder: bool) -> bool:
-        """What a node says of its disk; see `peer.Kept`. Whether it is news that it votes."""
+        """Record a peer's heartbeat. Return True if the peer was not known to vote before."""
         self.commits[number] = commits
         if founder:
             self._founders.add(number)
@@ -140,26 +137,26 @@ class PeerRegistry:
 
     @property
     def unmet(self) -> list[int]:
-        """Those to whom there was no link yet."""
+        """Peers that have not accepted this node yet."""
         return sorted(number for number in self._others if number not in self._founding)
 
     @property
     def is_new_cluster(self) -> bool:
-        """This node has met all others, and all take the cluster for the one that it began as.
+        """Whether all peers have accepted this node and report the initial configuration.
 
-        Where the disks of some nodes are gone, new ones in their places could else be taken for a new cluster. But who
-        was there refuses them, so that they never meet everybody.
+        A majority is not enough: nodes that lost their disks would look like a new cluster. A surviving node refuses
+        them.
         """
         return not self.unmet and all(self._founding.values())
 
     def may_vote(self, caught_up: bool, uptime_s: float) -> bool:
-        """Whether a node that never has may begin to, so long after its start. To be asked again and again."""
+        """Whether a joining node may start voting. Call this periodically."""
         if self.is_new_cluster:
             return True
         if not all(self._founding.values()):
             return caught_up
         if self._founders.isdisjoint(self._founding):
             return caught_up and uptime_s > _BEGIN_S
-        # Somebody is down, or a link between others missing. Who had met all before it voted has met this very disk.
+        # Some peer is unreachable. A peer that connected to all nodes before voting has seen this very disk.
         self._vouched_s = min(self._vouched_s, uptime_s)
         return uptime_s > self._vouched_s + _LINKS_S

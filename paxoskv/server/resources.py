@@ -1,4 +1,4 @@
-"""What the system allows this process: files, threads, memory. Better said at the start than found out under load."""
+"""Startup checks of the limits on files, threads and memory."""
 
 import contextlib
 import resource
@@ -10,15 +10,12 @@ from paxoskv.core.errors import ConfigurationError
 
 _CLIENTS_MAX: Final = 100_000
 _OWN_FILES: Final = 128
-# The log's, SQLite's, libuv's four and the kernel's for the journal come to ten; the others look up names.
+# Logging, SQLite, libuv and io_uring need ten. The rest are for name resolution.
 _THREADS: Final = 16
 
 
 def clients_max() -> int:
-    """As many connections as there are file descriptors, but for those that the node needs itself.
-
-    Raises ConfigurationError where none would be left.
-    """
+    """Raise the file descriptor limit and return how many clients it allows. Raise ConfigurationError if none."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _CLIENTS_MAX + _OWN_FILES if hard == resource.RLIM_INFINITY else min(hard, _CLIENTS_MAX + _OWN_FILES)
     if wanted <= _OWN_FILES:
@@ -31,9 +28,9 @@ def clients_max() -> int:
 
 
 def check_threads(root: Path = Path("/")) -> None:
-    """Raises ConfigurationError where a control group allows too few: libuv would abort, and say nothing.
+    """Raise ConfigurationError if a control group allows too few threads, on which libuv would abort silently.
 
-    Not by trying, since each thread leaves 64 MiB of address space behind.
+    Starting trial threads would leave 64 MiB of address space behind for each.
     """
     for group in _control_groups(root, "pids"):
         limit, used = _number(group / "pids.max"), _number(group / "pids.current")
@@ -46,7 +43,7 @@ def check_threads(root: Path = Path("/")) -> None:
 
 @contextlib.contextmanager
 def threads_explained() -> Iterator[None]:
-    """Raises ConfigurationError in place of Python's error, where another limit keeps a thread from starting."""
+    """Turn a failure to start a thread into a ConfigurationError with a remedy."""
     try:
         yield
     except RuntimeError as error:
@@ -58,19 +55,19 @@ def threads_explained() -> Iterator[None]:
 
 
 def memory_limit(root: Path = Path("/")) -> int | None:
-    """The lowest limit in bytes of this process's control group and those around it, if one can be seen."""
+    """Return the lowest memory limit of this process's control group and its ancestors, if any."""
     names = ("memory.max", "memory.limit_in_bytes")
     limits = [_number(group / name) for group in _control_groups(root, "memory") for name in names]
     return min([limit for limit in limits if limit is not None], default=None)
 
 
 def _control_groups(root: Path, controller: str) -> Iterator[Path]:
-    """Where this process's and those around it may be, of both versions."""
+    """Yield the possible directories of this process's control group and its ancestors, for cgroup v1 and v2."""
     with contextlib.suppress(OSError):
         for line in (root / "proc/self/cgroup").read_text(errors="replace").splitlines():
             controllers, _, group = line.partition(":")[2].partition(":")
             if not controllers or controller in controllers.split(","):
-                # A container may be told its whole path, and see only the end of it, as the top.
+                # A container may see its own group mounted as the root.
                 path = PurePosixPath(group.lstrip("/"))
                 yield from [root / "sys/fs/cgroup" / controllers / folder for folder in (path, *path.parents)]
 
@@ -78,5 +75,5 @@ def _control_groups(root: Path, controller: str) -> Iterator[Path]:
 def _number(path: Path) -> int | None:
     try:
         return int(path.read_text())
-    except (OSError, ValueError):  # Or "max".
+    except (OSError, ValueError):  # The file says "max" if there is no limit.
         return None

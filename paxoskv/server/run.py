@@ -1,4 +1,4 @@
-"""From a configuration to a running node, and to its end."""
+"""Startup and shutdown of a node process."""
 
 import asyncio
 import errno
@@ -32,14 +32,14 @@ _BACKLOG: Final = 1024
 _COLLECT_S: Final = 0.5
 _CALM_S: Final = 20.0
 _CLOSE_S_MAX: Final = 5.0
-# What hangs is no reason to go on: a standard error that nobody reads, as little as a disk.
+# A blocked log must not delay a fatal exit.
 _LAST_WORDS_S_MAX: Final = 0.5
 EXIT_FAILED_COMMIT: Final = 70
 
 
 async def serve(config: ClusterConfig, number: int, options: Options) -> int:
-    """Run one node until SIGTERM or SIGINT; answers the exit code. Raises ConfigurationError and StorageError."""
-    # First of all: a node may be stopped while it starts, too.
+    """Run one node until SIGTERM or SIGINT and return the exit code. Raises ConfigurationError and StorageError."""
+    # Install the handlers first, so that startup can be interrupted.
     stop = _Stop(options.stop_with_stdin)
     resources.check_threads()
     log = NodeLog(number, options.log_level)
@@ -57,7 +57,7 @@ async def _serve_with(log: NodeLog, config: ClusterConfig, number: int, options:
     opening = asyncio.ensure_future(SqliteStorage.open(own.data, identity, fault_injection=options.fault_injection))
     if not await stop.holds_off_for(opening):
         try:
-            # Not cancelled: what has begun to write is to be closed in order.
+            # Do not cancel it: storage may be writing and must be closed cleanly.
             async with asyncio.timeout(_CLOSE_S_MAX):
                 await asyncio.wait([opening])
         except TimeoutError:
@@ -65,8 +65,7 @@ async def _serve_with(log: NodeLog, config: ClusterConfig, number: int, options:
     storage = await opening
 
     def failed(error: BaseException) -> NoReturn:
-        # Whatever the disk says next time, what it holds now is unknown (D2). The only safe thing is to begin again
-        # from what can be read back.
+        # The disk's contents are unknown after a failed commit (D2). Only a restart and recovery are safe.
         _die(log, "commit failed, the process ends", error=repr(error), path=own.data)
 
     storage.on_failed = failed
@@ -84,7 +83,7 @@ async def _serve_with(log: NodeLog, config: ClusterConfig, number: int, options:
 
 
 def _die(log: NodeLog, event: str, **fields: Any) -> NoReturn:
-    """Say why, and end at once: nothing more is sent, and nothing written."""
+    """Log a fatal error and exit without sending or writing anything more."""
     log.error(event, **fields)
     log.flush(_LAST_WORDS_S_MAX)
     os._exit(EXIT_FAILED_COMMIT)
@@ -99,7 +98,7 @@ async def _serve_from(
     stop: "_Stop",
     started: float,
 ) -> int:
-    """Serve from an open disk until the end is wanted; answers how many operations were left unfinished then."""
+    """Serve until shutdown. Return the number of operations left unfinished."""
     own = config.node(number)
     mode = MODES[config.mode]
     engine = mode.build(config, number, options, storage)
@@ -115,13 +114,13 @@ async def _serve_from(
 
     def on_exception(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         if isinstance(context.get("exception"), OSError) and context.get("message") != TASK_FAILED:
-            # The world's doing, such as no file descriptors left for another connection. It passes.
+            # A transient error, such as running out of file descriptors.
             log.warning("network trouble", message=context.get("message"), error=str(context["exception"]))
             return
         if isinstance(context.get("exception"), StorageError):
-            # A page that is broken, of a file too large to be checked as a whole at the start.
+            # A corrupt page in a file that was too large to check at startup.
             _die(log, "storage failed, the process ends", error=str(context["exception"]), path=own.data)
-        # An assert that failed, or anything else nobody expected: state may be wrong, so nothing more is sent.
+        # After a failed assertion or unexpected error the state may be wrong, so stop sending.
         log.traceback(context.get("exception"))
         _die(log, "bug, the process ends", message=context.get("message"), error=repr(context.get("exception")))
 
@@ -177,7 +176,7 @@ def _warn_of_little_memory(log: NodeLog, cache_bytes: int, mode: Mode) -> None:
 
 
 class _Stop:
-    """Whether this process is wanted to end: by a signal, or by whoever holds the other end of its stdin."""
+    """The shutdown request: a signal, or the end of standard input."""
 
     def __init__(self, with_stdin: bool) -> None:
         self.wanted = asyncio.Event()
@@ -193,7 +192,7 @@ class _Stop:
             self.wanted.set()
 
     async def holds_off_for(self, work: "asyncio.Future[Any]") -> bool:
-        """Wait until `work` is done, or the end is wanted: False then, and the work goes on."""
+        """Wait for `work`. Return False, leaving it running, if shutdown is requested first."""
         wanted = self._loop.create_task(self.wanted.wait())
         await asyncio.wait({work, wanted}, return_when=asyncio.FIRST_COMPLETED)
         wanted.cancel()
@@ -201,7 +200,7 @@ class _Stop:
 
 
 def is_hidden(config: ClusterConfig, number: int, bound: Sequence[Address]) -> bool:
-    """Whether the name of the node's host has led to loopback alone, as Debian has it, while peers have other names."""
+    """Whether this node's host name resolves only to loopback, as on Debian, while its peers are on other hosts."""
     name = config.node(number).listen_peer.host
     return (
         name not in ("localhost", *[address.host for address in bound])
@@ -214,14 +213,14 @@ async def _listen(address: Address, factory: Callable[[], asyncio.Protocol], wha
     loop = asyncio.get_running_loop()
     try:
         if address.host == "::" and socket.has_dualstack_ipv6():
-            # asyncio would take that for IPv6 alone.
+            # asyncio would listen on IPv6 only.
             both = socket.create_server(address, family=socket.AF_INET6, dualstack_ipv6=True)
             # asyncio's own loop turns Nagle's algorithm off only where the protocol is named.
             both = socket.socket(proto=socket.IPPROTO_TCP, fileno=both.detach())
             return await loop.create_server(factory, sock=both, backlog=_BACKLOG)
         return await loop.create_server(factory, address.host, address.port, backlog=_BACKLOG)
     except OSError as error:
-        # The numbers of a name's resolution are none of the system's.
+        # Resolver error codes are not errno values.
         if isinstance(error, socket.gaierror):
             wait = "start it again when a name server answers, or " if error.errno == socket.EAI_AGAIN else ""
             raise ConfigurationError(
@@ -247,7 +246,7 @@ async def _collect_garbage(collector: Collector, engine: Engine[Any]) -> None:
 
 
 async def _give_back_memory() -> None:
-    """When there is little to do: else it would hold many up, and be taken again at once."""
+    """Trim the heap when idle. Under load it would delay requests, and the memory would be needed again."""
     while True:
         used_s = time.process_time()
         await asyncio.sleep(_CALM_S)

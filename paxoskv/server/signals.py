@@ -1,10 +1,10 @@
-"""Which signals end a node; by itself, since it is needed before the rest is loaded."""
+"""Shutdown signals. A separate module, because they are needed before the server is imported."""
 
 import signal
 
 
 def shutdown_signals() -> list[signal.Signals]:
-    """What ends a node in order: SIGTERM, SIGINT, and SIGHUP, by which a terminal closes, unless nohup said no."""
+    """Return SIGTERM, SIGINT and, unless nohup has disabled it, SIGHUP."""
     ending = [signal.SIGTERM, signal.SIGINT]
     if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
         ending.append(signal.SIGHUP)

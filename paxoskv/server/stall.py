@@ -1,8 +1,8 @@
-"""Write stalls: while changed records keep memory over its bound, this node's clients wait for the checkpoint.
+"""Write stalls: client writes wait for the checkpoint while dirty records keep the cache over its limit.
 
-A journal takes writes faster than a tree does, so without that a bulk load would fill any memory. Reads do not wait,
-and neither do peers. Nor does anybody wait long, or for a disk that does not get on: then the node is left to fall
-behind, until its engine takes no more (`Capacity.excess_bytes`), and the others do without it.
+The journal takes writes faster than the B-tree, so a bulk load would otherwise exhaust memory. Reads and peer messages
+never wait. Stalls are short and end if the disk makes no progress; the engine then stops voting at
+`Capacity.excess_bytes`, and the other nodes continue without it.
 """
 
 from typing import Final
@@ -12,21 +12,21 @@ from paxoskv.core.operations import GET, Operation, value_bytes
 
 STALL_S_MAX: Final = 1.0
 SLICE_S_MAX: Final = 0.5
-"""A slice of a checkpoint that takes longer is not waited for."""
-# Peers can keep memory over its bound whatever this node's clients do. So those have waited enough when so many
-# records were saved for each of their writes.
+"""A stall ends if a checkpoint slice takes longer than this."""
+# Peers alone can keep the cache over its limit, so a stall also ends once this many records are saved per waiting
+# write.
 _SAVED_FOR_EACH: Final = 4
 _NEVER: Final = float("inf")
 
 
 class WriteStall:
-    """The writes that wait. They go on all at once, in the order in which they came."""
+    """Holds stalled writes and releases them together, in arrival order."""
 
     def __init__(self, capacity: Capacity) -> None:
-        """No more wait than an engine of that capacity takes."""
+        """`capacity` bounds the number and size of waiting writes."""
         self.waiting: list[Operation] = []
         self.seconds = 0.0
-        """For so long some did, in all."""
+        """Total time spent stalled."""
         self._capacity = capacity
         self._bytes = 0
         self._saved = 0
@@ -35,12 +35,12 @@ class WriteStall:
         self._slice_until = -_NEVER
 
     def saving(self, records: int, now: float) -> None:
-        """A checkpoint gets on: it begins to write so many."""
+        """Record that a checkpoint starts writing a slice of this many records."""
         self._saved += records
         self._slice_until = now + SLICE_S_MAX
 
     def admit(self, operations: list[Operation], is_under_memory_pressure: bool, now: float) -> list[Operation]:
-        """Which operations go to the engine now: of these, which have just come, and of those that wait."""
+        """Take new operations, and return the new and waiting ones that may go to the engine now."""
         if not self.waiting:
             self._bytes = self._saved = 0
             self._began, self._until = now, now + STALL_S_MAX
@@ -51,7 +51,7 @@ class WriteStall:
             else:
                 self.waiting.append(operation)
                 self._bytes += value_bytes(operation.argument, operation.condition)
-                # With what is left it can still succeed.
+                # Leave the write enough time to succeed.
                 self._until = min(self._until, now + (operation.deadline - now) / 3)
         if (
             is_under_memory_pressure
@@ -65,5 +65,5 @@ class WriteStall:
         return writes + reads
 
     def deadline(self) -> float:
-        """When those that wait go on at the latest."""
+        """Return when the stall ends at the latest."""
         return min(self._until, self._slice_until)

@@ -1,9 +1,7 @@
-"""`serve --trace`: a live node writes down what its engine hears and decides.
+"""`serve --trace`: records a live engine's inputs and effects (docs/reference/trace-format.md).
 
-The recorder stands between the node and its engine and passes everything on. A node without one has nothing of this on
-its way; see docs/trace-format.md for what is written.
-
-A frame has no number of its own on the wire, so both ends name it by the checksum of what it says.
+The recorder wraps the engine, so an untraced node pays nothing. Frames have no ids on the wire; both ends identify a
+frame by its checksum.
 """
 
 import errno
@@ -44,14 +42,14 @@ _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 @dataclass(frozen=True, slots=True)
 class _Words:
-    """How one engine is described."""
+    """Functions that describe one engine's messages and state."""
 
     message: Callable[[Any], list[dict[str, Any]]]
     keys: Callable[[Any], Iterable[bytes]]
     state: Callable[[Any, bytes], dict[str, Any]]
     node: Callable[[Any], dict[str, Any]]
     entries: Callable[[Any], Iterable[tuple[int, Iterable[bytes]]]]
-    """Of what is journaled, what shows in keys only when the node's `applied` gets there."""
+    """The index and keys of each journaled log entry. The keys change only when the entry is applied."""
 
 
 _WORDS: Final[dict[type, _Words]] = {
@@ -61,7 +59,7 @@ _WORDS: Final[dict[type, _Words]] = {
 
 
 def _check_is_trace(path: Path) -> None:
-    """Raises OSError where there is something that lines of a trace would spoil, such as a cluster.toml."""
+    """Raise OSError if the file exists and is not a trace."""
     if path.is_file() and path.stat().st_size:
         with path.open("rb") as file:
             if not BEGINNING.match(file.read(_BEGINNING_BYTES)):
@@ -69,10 +67,10 @@ def _check_is_trace(path: Path) -> None:
 
 
 class TraceFile:
-    """Lines in a file that does not grow past a bound: the older half moves to FILE.1, over what was there."""
+    """A size-limited trace file. At half the limit it is rotated to FILE.1."""
 
     def __init__(self, path: Path, bytes_max: int, on_new: Callable[[], object]) -> None:
-        """`on_new` is called whenever a file has begun. Raises OSError, also for a file that is no trace."""
+        """`on_new` is called after each rotation. Raises OSError, also if the file is not a trace."""
         self.path = path
         _check_is_trace(path)
         self._half = max(1, bytes_max // 2)
@@ -98,13 +96,13 @@ class TraceFile:
                 size = start
 
     def write(self, line: str) -> None:
-        """One line, without its end."""
+        """Append a line and a newline."""
         self._file.write(line)
         self._file.write("\n")
         self._size += len(line) + 1
 
     def end_iteration(self) -> None:
-        """Hand to the system what was written, so that it is there although the process be killed."""
+        """Flush, so that the lines survive a SIGKILL, and rotate if needed."""
         self._file.flush()
         if self._size > self._half:
             self._file.close()
@@ -114,19 +112,19 @@ class TraceFile:
             self._on_new()
 
     def close(self) -> None:
-        """Nothing more will be written."""
+        """Close the file."""
         self._file.close()
 
 
 class TraceRecorder:
-    """Writes the trace of one node. What the file system refuses ends the trace, and never the node."""
+    """Writes one node's trace. An I/O error stops the trace but not the node."""
 
     def __init__(self, path: Path, bytes_max: int, log: NodeLog, begin: Mapping[str, Any]) -> None:
-        """`begin` are the fields of the first line that only the node knows. Raises OSError."""
+        """`begin` holds the node's fields for the header event. Raises OSError."""
         if path.is_dir():
             path = path / f"node-{begin['node']}.jsonl"
         self.moment = time.monotonic()
-        """When all that is written now happens: what a turn decides, happens at once."""
+        """The timestamp shared by all events of the current iteration."""
         self.events = Events(self._write, lambda: self.moment)
         self._log = log
         self._begin = begin
@@ -153,16 +151,16 @@ class TraceRecorder:
             self._attempt(lambda: self._file.write(line))
 
     def tick(self) -> None:
-        """What follows happens now."""
+        """Update the timestamp."""
         self.moment = time.monotonic()
 
     def end_iteration(self) -> None:
-        """What was written so far can be read by others."""
+        """Flush the trace."""
         if not self._off:
             self._attempt(self._file.end_iteration)
 
     def close(self) -> None:
-        """The node stops, and says so."""
+        """Record the shutdown and close the trace."""
         self.tick()
         self.events.event("stop", node=self._node)
         self.end_iteration()
@@ -223,7 +221,7 @@ class TracedNode(Node):
 
 
 class Watched:
-    """An engine that tells what it hears and decides. What it does not name itself is its engine's."""
+    """An engine proxy that records inputs and effects. Other attributes are delegated."""
 
     def __init__(self, engine: Engine[Any], node: Node, recorder: TraceRecorder) -> None:
         self._engine = engine
@@ -242,28 +240,28 @@ class Watched:
         """The keys of entries that are in the log and not applied, by index."""
         self._broken: set[int] = set()
         self._left: list[tuple[str, int, int]] = []
-        """Frames that were handed to their links last: (name, target, how many that link had dropped before)."""
+        """The last iteration's frames: id, target, and the link's drop count before sending."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._engine, name)
 
-    # What it hears.
+    # Inputs.
 
     def wall(self, milliseconds: int) -> None:
-        """The beginning of a turn."""
+        """Start an iteration."""
         self._note_drops()
         self._recorder.tick()
         self._engine.wall(milliseconds)
 
     def submit(self, operations_: Sequence[Operation], now: float) -> None:
-        """Calls of clients."""
+        """Record client operations."""
         for operation in operations_:
             self._touched[operation.key] = None
             self._called(operation, KIND_NAMES[operation.kind])
         self._engine.submit(operations_, now)
 
     def scan(self, operation: ScanOperation, now: float) -> None:
-        """A client asks for a page."""
+        """Record a client scan."""
         self._called(operation, "scan")
         self._engine.scan(operation, now)
 
@@ -284,25 +282,25 @@ class Watched:
         )
 
     def _client(self, connection: object) -> int:
-        """The number of a connection, which is never another's."""
+        """Return a unique number for the connection."""
         number = self._clients.get(connection)
         if number is None:
             number = self._clients[connection] = next(self._clients_seen)
         return number
 
     def receive(self, sender: int, messages: Sequence[Any], now: float) -> None:
-        """A peer's frame."""
+        """Record a received frame."""
         self._events.received(self._name(messages), sender, self._node)
         self._touch(messages)
         self._engine.receive(sender, messages, now)
 
     def committed(self, sequence: int, now: float) -> None:
-        """Rows are on the disk."""
+        """Record a journal commit."""
         self._events.committed(self._node, sequence)
         self._engine.committed(sequence, now)
 
     def peer_up(self, number: int, incarnation: int, now: float) -> None:
-        """A link works."""
+        """Record that a link has recovered."""
         self._recorder.tick()
         if number in self._broken:
             self._broken.discard(number)
@@ -310,21 +308,21 @@ class Watched:
         self._engine.peer_up(number, incarnation, now)
 
     def peer_lost(self, number: int, now: float) -> None:
-        """A link is broken."""
+        """Record that a link has failed."""
         self._recorder.tick()
         if number not in self._broken:
             self._broken.add(number)
             self._events.event("fault", kind="link", node=self._node, peer=number)
         self._engine.peer_lost(number, now)
 
-    # What it decides.
+    # Effects.
 
     def take_effects(self) -> Effects[Any]:
-        """The end of a turn."""
+        """End the iteration and record its effects."""
         effects = self._engine.take_effects()
         events = self._events
         encode = self._codec.encode
-        # The same messages go to several peers, and are looked at once.
+        # Describe a broadcast only once.
         frames: dict[tuple[int, ...], tuple[str, int, list[dict[str, Any]]]] = {}
         for target, messages in effects.sends.items():
             identity = tuple(map(id, messages))
@@ -402,7 +400,7 @@ def _all_keys(words: _Words, messages: Sequence[Any]) -> Iterator[bytes]:
 
 
 def _machine() -> str:
-    """Processes that name the same one share a monotonic clock."""
+    """Return an id shared by all processes that have the same monotonic clock."""
     try:
         return _BOOT_ID.read_text(encoding="ascii").strip()
     except OSError:

@@ -1,1 +1,1 @@
-"""Bytes to messages and back. Whatever the bytes, the only thing raised here is `ProtocolError`."""
+"""Message encoding. Invalid input raises `ProtocolError` and nothing else."""

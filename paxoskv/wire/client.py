@@ -63,13 +63,13 @@ LEAVING: Final = 10
 ID_MAX: Final = 2**32 - 1
 TIMEOUT_MS_MAX: Final = 3_600_000
 LIFETIME_MS_MAX: Final = 2**62
-"""Added to any clock it stays a time that an expiry can be."""
+"""Small enough that adding any wall-clock time gives a valid expiry."""
 
 REQUESTS_MAX: Final = 8192
-"""In one frame."""
+"""Maximum number of requests per frame."""
 REQUESTS_BEGIN: Final = framing.encode((REQUESTS, None))[:-1]
 ANSWERS_BEGIN: Final = framing.encode((ANSWERS, None))[:-1]
-"""By these bytes nearly all frames are known before they are unpacked. Others can say the same, at more length."""
+"""Prefixes that identify the common frames without decoding. Longer msgpack encodings are valid too."""
 
 
 class Request(Fields):
@@ -83,7 +83,7 @@ class Request(Fields):
     timeout_ms: Annotated[int, Meta(ge=1, le=TIMEOUT_MS_MAX)]
     expiry: Expiry = None
     lifetime_ms: Annotated[int, Meta(ge=0, le=LIFETIME_MS_MAX)] | None = None
-    """In place of `expiry`: from when the node takes the request."""
+    """An alternative to `expiry`, relative to when the node receives the request."""
 
 
 class Answer(Fields):
@@ -91,12 +91,12 @@ class Answer(Fields):
 
     id: int
     status: Number
-    """Clients have statuses of their own below 0, for what no node can know."""
+    """Negative statuses are reserved for errors that arise in the client."""
     value: Argument
     version: int
     expires_at: int = 0
     left_ms: int = 0
-    """Until then, by the node's clock."""
+    """Remaining time to live, by the node's clock."""
 
 
 class ScanRequest(Fields):
@@ -120,9 +120,9 @@ class Command(Fields):
 
 
 FULL: Final = "close some, or use another node"
-"""How a GOODBYE ends that is for want of room."""
+"""Suffix of the GOODBYE that reports the connection limit."""
 TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
-"""What a node without room for a connection says in place of any frame, where it does not know what is spoken."""
+"""Sent at the connection limit when the client's protocol is not known yet."""
 
 _REQUESTS: Final = Decoder(tuple[int, Annotated[list[Request], Meta(max_length=REQUESTS_MAX)]])
 _ANSWERS: Final = Decoder(tuple[int, list[Answer]])
@@ -162,12 +162,12 @@ class NodeHello(Extensible, frozen=True):
 
 
 def make_cursor(cluster: str, mode: str, start: bytes, end: bytes | None, following: bytes) -> bytes:
-    """What a client hands back to have a scan of that range go on at `following`. Any node of the cluster knows it."""
+    """Encode a cursor that resumes this scan at `following`, on any node of the cluster."""
     return _seal(cluster, mode, start, end, following) + following
 
 
 def parse_cursor(cluster: str, mode: str, start: bytes, end: bytes | None, cursor: bytes) -> bytes:
-    """Where the scan goes on. Raises ValueError, with a sentence, for what is no cursor of this scan and cluster."""
+    """Return the key at which the scan resumes. Raise ValueError if the cursor belongs to another scan or cluster."""
     seal, following = cursor[:_SEAL_BYTES], cursor[_SEAL_BYTES:]
     if seal != _seal(cluster, mode, start, end, following):
         raise ValueError("this is no cursor of a scan of that range in this cluster and mode; begin the scan again")
@@ -175,17 +175,17 @@ def parse_cursor(cluster: str, mode: str, start: bytes, end: bytes | None, curso
 
 
 def _seal(cluster: str, mode: str, start: bytes, end: bytes | None, following: bytes) -> bytes:
-    """No secret: it tells cursors from what never was one."""
+    """Compute a cursor's checksum. It detects mistakes and is not authentication."""
     return hashlib.blake2s(framing.pack((cluster, mode, start, end, following)), digest_size=_SEAL_BYTES).digest()
 
 
 _SEAL_BYTES: Final = 8
-# What goes with a kind that has no condition and no expiry: most requests need no closer look.
+# Argument types of the common requests, which need no further checks without a condition or expiry.
 _PLAIN_ARGUMENTS: Final = {operations.GET: type(None), operations.PUT: bytes, operations.DELETE: type(None)}
 
 
 def parse_requests(body: bytes) -> list[Request]:
-    """Those of a REQUESTS frame. Raises ProtocolError. Bounds on lengths are for the node, which answers politely."""
+    """Decode a REQUESTS frame. Raises ProtocolError. The node checks size limits per request."""
     try:
         requests = _REQUESTS.decode(body)[1]
     except framing.MALFORMED as error:
@@ -251,7 +251,7 @@ def parse_node_hello(body: tuple[Any, ...]) -> NodeHello:
 
 
 def parse_answers(body: bytes) -> list[Answer]:
-    """Those of an ANSWERS frame. Raises ProtocolError."""
+    """Decode an ANSWERS frame. Raises ProtocolError."""
     try:
         return _ANSWERS.decode(body)[1]
     except framing.MALFORMED as error:

@@ -17,7 +17,7 @@ LENGTH_BYTES: Final = 4
 FRAME_BYTES_CEILING: Final = 0x09000000
 
 MALFORMED: Final = (msgspec.DecodeError, ValueError, RecursionError)
-"""What msgspec raises at bytes that are not what they should be."""
+"""The exceptions that msgspec raises for invalid input."""
 
 _LENGTH: Final = Struct(">I")
 
@@ -49,7 +49,7 @@ def unpack(body: bytes | memoryview) -> tuple[Any, ...]:
 
 
 def shown(value: object) -> str:
-    """What somebody sent, for a sentence about it: short, and never so nested that Python's own `repr` gives up."""
+    """Format untrusted input for an error message, with bounded length and depth."""
     return _SHOWN.repr(value)
 
 
@@ -68,11 +68,11 @@ class FrameBuffer:
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The bodies that `data` completes. Raises ProtocolError at a length out of bounds."""
+        """Return the frame bodies that `data` completes. Raises ProtocolError for an invalid length."""
         buffer = self._buffer
         length = len(data) - LENGTH_BYTES
         if not buffer and 0 < length <= self._frame_bytes_max and _LENGTH.unpack_from(data)[0] == length:
-            # One whole frame, as mostly between peers.
+            # The common case between peers: exactly one frame.
             return [data[LENGTH_BYTES:]]
         if buffer:
             buffer += data
@@ -103,9 +103,9 @@ class FrameBuffer:
         return length
 
     def clear(self) -> None:
-        """Forget what waits for the rest of its frame."""
+        """Discard the partial frame."""
         self._buffer.clear()
 
     def __len__(self) -> int:
-        """Bytes that wait for the rest of their frame."""
+        """Return the size of the partial frame."""
         return len(self._buffer)

@@ -1,4 +1,4 @@
-"""The log engine's messages as bytes. What is in an entry or a batch, `paxoskv.raft.entry` knows."""
+"""Encoding of Raft messages. `paxoskv.raft.entry` encodes entries and batches."""
 
 from typing import Annotated, Final
 

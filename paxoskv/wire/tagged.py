@@ -1,4 +1,4 @@
-"""An engine's messages as bytes: msgpack arrays whose first element says the kind."""
+"""Encodes engine messages as msgpack arrays whose first element is a type tag."""
 
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -13,11 +13,10 @@ Steps = Mapping[type, Callable[[Any], Any]]
 
 
 def make_codec(kinds: Any, shared: type, leaving: Steps, arriving: Steps) -> Codec[Any]:
-    """A codec of `kinds`, a union of `Fields` with tags. Most travel as they are. Of the others, `leaving` makes what
-    is packed; `arriving` makes the message of what was unpacked, or raises ValueError.
+    """Build a codec for `kinds`, a union of tagged `Fields`.
 
-    A message of the kind `shared` goes to all peers and to the journal: it is encoded once, and keeps the bytes that it
-    was decoded from, in its attribute `encoded`.
+    `leaving` converts some types before encoding. `arriving` converts or validates some after decoding, and may raise
+    ValueError. A `shared` message goes to all peers and the journal, so its bytes are cached in `encoded`.
     """
     pack = framing.encode
     unpack = msgspec.msgpack.Decoder(kinds).decode
