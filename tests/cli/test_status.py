@@ -16,9 +16,9 @@ PROMISED = [
     "operations in flight",
     "commit p50 (ms)",
     "commit p99 (ms)",
-    "operations per turn",
+    "operations per batch",
     "preemptions",
-    "relays sent",
+    "forwards sent",
     "dropped peer frames",
 ]
 

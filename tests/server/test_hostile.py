@@ -109,7 +109,7 @@ async def test_who_does_not_say_that_it_is_a_peer_holds_no_connection_for_ever(c
     address = cluster.config.node(1).peer
     reader, writer = await asyncio.open_connection(address.host, address.port)
     async with asyncio.timeout(60):
-        assert b"it has not said who it is" in await reader.read()
+        assert b"no handshake arrived" in await reader.read()
     writer.close()
 
 
