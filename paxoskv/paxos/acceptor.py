@@ -213,13 +213,16 @@ class Acceptor:
     def replay_forget(self, keys: Sequence[bytes], versions: Sequence[int]) -> None:
         """Replay a journaled drop.
 
-        A newer record, written by a checkpoint, is kept. An older one is dropped: replay can recreate it after a
-        checkpoint has removed the key.
+        A newer vote or promise, written by a checkpoint, is kept. An older register is dropped even under a newer
+        promise: replay can recreate it, and `adopt` does so whatever is promised.
         """
         for key, version in zip(keys, versions, strict=True):
             record = self.records.resident[key]
-            if record.accepted <= version and record.promised <= ballots.ballot_of(version):
+            promised = record.promised
+            if record.accepted <= version:
                 self._drop(record)
+                if promised > ballots.ballot_of(version):
+                    record.promised = promised
         self.raise_floor(max(versions))
 
     def _drop(self, record: Record) -> None:

@@ -461,8 +461,15 @@ ACCEPTS_EARLY = Mutant(
 SKIPS_DISPUTED = Mutant(
     "a joining node skips disputed keys", "N4", _JOINING + "_propose_disputed", "for key in keys:", "for key in ():"
 )
+REPLAY_KEEPS_COPY = Mutant(
+    "replay keeps a collected register under a newer promise",
+    "section 6",
+    _ACCEPTOR + "replay_forget",
+    "if record.accepted <= version:",
+    "if record.accepted <= version and promised <= ballots.ballot_of(version):",
+)
 
-# ACCEPTS_EARLY and SKIPS_DISPUTED are caught in tests/paxos/test_replacement.py.
+# The four mutants above are caught by the schedules of tests/paxos/test_replacement.py.
 PAXOS_JOINING = (
     COPIES_UNCHOSEN,
     Mutant(

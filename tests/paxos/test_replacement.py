@@ -4,7 +4,8 @@ import pytest
 from harness import mutants
 from harness.cluster import Cluster
 
-from paxoskv.core.operations import APPEND, GET, OK, PUT, Operation
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import APPEND, DELETE, GET, OK, PUT, Operation
 from paxoskv.paxos.messages import Promised, Proposals
 
 
@@ -23,10 +24,10 @@ def run(cluster, nodes, drop=lambda message: False, seconds=0):
         cluster.tick(0.1, *nodes)
 
 
-def read(cluster, nodes):
+def read(cluster, nodes, seconds=1):
     operation = Operation(GET, b"k")
     cluster.submit(nodes[0], operation)
-    run(cluster, nodes, seconds=1)
+    run(cluster, nodes, seconds=seconds)
     result = cluster.result(operation)
     assert result.status == OK
     return result.value
@@ -35,6 +36,7 @@ def read(cluster, nodes):
 def join(cluster, node, sources):
     run(cluster, (node, *sources), seconds=4)
     assert cluster.engine(node).caught_up
+    cluster.nodes[node].disk.joining = False
     cluster.engine(node).joined(False, cluster.now)
     cluster.turn(node)
 
@@ -88,12 +90,35 @@ def read_without_the_last_old_copy():
     return b"v", read(cluster, (1, 4))
 
 
+def replay_of_a_copy_after_its_tombstone_was_collected():
+    cluster = Cluster(3, capacity=Capacity(tombstones=1))
+    cluster.run(1, Operation(PUT, b"k", b"old"))
+    cluster.replace(3, 4)
+    join(cluster, 4, (1, 2))
+    cluster.run(1, Operation(DELETE, b"k"))
+    home = cluster.engine(cluster.engine(1).context.placement.home(b"k"))
+    home.tombstone_gc.offer(b"k", home.records.resident[b"k"].accepted)
+    home.tombstone_gc.tick()
+    cluster.turn(home.node)
+    run(cluster, (1, 2, 4), seconds=3)
+    first = read(cluster, (1, 2))
+    # Node 4 checkpoints a new promise for the key and crashes before it trims its journal.
+    cluster.submit(2, Operation(PUT, b"k", b"new"))
+    run(cluster, (2, 4), drop=lambda message: isinstance(message, Promised))
+    cluster.crash(2)
+    cluster.nodes[4].disk.records[b"k"] = cluster.engine(4).records.resident[b"k"].to_blob()
+    cluster.crash(4)
+    cluster.restart(4)
+    return first, read(cluster, (1, 4), seconds=8)
+
+
 @pytest.mark.parametrize(
     ("schedule", "mutant"),
     [
         (reads_after_the_join, mutants.COPIES_UNCHOSEN),
         (read_repair_during_the_join, mutants.ACCEPTS_EARLY),
         (read_without_the_last_old_copy, mutants.SKIPS_DISPUTED),
+        (replay_of_a_copy_after_its_tombstone_was_collected, mutants.REPLAY_KEEPS_COPY),
     ],
 )
 def test_a_value_that_was_read_is_lost_only_by_the_mutant(schedule, mutant):
