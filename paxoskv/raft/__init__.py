@@ -1,9 +1,14 @@
-"""The log engine: Raft, one log for all keys, and the baseline of every comparison.
+"""Raft with one log for all keys: the baseline that per-key Paxos is compared with.
 
-Source: Ongaro, *Consensus: Bridging Theory and Practice* (2014), here "the dissertation", and the extended Raft
-paper.
+Section numbers refer to "the dissertation": Ongaro, *Consensus: Bridging Theory and Practice* (2014).
 
-`engine` ties together: `election` (terms and votes), `leader` (replication, commitment, read rounds, transfer),
-`snapshot` (for who is behind the log), `origin` (what this node's clients ask), `machine` (the replicated state), `log`
-and `records` (what is in memory of them). What they agree on: `entry`, `messages`.
+`engine` connects these components:
+- Consensus: `election`, `leader`, `follower`, `log`, `snapshot`.
+- Client requests: `origin`, `scanner`, `lag`.
+- State machine: `applier`, `machine`, `records`, `loads`.
+- Durability: `journal`, `checkpoint`, `recovery`.
+- Expiry and tombstones: `cleanup`, `purge`.
+- Data formats: `entry`, `messages`.
+
+The *base* is a checkpoint's or snapshot's metadata: its last included index and term, and the session table.
 """

@@ -1,4 +1,4 @@
-"""What the parts of one log engine share."""
+"""Settings, timers and state shared by the components of one Raft engine."""
 
 import random
 from dataclasses import dataclass
@@ -9,53 +9,52 @@ from paxoskv.core.engine import Event
 from paxoskv.core.limits import Capacity
 from paxoskv.raft.messages import Message
 
-_PATIENCE_MAX: Final = 4
+_BACKOFF_MAX: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Seconds. But for leases, which are off by default, only liveness depends on them."""
+    """Timeouts in seconds. They affect only liveness, unless lease reads are enabled."""
 
     heartbeat_s: float = 0.050
     election_s: float = 0.400
-    """A follower that hears nothing for this long, up to twice as long, stands for election; a leader that hears
-    nothing from a majority for this long steps down; who heard from a leader within it grants no vote (9.6, 4.2.3)."""
+    """Election timeout. A follower campaigns after one to two timeouts of silence, and a leader steps down after one
+    without a majority. A node refuses votes for this long after hearing from a leader (9.6, 4.2.3)."""
     resend_s: float = 0.500
-    """How long a read request waits for its answer before it goes again."""
+    """Retransmission timeout for read index requests."""
     resend_large_s: float = 2.000
-    """The same of a forwarded batch and a part of a snapshot, the first time (`Patience`)."""
+    """Initial retransmission timeout for forwarded batches and snapshot chunks."""
     transit_s_max: float = 120.0
-    """Before that, so long such a one is taken to be on its way, unless something that followed it is answered."""
-    disk_patience_s: float = 1.000
-    """A leader whose own disk has taken nothing for so long hands over."""
+    """Maximum time a large message is assumed to be in flight before its retransmission timeout starts."""
+    disk_timeout_s: float = 1.000
+    """A leader transfers leadership when its disk makes no progress for this long."""
     lag_s: float = 2.000
-    """A follower that takes longer to apply what it knows to be committed sends its clients to other nodes."""
+    """A follower rejects client requests when applying a committed entry takes longer than this."""
     purge_s: float = 10.0
-    """How often nodes tell each other where their stored bases are, and how long a deleted key waits at the most for a
-    checkpoint."""
+    """Interval between checkpoint reports to peers, and the maximum time a tombstone waits for a checkpoint."""
     clock_drift: float = 0.1
-    """Leases alone (6.4.1): the most by which clocks of two nodes differ in speed, relative."""
+    """Maximum relative difference between clock rates. Used only for leases (6.4.1)."""
 
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """How much goes into one message, and how much is on its way at a time. Small ones make many messages of little."""
+    """Flow control: message sizes and send windows."""
 
     append_bytes: int = 512 * 1024
-    """Of entries in one Append, though never less than one entry."""
+    """Maximum entry bytes per Append. A larger entry is sent by itself."""
     window_bytes: int = 2 * 1024 * 1024
-    """Of entries on their way to one follower."""
+    """Maximum entry bytes in flight to one follower."""
     window_messages: int = 128
     chunk_bytes: int = 256 * 1024
-    """Of records in one part of a snapshot, though never less than one record."""
+    """Target size of a snapshot chunk. A chunk holds at least one record."""
     window_chunks: int = 2
 
 
-class Patience:
-    """How long an answer is waited for until the question goes again: twice as long each time, until something comes.
+class ResendTimer:
+    """Retransmission timer with exponential backoff.
 
-    Connections lose nothing unless they break, or the other side takes nothing for long. So what is late is mostly
-    behind much else, on a slow link, and a copy of it makes everything later still.
+    Connections drop data only when they break or stall. A late reply usually means a congested link, which
+    retransmission makes worse.
     """
 
     __slots__ = ("_at", "_least_s", "_seconds")
@@ -64,42 +63,42 @@ class Patience:
         self._least_s = self._seconds = seconds
         self._at = float("-inf")
 
-    def reward(self, now: float) -> None:
-        """Something has come."""
+    def reset(self, now: float) -> None:
+        """Reset the backoff after a reply."""
         self._seconds = self._least_s
         self._at = now
 
-    def ends(self, asked_at: float, now: float) -> bool:
-        """Whether to ask again; then the next time is further away."""
+    def is_due(self, asked_at: float, now: float) -> bool:
+        """Return whether to retransmit now, and if so double the timeout."""
         if now < max(asked_at, self._at) + self._seconds:
             return False
-        self._seconds = min(2 * self._seconds, _PATIENCE_MAX * self._least_s)
+        self._seconds = min(2 * self._seconds, _BACKOFF_MAX * self._least_s)
         return True
 
 
 class Transit:
-    """Until when a large message can be on its way. Links keep the order, so a small question that follows it tells."""
+    """Tracks whether a large message is still in flight. Links are FIFO, so a reply to a later probe rules that out."""
 
-    __slots__ = ("ends_at", "question", "sent_at")
+    __slots__ = ("ends_at", "probe", "sent_at")
 
-    def __init__(self, now: float, question: int, timing: Timing) -> None:
+    def __init__(self, now: float, probe: int, timing: Timing) -> None:
         self.sent_at = now
-        self.question = question
-        """The number of the last one that went before it."""
+        self.probe = probe
+        """Number of the last probe sent before the message."""
         self.ends_at = now + timing.transit_s_max
 
-    def answered(self, question: int, now: float) -> None:
-        """The question of that number is."""
-        if question > self.question and now < self.ends_at:
+    def answered(self, probe: int, now: float) -> None:
+        """Record the reply to a probe."""
+        if probe > self.probe and now < self.ends_at:
             self.ends_at = now
 
     def is_in_doubt(self, now: float, timing: Timing) -> bool:
-        """It is time to ask."""
+        """Whether the message has been in flight long enough to send a probe."""
         return self.sent_at + timing.resend_s <= now < self.ends_at
 
 
 class Context(EngineContext[Message]):
-    """One engine's surroundings, and since when it has been looking at them."""
+    """Adds peers, settings and process pause detection to the common engine context."""
 
     def __init__(
         self, node: int, nodes: tuple[int, ...], rng: random.Random, timing: Timing, flow: Flow, capacity: Capacity
@@ -109,28 +108,28 @@ class Context(EngineContext[Message]):
         self.timing = timing
         self.flow = flow
         self.leader = 0
-        """As the election has it."""
+        """Copy of `Election.leader`."""
         self.events: tuple[Event, ...] = ()
-        """Of this turn."""
+        """Log events of the current iteration."""
         self.began_at = float("-inf")
-        """When this process came to be."""
+        """Time at which this engine started."""
         self.resumed_at = float("-inf")
-        """When this process last came to after a pause; what it did not hear before that proves nothing."""
+        """Time at which the process last resumed from a pause. Silence before then does not indicate a failed peer."""
 
     @property
     def has_lost_quorum(self) -> bool:
-        """Nor the leader, which is all that a follower needs."""
+        """Whether neither a quorum nor the leader is reachable. A follower needs only the leader."""
         return super().has_lost_quorum and self.leader not in self.up
 
     def note(self, name: str, **fields: int) -> None:
-        """Have it logged."""
+        """Emit a log event."""
         self.events += (Event(name, fields),)
 
     def advance(self, now: float) -> None:
         """Set the time."""
         if self.began_at == float("-inf"):
             self.began_at = now
-        # Ticks come with every heartbeat at the least.
+        # Ticks occur at least once per heartbeat, so a longer gap means that the process was paused.
         if now - self.now > 4 * self.timing.heartbeat_s:
             self.resumed_at = now
         self.now = now

@@ -1,4 +1,4 @@
-"""Messages, nodes and records in the papers' words, for traces that people read. Nothing depends on it but those."""
+"""Human-readable descriptions of messages, nodes and records, used only in traces."""
 
 from collections.abc import Iterator, Sequence
 from itertools import repeat
@@ -14,72 +14,69 @@ from paxoskv.raft.messages import Message
 Description = dict[str, Any]
 
 
-def message(said: Message) -> list[Description]:
-    """What a message says; a list, as the other engine's messages say several things."""
-    fields: Description = {"kind": type(said).__name__, "term": said.term}
-    if isinstance(said, messages.Append):
+def message(sent: Message) -> list[Description]:
+    """Describe a message. Returns a list to match the Paxos engine, whose messages are batches."""
+    fields: Description = {"kind": type(sent).__name__, "term": sent.term}
+    if isinstance(sent, messages.Append):
         fields |= {
-            "previous": f"{said.previous_index}/{said.previous_term}",
-            "committed": said.committed,
-            "round": said.round,
-            "entries": [_entry(index, entry) for index, entry in enumerate(said.entries, said.previous_index + 1)],
+            "previous": f"{sent.previous_index}/{sent.previous_term}",
+            "committed": sent.committed,
+            "round": sent.round,
+            "entries": [_entry(index, entry) for index, entry in enumerate(sent.entries, sent.previous_index + 1)],
         }
-    elif isinstance(said, messages.Appended):
-        fields |= {"match": said.match, "round": said.round}
-    elif isinstance(said, messages.Rejected):
-        fields |= {"previous": said.previous_index, "hint": said.hint_index}
-    elif isinstance(said, messages.VoteRequest):
-        fields |= {"trial": said.is_trial, "last": f"{said.last_index}/{said.last_term}"}
-    elif isinstance(said, messages.Vote):
-        fields |= {"trial": said.is_trial, "granted": said.granted}
-    elif isinstance(said, messages.Forward):
+    elif isinstance(sent, messages.Appended):
+        fields |= {"match": sent.match, "round": sent.round}
+    elif isinstance(sent, messages.Rejected):
+        fields |= {"previous": sent.previous_index, "hint": sent.hint_index}
+    elif isinstance(sent, messages.VoteRequest):
+        fields |= {"trial": sent.is_pre_vote, "last": f"{sent.last_index}/{sent.last_term}"}
+    elif isinstance(sent, messages.Vote):
+        fields |= {"trial": sent.is_pre_vote, "granted": sent.granted}
+    elif isinstance(sent, messages.Forward):
         fields |= {
-            "batch": said.batches[0].number if said.batches else 0,
-            "keys": sorted({text(key) for batch in said.batches for key in batch.keys}),
-            "operations": [line for batch in said.batches for line in _operations(batch)],
+            "batch": sent.batches[0].number if sent.batches else 0,
+            "keys": sorted({text(key) for batch in sent.batches for key in batch.keys}),
+            "operations": [line for batch in sent.batches for line in _operations(batch)],
         }
-    elif isinstance(said, messages.ReadRequest):
-        fields["read"] = said.number
-    elif isinstance(said, messages.ReadIndex):
-        fields |= {"read": said.number, "index": said.index}
-    elif isinstance(said, messages.Expected):
-        fields["batch"] = said.number
-    elif isinstance(said, messages.Chunk):
-        fields |= {"part": said.number, "keys": [text(key) for key in said.keys]}
-    elif isinstance(said, messages.Install):
-        fields |= {"part": said.number, "since": said.since, "index": said.base.index}
-    elif isinstance(said, messages.Stored):
-        fields["part"] = said.number
-    elif isinstance(said, messages.Checkpointed):
-        fields["index"] = said.index
-    elif isinstance(said, messages.HardState):
-        fields["vote"] = said.vote
+    elif isinstance(sent, messages.ReadRequest):
+        fields["read"] = sent.number
+    elif isinstance(sent, messages.ReadIndex):
+        fields |= {"read": sent.number, "index": sent.index}
+    elif isinstance(sent, messages.Expected):
+        fields["batch"] = sent.number
+    elif isinstance(sent, messages.Chunk):
+        fields |= {"part": sent.number, "keys": [text(key) for key in sent.keys]}
+    elif isinstance(sent, messages.Install):
+        fields |= {"part": sent.number, "since": sent.since, "index": sent.base.index}
+    elif isinstance(sent, messages.Stored):
+        fields["part"] = sent.number
+    elif isinstance(sent, messages.Checkpointed):
+        fields["index"] = sent.index
+    elif isinstance(sent, messages.HardState):
+        fields["vote"] = sent.vote
     return [fields]
 
 
-def keys(said: Message) -> Iterator[bytes]:
-    """The keys that a message is about."""
-    if isinstance(said, messages.Append):
-        for entry in said.entries:
+def keys(sent: Message) -> Iterator[bytes]:
+    """Yield the keys that a message refers to."""
+    if isinstance(sent, messages.Append):
+        for entry in sent.entries:
             yield from _keys(_batches(entry))
-    elif isinstance(said, messages.Forward):
-        yield from _keys(said.batches)
-    elif isinstance(said, messages.Chunk):
-        yield from said.keys
+    elif isinstance(sent, messages.Forward):
+        yield from _keys(sent.batches)
+    elif isinstance(sent, messages.Chunk):
+        yield from sent.keys
 
 
-def entries(said: Message) -> Iterator[tuple[int, set[bytes]]]:
-    """The entries in a message, each by its index with the keys that it changes once it is applied."""
-    if isinstance(said, messages.Append):
-        for index, entry in enumerate(said.entries, said.previous_index + 1):
+def entries(sent: Message) -> Iterator[tuple[int, set[bytes]]]:
+    """Yield the index and the affected keys of each entry in a message."""
+    if isinstance(sent, messages.Append):
+        for index, entry in enumerate(sent.entries, sent.previous_index + 1):
             yield index, set(_keys(_batches(entry)))
 
 
 def node(engine: RaftEngine) -> Description:
-    """What a node is in the log's life: its role and term, whom it follows, and how far its log goes.
-
-    `last`: index of the log's last entry; `committed`: as far as the node knows; `applied`: to the records.
-    """
+    """Describe a node's role, term and leader, and its last, committed and applied log indexes."""
     election, log = engine.election, engine.log
     return {
         "role": election.role,
@@ -93,7 +90,7 @@ def node(engine: RaftEngine) -> Description:
 
 
 def record(engine: RaftEngine, key: bytes) -> Description:
-    """What the applied entries made of a key; nothing if it is not in memory."""
+    """Describe a key's applied state. Empty if the record is not cached."""
     found = engine.records.resident.get(key)
     return {} if found is None else {"value": shown(found.value), "version": found.version}
 
@@ -109,7 +106,7 @@ def _entry(index: int, entry: Entry) -> Description:
 
 
 def _batches(entry: Entry) -> Sequence[Batch]:
-    # An entry that is applied has given them up.
+    # Applied entries keep only their encoded form.
     return entry.batches or decode_entry(entry.encoded).batches
 
 

@@ -1,10 +1,10 @@
-"""Terms, votes and who leads; dissertation, sections 3.4, 3.10, 4.2.3 and 9.6.
+"""Leader election (dissertation, sections 3.4, 3.10, 4.2.3 and 9.6).
 
-(S1) At most one leader is elected in a term. It rests on two things: a node votes once in a term, and a vote, its own
-included, counts only when the disk of who gave it has it.
+(S1) At most one leader is elected per term. Each node votes once per term, and a vote counts only once it is durable,
+including the candidate's own.
 
-A follower first asks whether it would be elected, without disturbing anybody (a trial, the dissertation's pre-vote).
-Nobody who hears from a leader says yes, so that a node that comes back from a partition deposes none.
+A pre-vote precedes each election. Nodes in contact with a leader refuse it, so a node returning from a partition does
+not disrupt the cluster.
 """
 
 from collections.abc import Callable
@@ -15,18 +15,18 @@ from paxoskv.raft.log import Log
 from paxoskv.raft.messages import Campaign, HardState, Vote, VoteRequest
 
 FOLLOWER: Final = "follower"
-TRYING: Final = "pre-candidate"
+PRE_CANDIDATE: Final = "pre-candidate"
 CANDIDATE: Final = "candidate"
 LEADER: Final = "leader"
-# Of the shortest election time-outs; two trials at least.
-_LEFT_OUT_TIMEOUTS: Final = 4
+# In minimum election timeouts. Allows for at least two pre-votes.
+_ISOLATION_TIMEOUTS: Final = 4
 
 
 class Election:
-    """One node's part in elections."""
+    """One node's term, vote, role and election timer."""
 
     def __init__(self, context: Context, log: Log, on_change: Callable[[], None]) -> None:
-        """`on_change` is called whenever this node's role, term or leader is another."""
+        """`on_change` is called after every change of role, term or leader."""
         self._context = context
         self._log = log
         self._on_change = on_change
@@ -34,18 +34,18 @@ class Election:
         self.vote = 0
         self.role = FOLLOWER
         self.leader = 0
-        """The leader of this term, 0 as long as it is not known."""
-        self.may_stand = True
+        """Leader of the current term, or 0 if unknown."""
+        self.may_campaign = True
         self.joining = False
-        """The log may lack what was committed before this node took another's place: it has no vote yet."""
-        self.bound = False
-        """To have heard from a leader is a promise, which its lease stands on."""
+        """A replacement node may lack committed entries, so it does not vote until it has caught up."""
+        self.honors_leases = False
+        """Whether contact with a leader is a promise not to vote for one election timeout. Lease reads rely on it."""
         self.heard_at = float("-inf")
-        """When a leader was last heard of."""
-        self._stand_at = float("-inf")
-        self._trying_since = float("-inf")
-        self._excused = False
-        """It has waited, since it heard of a leader, for what was said while it did not run."""
+        """Time of the last contact with a leader."""
+        self._timeout_at = float("-inf")
+        self._pre_candidate_since = float("-inf")
+        self._pause_grace_used = False
+        """Whether the current timeout has already been extended for a process pause."""
         self._voters: set[int] = set()
         self._changed = False
         self._journaled = 0
@@ -53,15 +53,15 @@ class Election:
         self._held: list[tuple[int, Vote]] = []
         self.counters = dict.fromkeys(("trials", "elections", "elections_won", "votes_granted", "votes_refused"), 0)
 
-    # What is durable.
+    # Durability.
 
     def restore(self, state: HardState) -> None:
-        """From the journal, or the log's base. Later ones may come first."""
+        """Restore the term and vote from the journal or a checkpoint. States may arrive out of order."""
         if state.term > self.term or (state.term == self.term and state.vote):
             self.term, self.vote = state.term, state.vote
 
     def take_state(self, sequence: int) -> HardState | None:
-        """What has to be journaled, with that sequence, if term or vote have changed."""
+        """Return the term and vote to journal under `sequence`, or None if they are unchanged."""
         if not self._changed:
             return None
         self._changed = False
@@ -70,24 +70,24 @@ class Election:
 
     @property
     def is_durable(self) -> bool:
-        """Term and vote are on disk as they are."""
+        """Whether the current term and vote are on disk."""
         return not self._changed and self._journaled <= self._durable
 
     def committed(self, sequence: int) -> None:
-        """Everything journaled up to there is on disk: votes count now."""
+        """Release the votes that waited for the journal to become durable up to `sequence`."""
         self._durable = sequence
         if not self.is_durable:
             return
         held, self._held = self._held, []
         for peer, vote in held:
-            # A vote of a past term is worth nothing any more, and this node may have moved on by voting in a later one.
+            # Drop votes of past terms: this node may have voted again since.
             if vote.term == self.term:
                 self._context.send(peer, vote)
         if self.role == CANDIDATE:
             self._count(self._context.node)
 
     def peer_restarted(self, peer: int) -> None:
-        """Votes that wait for this node's disk were asked for by an incarnation that is gone."""
+        """Discard unsent votes requested by the peer's previous incarnation."""
         self._held = [held for held in self._held if held[0] != peer]
 
     # Roles.
@@ -102,100 +102,102 @@ class Election:
         self.role, self.leader = role, leader
         self._on_change()
 
-    def follow(self, term: int, leader: int) -> None:
-        """Be a follower in that term, of that leader if it is known."""
+    def become_follower(self, term: int, leader: int) -> None:
+        """Become a follower in `term`. `leader` is 0 if unknown."""
         assert leader != self._context.node
         if self.role != FOLLOWER:
-            self.postpone()
+            self.reset_timeout()
         self._become(FOLLOWER, term, leader)
 
-    def heard(self, leader: int) -> None:
-        """The leader of this term has said something."""
+    def record_contact(self, leader: int) -> None:
+        """Record a message from the current term's leader."""
         assert self.role != LEADER, "(S1)"
-        if leader in self._context.up or self.bound:
-            # Not the last words of one that is gone, which came after its connection broke.
+        if leader in self._context.up or self.honors_leases:
+            # A message delivered after the connection broke does not show that the leader is alive.
             self.heard_at = self._context.now
-            self.postpone()
+            self.reset_timeout()
         if self.leader != leader:
             assert not self.leader, "(S1)"
-            self.follow(self.term, leader)
+            self.become_follower(self.term, leader)
         elif self.role != FOLLOWER:
-            self.follow(self.term, leader)
+            self.become_follower(self.term, leader)
 
-    def postpone(self) -> None:
-        """Do not stand for election before another while has passed without a leader."""
+    def reset_timeout(self) -> None:
+        """Restart the randomized election timeout."""
         context = self._context
         election_s = context.timing.election_s
-        self._stand_at = context.now + context.rng.uniform(election_s, 2 * election_s)
-        self._excused = False
+        self._timeout_at = context.now + context.rng.uniform(election_s, 2 * election_s)
+        self._pause_grace_used = False
 
     def leader_lost(self) -> None:
-        """The connection to the leader broke, or it said that it leads no more.
+        """Handle a broken connection to the leader, or its notice that it stepped down.
 
-        Most likely its process is gone, so do not wait as for silence. If it is not, the others hear it and say no.
+        The leader has probably crashed, so shorten the timeout. If it is alive, the other nodes refuse the pre-vote.
         """
         context = self._context
-        if not self.bound:
+        if not self.honors_leases:
             self.heard_at = float("-inf")
             pause = context.rng.uniform(0, context.timing.election_s / 4)
-            self._stand_at = min(self._stand_at, context.now + pause)
-        self.follow(self.term, 0)
+            self._timeout_at = min(self._timeout_at, context.now + pause)
+        self.become_follower(self.term, 0)
 
     @property
     def _hears_leader(self) -> bool:
-        """A leader works, as far as this node knows; where leases stand on it, as far as it knew before it started."""
+        """Whether a leader is presumed alive. With leases, assume that there was contact just before startup."""
         context = self._context
-        heard_at = max(self.heard_at, context.began_at) if self.bound else self.heard_at
+        heard_at = max(self.heard_at, context.began_at) if self.honors_leases else self.heard_at
         return self.role == LEADER or context.now < heard_at + context.timing.election_s
 
     @property
-    def is_left_out(self) -> bool:
-        """Trial after trial has come to nothing, though trials wait for no disk: as where the others follow a leader
-        that this node cannot reach."""
+    def is_isolated(self) -> bool:
+        """Whether repeated pre-votes have failed, as when the other nodes follow a leader that this node cannot reach.
+        Slow disks cannot cause this, because pre-votes are not journaled."""
         context = self._context
-        return self.role == TRYING and context.now > self._trying_since + _LEFT_OUT_TIMEOUTS * context.timing.election_s
+        return (
+            self.role == PRE_CANDIDATE
+            and context.now > self._pre_candidate_since + _ISOLATION_TIMEOUTS * context.timing.election_s
+        )
 
-    def _stand(self) -> None:
-        self.postpone()
-        if not self.may_stand or self.joining or (self.bound and self._hears_leader):
+    def _start_pre_vote(self) -> None:
+        self.reset_timeout()
+        if not self.may_campaign or self.joining or (self.honors_leases and self._hears_leader):
             return
         if self._context.quorum == 1:
             self._campaign(by_transfer=False)
             return
         self.counters["trials"] += 1
-        if self.role != TRYING:
-            self._trying_since = self._context.now
-        self._become(TRYING, self.term, 0)
+        if self.role != PRE_CANDIDATE:
+            self._pre_candidate_since = self._context.now
+        self._become(PRE_CANDIDATE, self.term, 0)
         self._voters = {self._context.node}
-        self._ask(self.term + 1, is_trial=True, by_transfer=False)
+        self._ask(self.term + 1, is_pre_vote=True, by_transfer=False)
 
     def _campaign(self, by_transfer: bool) -> None:
         self.counters["elections"] += 1
-        self.postpone()
+        self.reset_timeout()
         self._voters = set()
         self._become(CANDIDATE, self.term + 1, 0)
         self.vote = self._context.node
-        self._ask(self.term, is_trial=False, by_transfer=by_transfer)
+        self._ask(self.term, is_pre_vote=False, by_transfer=by_transfer)
 
-    def _ask(self, term: int, is_trial: bool, by_transfer: bool) -> None:
+    def _ask(self, term: int, is_pre_vote: bool, by_transfer: bool) -> None:
         log = self._log
         for peer in self._context.peers:
-            self._context.send(peer, VoteRequest(term, log.last_index, log.last_term, is_trial, by_transfer))
+            self._context.send(peer, VoteRequest(term, log.last_index, log.last_term, is_pre_vote, by_transfer))
 
     def _count(self, voter: int) -> None:
         self._voters.add(voter)
-        # Without its own vote, which waits for its disk, it could be elected twice in one term: the second time when it
-        # has forgotten in a crash that it led, by those who vote for it again. And so one index and term could have two
-        # entries.
+        # The candidate's own vote must be durable. Otherwise it could crash, win the same term again and create a
+        # second entry with the same index and term.
         if len(self._voters) < self._context.quorum or self._context.node not in self._voters:
             return
-        if self.role == TRYING:
+        if self.role == PRE_CANDIDATE:
             self._campaign(by_transfer=False)
         else:
             self.counters["elections_won"] += 1
             self._become(LEADER, self.term, self._context.node)
 
-    # What peers say.
+    # Peer messages.
 
     def on_vote_request(self, sender: int, message: VoteRequest) -> None:
         context = self._context
@@ -203,23 +205,23 @@ class Election:
         if self.joining:
             return
         if self._hears_leader and not message.by_transfer:
-            # Not even its term is taken over: that would depose the leader just as well (4.2.3).
-            context.send(sender, Vote(self.term, False, message.is_trial))
+            # Do not adopt the candidate's term either, since that would depose the leader (4.2.3).
+            context.send(sender, Vote(self.term, False, message.is_pre_vote))
             return
         up_to_date = (message.last_term, message.last_index) >= (log.last_term, log.last_index)
-        if message.is_trial:
+        if message.is_pre_vote:
             granted = message.term > self.term and up_to_date
             context.send(sender, Vote(message.term if granted else self.term, granted, True))
             return
         if message.term > self.term:
-            self.follow(message.term, 0)
+            self.become_follower(message.term, 0)
         granted = message.term == self.term and self.vote in (0, sender) and up_to_date
         if not granted:
             self.counters["votes_refused"] += 1
             context.send(sender, Vote(self.term, False, False))
             return
         self.counters["votes_granted"] += 1
-        self.postpone()
+        self.reset_timeout()
         if self.vote != sender:
             self.vote = sender
             self._changed = True
@@ -229,36 +231,36 @@ class Election:
             self._held.append((sender, Vote(self.term, True, False)))
 
     def on_vote(self, sender: int, message: Vote) -> None:
-        if message.is_trial and message.granted:
-            if self.role == TRYING and message.term == self.term + 1:
+        if message.is_pre_vote and message.granted:
+            if self.role == PRE_CANDIDATE and message.term == self.term + 1:
                 self._count(sender)
         elif message.term > self.term:
-            self.follow(message.term, 0)
+            self.become_follower(message.term, 0)
         elif message.granted and self.role == CANDIDATE and message.term == self.term:
             self._count(sender)
 
     def on_campaign(self, sender: int, message: Campaign) -> None:
-        """The leader hands over to this node."""
-        if message.term == self.term and self.role == FOLLOWER and self.may_stand and not self.joining:
+        """Start an election immediately because the leader is transferring leadership to this node."""
+        if message.term == self.term and self.role == FOLLOWER and self.may_campaign and not self.joining:
             self._campaign(by_transfer=True)
 
-    # Time.
+    # Timers.
 
     def tick(self) -> None:
-        """Stand for election if no leader was heard of for long enough."""
+        """Start a pre-vote if the election timeout has expired."""
         if self.role == LEADER:
             return
         context = self._context
-        if (context.resumed_at == context.now and not self._excused) or self._stand_at == float("-inf"):
-            # This process did not run, so that it heard nothing says nothing; what was said may be waiting. Once: of a
-            # process that hardly ever runs, every turn looks like that.
-            self._excused = True
+        if (context.resumed_at == context.now and not self._pause_grace_used) or self._timeout_at == float("-inf"):
+            # After a process pause, heartbeats may be waiting unread. Extend the timeout only once, or a starved
+            # process would never campaign.
+            self._pause_grace_used = True
             timing = context.timing
             pause = context.rng.uniform(timing.heartbeat_s, timing.heartbeat_s + timing.election_s / 2)
-            self._stand_at = max(self._stand_at, context.now + pause)
-        if self._stand_at <= context.now:
-            self._stand()
+            self._timeout_at = max(self._timeout_at, context.now + pause)
+        if self._timeout_at <= context.now:
+            self._start_pre_vote()
 
     def deadline(self) -> float:
-        """When `tick` may be of use."""
-        return float("inf") if self.role == LEADER else self._stand_at
+        """Time at which `tick` next needs to run."""
+        return float("inf") if self.role == LEADER else self._timeout_at

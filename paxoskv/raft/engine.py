@@ -1,23 +1,22 @@
-"""The log engine: one node's election, log, state machine and clients behind the contract of `core.engine`.
+"""The Raft engine: connects one node's components and implements the `core.engine` interface.
 
-(S1) to (S5) are the five properties of the paper, figure 3.2 of the dissertation: election safety (`election`), leader
-append-only (`leader`), log matching (`follower`, `log`), leader completeness (`election`, `leader`), state machine
-safety. What is durable when, `journal` knows.
+(S1) to (S5) refer to the safety properties in figure 3.2 of the dissertation: election safety (`election`), leader
+append-only (`leader`), log matching (`follower`, `log`), leader completeness (`election`, `leader`) and state machine
+safety (`machine`). `journal` tracks durability.
 """
 
 import random
-import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
-
-import msgpack
 
 from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import LocalPages, ScanOperation
-from paxoskv.raft import entry as entries
-from paxoskv.raft import messages, records
+from paxoskv.raft import messages
+from paxoskv.raft.applier import Applier
+from paxoskv.raft.checkpoint import BASE_KEY, Checkpointer
+from paxoskv.raft.cleanup import Cleanup
 from paxoskv.raft.context import Context, Flow, Timing
 from paxoskv.raft.election import LEADER, Election
 from paxoskv.raft.follower import Follower
@@ -25,35 +24,29 @@ from paxoskv.raft.journal import Journal
 from paxoskv.raft.leader import Leader
 from paxoskv.raft.loads import Loads
 from paxoskv.raft.log import Log
-from paxoskv.raft.machine import Base, StateMachine
+from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.messages import Message
 from paxoskv.raft.origin import Origin
 from paxoskv.raft.purge import Purge
 from paxoskv.raft.records import Records
+from paxoskv.raft.recovery import Recovery
 from paxoskv.raft.scanner import Scanner
 from paxoskv.raft.snapshot import Sender
 from paxoskv.records.cache import BLANK_MAX
-from paxoskv.records.expiry import ExpiryScheduler
-from paxoskv.records.sweep import Findings, Sweep
 
-# Entries that are applied are kept in memory for followers that lag; who lags more gets a snapshot of what has changed.
+# Applied entries are retained for lagging followers. A follower further behind gets an incremental snapshot.
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024
-# For a follower whose snapshot is under way as much more is kept as it needs after that, up to so many times as much.
+# Factor by which the retained log may grow while a follower catches up from a snapshot.
 LOG_HELD: Final = 4
-# Operations applied in one turn; a longer backlog takes several, so that heartbeats get through.
-_APPLY_MAX: Final = 20_000
-# Terms grow by one at a time. A single peer that claims to be so far ahead is wrong, and following it there could leave
-# nobody a term to be elected in.
+# Terms grow by one, so a single peer this far ahead is faulty. Adopting its term could exhaust the term space.
 TERMS_AHEAD_MAX: Final = 2**32
-# Votes decide by themselves whether a later term is taken over. What a node has stored is true in any term, and is no
-# reason to depose a leader whom that node does not hear.
+# These messages do not advance the term automatically. Votes have their own rules, and a checkpoint report is valid in
+# any term and should not depose a leader.
 _OF_ANY_TERM: Final = (messages.VoteRequest, messages.Vote, messages.Checkpointed)
-BASE_KEY: Final = b""
-"""Where storage keeps the base; no client's key is empty."""
 
 
 class RaftEngine:
-    """One replica of a log cluster. See `core.engine.Engine` for what each method owes and is owed."""
+    """One replica of a Raft cluster. `core.engine.Engine` documents the public methods."""
 
     def __init__(
         self,
@@ -73,9 +66,14 @@ class RaftEngine:
         sweeps: bool = False,
         joining: bool = False,
     ) -> None:
-        """`stored`: how many records storage has; with 0, none need be asked for. `log_bytes`: what is kept in
-        memory of the log beyond what is needed. `sweeps`: what has expired is made absent though nobody reads it, and
-        what is absent is forgotten. `joining`: `joined` was not called yet in any incarnation."""
+        """Create a replica that starts as a follower.
+
+        Options:
+        - `stored`: number of records in storage. With 0, nothing needs to be loaded.
+        - `log_bytes`: size of the applied log to retain in memory.
+        - `sweeps`: delete expired keys and purge tombstones in the background.
+        - `joining`: no incarnation of this node has called `joined` yet.
+        """
         self.node = node
         self.context = Context(node, nodes, rng, timing or Timing(), flow or Flow(), capacity or Capacity())
         self.log = Log()
@@ -85,49 +83,39 @@ class RaftEngine:
         self.loads = Loads(self.records)
         self.origin = Origin(self.context, self.machine, incarnation, self.loads.load_one)
         self.election = Election(self.context, self.log, self._on_role_changed)
-        self.election.bound = lease_reads
+        self.election.honors_leases = lease_reads
         self.election.joining = joining
         self.follower = Follower(
             self.context, self.log, self.machine, self.election, self.journal, self.loads, self.origin
         )
         self.leader: Leader | None = None
-        self.pages = LocalPages(self.records, self._ask)
+        self.pages = LocalPages(self.records, self._request_scan)
         self.scanner = Scanner(self.context, self.records, self.pages, self._get)
-        self.reaper = ExpiryScheduler(self.context, self.records, self._expiry_of, self._get)
-        self.sweep = Sweep(self.pages, self._look) if sweeps else None
         self.purge = Purge(self.context, self.machine, self.pages, self.loads.load)
+        self.cleanup = Cleanup(self.context, self.machine, self.election, self.purge, self.pages, self._get, sweeps)
+        self.applier = Applier(self.context, self.log, self.machine, self.journal, self.loads, self.origin)
+        self.checkpointer = Checkpointer(self.context, self.log, self.machine, self.election, self.journal, self.purge)
+        self.recovery = Recovery(
+            self.context, self.log, self.machine, self.election, self.follower, self.purge, has_records=stored != 0
+        )
         self.origin.on_scan = self.scanner.take
         self._incarnations: dict[int, int] = {}
-        """Of the peers, as far as they are known."""
+        """Last known incarnation of each peer."""
         self._value_bytes_max = value_bytes_max
         self._lease_reads = lease_reads
         self._log_bytes = log_bytes
         self._effects: Effects[Message] = Effects()
-        self._base_wanted = stored != 0
-        """Storage has a base that was not read yet."""
-        self._base_blob: bytes | None = None
-        """What the present checkpoint ends with,"""
-        self._base_index = 0
-        """and the index in it."""
-        self.may_trim = True
-        self._recovered = 0
-        """The journal said at the start that the log is committed up to there."""
-        self._replayed = 0
-        """How many messages of the row that `recover` was given are in the log already."""
         self._scanning: Sender | None = None
         self._scan_out = False
-        self._stalled_at = 0
-        """The entry that waited for records when the last one was to be applied, 0 since some have come."""
-        self._more_to_apply = False
         self._retiring = False
         self._ahead: set[int] = set()
         """Peers that have claimed a term far ahead of this node's."""
         self._terms_ignored = 0
-        """Messages that did."""
+        """Number of messages dropped because of such a term."""
         self._ticked_at = float("-inf")
-        self._counters = dict.fromkeys(("operations", "terms_led", "preemptions", "stepped_down", "load_stalls"), 0)
+        self._counters = dict.fromkeys(("operations", "terms_led", "preemptions", "stepped_down"), 0)
         self._past: dict[str, int] = {}
-        """Counters of former terms as leader."""
+        """Counters accumulated in earlier terms as leader."""
         self._handlers: dict[type[Message], Callable[[int, Any], None]] = {
             messages.Append: self.follower.on_append,
             messages.Appended: self._on_appended,
@@ -146,7 +134,7 @@ class RaftEngine:
             messages.Checkpointed: self._on_checkpointed,
         }
 
-    # What clients ask.
+    # Client requests.
 
     def submit(self, operations_: Sequence[Operation], now: float) -> None:
         self.context.advance(now)
@@ -159,44 +147,15 @@ class RaftEngine:
         self.submit([operation], now)
 
     def _get(self, operation: Operation) -> None:
-        """A get of this engine's own, whose answer stays here."""
+        """Submit an internal read, whose result is not sent to a client."""
         self.context.begin_internal_read()
         self.origin.submit(operation)
-        self.origin.settling = True
+        self.origin.has_internal_work = True
 
-    def _expiry_of(self, key: bytes) -> int | None:
-        if self.leader is None:
-            return 0
-        record = self.records.resident.get(key)
-        return None if record is None else record.expires_at
-
-    def _look(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Findings:
-        """See to a page of the sweep."""
-        expired = 0
-        expiring = False
-        for key in keys:
-            expires_at = self._expiry_of(key)
-            if expires_at is None and key in blobs:
-                expires_at = records.parse(blobs[key])[2]
-            if expires_at:
-                expiring = True
-                expired += self.reaper.found(key, expires_at)
-        return Findings(expired, expiring)
-
-    def _note_mortal(self) -> None:
-        """What expires is the leader's to see to, and tombstones are everybody's."""
-        machine = self.machine
-        if self.sweep is not None:
-            self.purge.remember(machine.absent)
-            if self.leader is not None:
-                for record in machine.expiring:
-                    self.reaper.written(record.key, record.expires_at)
-        machine.expiring, machine.absent = [], []
-
-    def _ask(self, scan: Scan) -> None:
+    def _request_scan(self, scan: Scan) -> None:
         self._effects.scans.append(scan)
 
-    # What peers say.
+    # Peer messages.
 
     def receive(self, sender: int, messages_: Sequence[Message], now: float) -> None:
         self.context.advance(now)
@@ -207,27 +166,28 @@ class RaftEngine:
                 self._terms_ignored += 1
                 continue
             if message.term > election.term and kind not in _OF_ANY_TERM:
-                election.follow(message.term, 0)
+                election.become_follower(message.term, 0)
             self._handlers[kind](sender, message)
 
     def record_peer_activity(self, peer: int, now: float) -> None:
-        # On a slow link one entry can take longer than an election time-out, and heartbeats come after it.
+        # On a slow link, one entry can delay the heartbeats behind it for longer than the election timeout.
         self.context.advance(now)
         if self.leader is not None:
-            self.leader.heard(peer)
+            self.leader.record_contact(peer)
         elif peer == self.election.leader:
-            self.election.heard(peer)
-            self.purge.tell(peer, self.election.term)  # Something that says no more than that this node listens.
+            self.election.record_contact(peer)
+            self.purge.announce_base(peer, self.election.term)  # Serves as a keepalive.
 
     def _on_checkpointed(self, sender: int, message: Any) -> None:
         if self.leader is not None and message.term == self.election.term:
-            self.leader.heard(sender)
+            self.leader.record_contact(sender)
         self.purge.on_checkpointed(sender, message)
 
     def _are_far_ahead(self, sender: int) -> bool:
-        """Whether to believe a peer that claims a term far ahead: where there are several, when another one does, too.
+        """Record that `sender` claims a term far ahead, and return whether to believe it.
 
-        Or a node that did not follow a lie just short of the bound would be alone for ever with those who did.
+        A second peer, if there is one, must confirm the claim. Never believing it would isolate this node for good from
+        peers that adopted a false term just below the bound.
         """
         self._ahead.add(sender)
         if len(self._ahead) < min(2, len(self.context.peers)):
@@ -251,18 +211,18 @@ class RaftEngine:
         if self.leader is None:
             self.context.send(sender, messages.Expected(self.election.term, 0))
         elif message.term == self.election.term:
-            self.leader.heard(sender)
+            self.leader.record_contact(sender)
             self.leader.on_forward(sender, message)
 
     def _on_read_request(self, sender: int, message: Any) -> None:
         if self.leader is None:
             self.context.send(sender, messages.ReadIndex(self.election.term, message.number, -1))
         elif message.term == self.election.term:
-            self.leader.heard(sender)
+            self.leader.record_contact(sender)
             self.leader.read(sender, message.number)
 
     def _ignore(self, sender: int, message: Any) -> None:
-        """A message for journals, which no peer of ours sends."""
+        """Ignore a message type that belongs only in the journal."""
 
     def _on_stored(self, sender: int, message: Any) -> None:
         if self.leader is not None and message.term == self.election.term:
@@ -271,7 +231,7 @@ class RaftEngine:
     # Roles.
 
     def _on_role_changed(self) -> None:
-        """Another role, term or leader."""
+        """Handle a change of role, term or leader."""
         election = self.election
         if self.leader is not None and (election.role != LEADER or election.term != self.leader.term):
             for name, count in self.leader.counters.items():
@@ -302,8 +262,8 @@ class RaftEngine:
     def peer_up(self, peer: int, incarnation: int, now: float) -> None:
         self.context.advance(now)
         if self._incarnations.get(peer) != incarnation:
-            # What waits here for its former incarnation must not reach the new one (B9): a vote above all, which that
-            # one asked for with a log, and in a term, of which this one may know nothing.
+            # Messages queued for the previous incarnation must not reach the new one (B9). In particular, a vote was
+            # granted for a log and term that the new incarnation may have lost.
             self._incarnations[peer] = incarnation
             self.election.peer_restarted(peer)
             self.follower.peer_restarted(peer)
@@ -320,10 +280,10 @@ class RaftEngine:
         if peer == self.election.leader:
             self.election.leader_lost()
 
-    # The disk.
+    # Durability, recovery and checkpoints.
 
     def wall(self, milliseconds: int) -> None:
-        # A clock before 1970 says nothing, and is no reason to write what no node would decode.
+        # Peers would reject an entry with a negative timestamp.
         self.context.wall_ms = max(0, milliseconds)
 
     def set_output_backlog(self, value_bytes: int) -> None:
@@ -336,118 +296,29 @@ class RaftEngine:
         self.election.committed(sequence)
 
     def recover(self, journal: Sequence[Message]) -> list[bytes]:
-        if self._base_wanted:
-            return [BASE_KEY]
-        while self._replayed < len(journal):
-            message = journal[self._replayed]
-            if isinstance(message, messages.Install) and message.base.index > self.machine.applied:
-                # It brought what had changed since an index up to which this node had applied the log. That all of that
-                # was committed, it may have known from a message that is in no row.
-                self.log.committed = max(self.log.committed, message.since)
-                if missing := self._apply_recovered(message.since):
-                    return missing
-            self._replay(message)
-            self._replayed += 1
-        if missing := self._apply_recovered(0):
+        if missing := self.recovery.replay_row(journal):
             return missing
-        self._replayed = 0
-        self._recovered = self.log.committed
         self.journal.durable_index = self.log.last_index
         self.log.compact(self._log_bytes, self.machine.applied)
-        self._note_mortal()
+        self.cleanup.schedule()
         self.records.evict()
         return []
 
-    def _apply_recovered(self, least: int) -> list[bytes]:
-        """Apply what is known to be committed, or answer the keys whose records that takes.
-
-        Beyond the index `least` only until memory is full: there are no checkpoints yet, and the rest waits for them.
-        """
-        machine, capacity = self.machine, self.context.capacity
-        while machine.applied < self.log.committed:
-            if machine.applied >= least and self.records.exceeds(capacity.excess_bytes):
-                break
-            machine.bytes_left = capacity.backlog_bytes
-            index = machine.applied + 1
-            entry = self.log.at(index)
-            before = machine.applied_operations
-            if machine.apply(index, entry) is None:
-                if machine.applied_operations > before:
-                    # Else what has come would go again, before the first that is needed is here.
-                    self.records.evict()
-                if machine.bytes_left < 0:
-                    continue
-                return machine.lacks(entry)
-            self.log.applied(index)
-        return []
-
-    def _replay(self, message: Message) -> None:
-        log = self.log
-        if isinstance(message, messages.Append):
-            # A row may be older than the base, and say what later rows take back.
-            if log.fits(message.previous_index, message.previous_term, message.entries):
-                log.merge(message.previous_index, message.entries)
-                verified = message.previous_index + len(message.entries)
-                log.committed = max(log.committed, min(message.committed, verified))
-        elif isinstance(message, messages.HardState):
-            self.election.restore(message)
-        elif isinstance(message, messages.Chunk):
-            # A row may be older than the base, which has all that it brings. What made a key of it absent since may be
-            # purged, and would not stand in its way.
-            if message.index >= self.machine.applied + self.machine.is_amid:
-                self.follower.take_records(message)
-        else:
-            assert isinstance(message, messages.Install)
-            if message.base.index > self.machine.applied:
-                self.follower.install(message.base)
-
-    def _restore_base(self, blob: bytes | None) -> None:
-        """What the last checkpoint ended with, None if there was none."""
-        self._base_wanted = False
-        if blob is None:
-            return
-        index, term, sessions, voted_term, vote, tail = entries.unpack(blob)
-        self.purge.base = index
-        self.follower.install(Base(index, term, sessions))
-        self.election.restore(messages.HardState(voted_term, vote))
-        for encoded in tail:
-            self.log.append(entries.decode_entry(encoded))
-
     def begin_checkpoint(self, sequence: int) -> int:
-        self.purge.checkpoint_begins()
-        # What a start had no room to apply can be all of a long journal, which each base would have to take along. It
-        # stays where it is; these records make room for more of it.
-        self.may_trim = (
-            self.machine.applied >= self._recovered or self.log.unapplied_bytes <= self.context.capacity.unapplied_bytes
-        )
-        if not self.may_trim:
-            return self.records.begin_checkpoint()
-        # The journal's rows so far may be forgotten after this, so the base tells what they told besides records: term
-        # and vote, and the entries that are not applied.
-        base = self.machine.base()
-        tail = [entry.encoded for entry in self.log.after(base.index, sys.maxsize)]
-        self._base_blob = msgpack.packb(
-            (base.index, base.term, base.sessions, self.election.term, self.election.vote, tail)
-        )
-        self._base_index = base.index
-        return self.records.begin_checkpoint() + 1
+        return self.checkpointer.begin(self.recovery.recovered_index)
+
+    @property
+    def may_trim(self) -> bool:
+        return self.checkpointer.may_trim
 
     def order_checkpoint(self) -> bool:
         return self.records.order_checkpoint()
 
     def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
-        blobs = self.records.checkpoint_slice(limit, bytes_max)
-        if not blobs and self._base_blob is not None:
-            # Last, because it says that all the others are there (M1).
-            blobs = [(BASE_KEY, self._base_blob)]
-            self._base_blob = None
-        return blobs
+        return self.checkpointer.next_slice(limit, bytes_max)
 
     def folded(self, keys: Sequence[bytes]) -> None:
-        self.records.folded(keys)
-        self.journal.folded()
-        if BASE_KEY in keys:
-            self.purge.base = self._base_index
+        self.checkpointer.flushed(keys)
 
     @property
     def wants_checkpoint(self) -> bool:
@@ -457,7 +328,7 @@ class RaftEngine:
     def is_under_memory_pressure(self) -> bool:
         return self.records.is_under_memory_pressure
 
-    # Records that are not in memory.
+    # Storage reads.
 
     @property
     def wants_keys(self) -> bool:
@@ -470,12 +341,12 @@ class RaftEngine:
         self.context.advance(now)
         for key, blob in records.items():
             if key == BASE_KEY:
-                self._restore_base(blob)
+                self.recovery.restore_base(blob)
                 continue
             if self.loads.admit(key, blob):
                 self.origin.loaded(key)
         self.purge.loaded(records)
-        self._stalled_at = 0
+        self.applier.records_loaded()
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], after: bytes | None, now: float) -> None:
         self.context.advance(now)
@@ -487,66 +358,32 @@ class RaftEngine:
             self._scanning.scanned(records, after)
             self._scanning = None
 
-    def _apply(self) -> None:
-        """Apply what is committed, as far as one turn goes, the records are there, and memory has room."""
-        machine = self.machine
-        log = self.log
-        self._more_to_apply = False
-        enough = machine.applied_operations + _APPLY_MAX
-        capacity = self.context.capacity
-        # Much later than entries are refused, since reads wait for those that were taken.
-        if self.journal.is_full and self.records.exceeds(2 * capacity.excess_bytes):
-            return
-        machine.bytes_left = capacity.backlog_bytes
-        while machine.applied < log.committed:
-            if machine.applied_operations >= enough:
-                self._more_to_apply = True
-                return
-            index = machine.applied + 1
-            found = machine.apply(index, log.at(index))
-            if found is None and machine.bytes_left < 0:
-                self._more_to_apply = True
-                return
-            if found is None:
-                if self._stalled_at != index:
-                    self._counters["load_stalls"] += 1
-                self._stalled_at = index
-                self.loads.load(machine.lacks(log.at(index))[: self.loads.ahead_max])
-                return
-            for number, results in found:
-                self.origin.applied(number, results)
-            log.applied(index)
-
-    # Time, and the end of a turn.
+    # Timers, leadership transfer and effects.
 
     def tick(self, now: float) -> None:
         context = self.context
         context.advance(now)
         self._ticked_at = now
         hangs = self.journal.hangs
-        self.election.may_stand = not self._retiring and not hangs
+        self.election.may_campaign = not self._retiring and not hangs
         leader = self.leader
         if leader is not None:
             if not leader.tick():
                 self._counters["stepped_down"] += 1
-                self.election.follow(self.election.term, 0)
-            elif (hangs or self.journal.full_s >= context.timing.disk_patience_s) and not leader.target:
-                # Others' disks may do, for as long as memory lasts; but whatever this node has to load, nobody gets.
+                self.election.become_follower(self.election.term, 0)
+            elif (hangs or self.journal.full_s >= context.timing.disk_timeout_s) and not leader.target:
+                # Followers' disks can still form a quorum, but any operation that needs a load here would stall.
                 self.journal.full_s = 0.0
                 self._hand_over()
         self.election.tick()
         self.origin.tick()
         self.scanner.tick()
         self.pages.tick(now)
-        if self.sweep is not None:
-            self.reaper.tick()
-            if leader is not None:
-                self.sweep.tick(now, self.machine.expiry_seen, self.reaper.is_behind)
-            self.purge.tick(self.election.term)
+        self.cleanup.tick(now, is_leader=leader is not None)
 
     @property
     def caught_up(self) -> bool:
-        # Who leads now was elected by nodes that had all of it; and the log is that one's up to an entry of its own.
+        # The leader has every committed entry, and this log matches the leader's up to an entry of the current term.
         log, election = self.log, self.election
         return (
             0 < election.term == log.term_at(log.committed)
@@ -567,7 +404,7 @@ class RaftEngine:
     def retire(self, now: float) -> None:
         self.context.advance(now)
         self._retiring = True
-        self.election.may_stand = False
+        self.election.may_campaign = False
         if self.leader is not None and not self.leader.target:
             self._hand_over()
 
@@ -577,7 +414,7 @@ class RaftEngine:
 
     @property
     def incarnations_used(self) -> float:
-        return 0.0  # A batch has its incarnation beside its number.
+        return 0.0  # Batches carry their incarnation in a separate field.
 
     @property
     def leader_hint(self) -> int:
@@ -601,9 +438,9 @@ class RaftEngine:
 
     def deadline(self) -> float | None:
         context = self.context
-        if self._more_to_apply or self.origin.settling or self.pages.ready:
+        if self.applier.has_backlog or self.origin.has_internal_work or self.pages.ready:
             return context.now
-        # Every turn asks: no list of them, nor min() of it.
+        # Called on every iteration, so avoid allocating a list for min().
         soonest = self._ticked_at + context.timing.heartbeat_s
         if (wanted := self.election.deadline()) < soonest:
             soonest = wanted
@@ -615,25 +452,25 @@ class RaftEngine:
         context = self.context
         effects = self._effects
         leader = self.leader
-        self.origin.settling = False
+        self.origin.has_internal_work = False
         if leader is not None:
             leader.durable = self.journal.durable_index
             leader.commit()
         before = self.machine.applied_operations
         if self.machine.applied < self.log.committed:
-            self._apply()
+            self.applier.apply()
         if leader is not None:
             self._lead(leader)
         else:
-            self.follower.follow()
+            self.follower.end_iteration()
         self.origin.answer_reads()
         if self.pages.ready:
             self.pages.advance()
         if context.inner:
             context.deliver_internal_results()
-            self.reaper.tick()
+            self.cleanup.scheduler.tick()
         if self.machine.expiring or self.machine.absent:
-            self._note_mortal()
+            self.cleanup.schedule()
         self._effects = Effects()
         context.end_iteration(effects)
         effects.events, context.events = context.events, ()
@@ -642,20 +479,20 @@ class RaftEngine:
         if self.log.bytes > self._log_bytes * 5 // 4:
             self._compact()
         if (self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX) and (
-            self._stalled_at != self.machine.applied + 1 or self.machine.applied_operations > before
+            not self.applier.is_stalled or self.machine.applied_operations > before
         ):
-            # Unless an entry waits for its next records, which may be among those that have come.
+            # Eviction is skipped while an entry is stalled, because it may need the records just loaded.
             self.records.evict()
         if self.records.bytes > self.records.cache_bytes or self.journal.is_full:
             self.journal.set_full(self.records.exceeds(context.capacity.excess_bytes))
         return effects
 
     def _compact(self) -> None:
-        # Who gets a snapshot goes on with what follows it. If that were gone by then, it would need another one, and
-        # under a constant load one more after that.
+        # Retain the entries after a snapshot in progress. Otherwise, under steady load, the follower would need one
+        # snapshot after another.
         held = self.machine.applied
         if self.leader is not None and self.log.bytes <= self._log_bytes * LOG_HELD:
-            held = min(held, self.leader.held())
+            held = min(held, self.leader.compaction_limit())
         self.log.compact(self._log_bytes, held)
 
     def _lead(self, leader: Leader) -> None:
@@ -681,7 +518,7 @@ class RaftEngine:
             operations_in_flight=self.context.in_flight,
             cached_bytes=self.records.bytes,
             refused_values=self.context.refused_values,
-            disk_hangs=(self.journal.is_muted and not self.journal.is_full) or self.journal.hangs,
+            disk_hangs=(self.journal.is_backlogged and not self.journal.is_full) or self.journal.hangs,
             disk_behind=self.journal.is_full,
         )
 
@@ -692,13 +529,14 @@ class RaftEngine:
         return {
             "engine": {
                 **self._counters,
+                **self.applier.counters,
                 **self.follower.counters,
                 "overloaded": self.context.overloaded,
                 "refused_values": self.context.refused_values,
                 **election.counters,
                 **self.origin.counters,
                 **self.scanner.counters,
-                **(self.reaper.counters | self.sweep.counters if self.sweep is not None else {}),
+                **self.cleanup.counters,
                 **self.purge.counters,
                 **{name: self._past.get(name, 0) + led.get(name, 0) for name in {**self._past, **led}},
                 "truncations": self.log.truncations,

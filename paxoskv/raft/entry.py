@@ -1,14 +1,14 @@
-"""Entries of the log: each is the operations of one turn, in batches by the node that took them from clients.
+"""Log entries. An entry holds one iteration's operations, batched by origin: the node that received them.
 
-A batch is known by its origin, the origin's incarnation and a number that counts from 1 within that. Every log holds
-the batches of one incarnation in the order of their numbers and without a gap, each at most once (E1), which is what
-makes an operation take effect at most once whatever is sent again; see `leader`.
+A batch is identified by origin, incarnation and a sequence number starting at 1. Every log holds an incarnation's
+batches in order, without gaps or duplicates (E1), so retransmission never repeats an operation. See `leader`.
 
-Both are msgpack arrays: a batch `[origin, incarnation, number, kinds, keys, arguments, conditions, expiries]`, its last
-five columns over the operations, conditions and expiries empty when nobody has one; an entry `[term, value_bytes_max,
-wall_ms, batch, ...]`, its batches as the bytes that their origins made. The bound on values and the time are the
-proposing leader's, in the entry, because what an operation does must not depend on how the node that applies it is
-configured, nor when.
+Both types are msgpack arrays:
+- Batch: `[origin, incarnation, number, kinds, keys, arguments, conditions, expiries]`. The last five are columns with
+  one item per operation. `conditions` and `expiries` are empty if unused.
+- Entry: `[term, value_bytes_max, wall_ms, batch, ...]`, with each batch as encoded by its origin.
+
+An entry carries the leader's value size limit and wall clock so that all replicas apply it identically.
 """
 
 from collections.abc import Sequence
@@ -24,19 +24,19 @@ NODE_MAX: Final = 255
 INCARNATION_MAX: Final = 2**24 - 1
 POSITION_BITS: Final = 20
 INDEX_MAX: Final = 2**43 - 1
-"""So many entries fit the versions of keys: an index, and a position among the entry's operations."""
+"""Largest index that fits in a key version, which combines the index with the operation's position in the entry."""
 BATCH_OPERATIONS_MAX: Final = 2 ** (POSITION_BITS - 2)
 ENTRY_OPERATIONS_MAX: Final = 2**POSITION_BITS - 1
 
-# Making one takes half as long as packing a small batch does.
+# Shared, because creating a Packer costs half as much as packing a small batch.
 _PACKER: Final = msgpack.Packer()
-# A get comes to the log when what it finds has expired.
+# Includes GET, which goes through the log when it finds an expired value.
 _KINDS: Final = bytes(range(len(operations.KIND_NAMES)))
 _BYTES: Final = frozenset((bytes,))
 
 
 class Batch:
-    """Operations of one origin, as columns, and the bytes that say the same."""
+    """Operations from one origin, in columnar and in encoded form."""
 
     __slots__ = ("arguments", "conditions", "encoded", "expiries", "incarnation", "keys", "kinds", "number", "origin")
 
@@ -69,7 +69,7 @@ class Batch:
 
 
 class Entry:
-    """One entry of the log. `batches` is empty in what opens a term, and given up once the entry is applied."""
+    """One log entry. `batches` is empty for a term's initial no-op and is released once the entry is applied."""
 
     __slots__ = ("batches", "encoded", "term", "value_bytes_max", "wall_ms")
 
@@ -89,7 +89,7 @@ class Entry:
 
 
 def decode_batch(encoded: bytes) -> Batch:
-    """The inverse, for bytes from anywhere. Raises ValueError when they are no batch."""
+    """Decode an untrusted batch. Raises ValueError if it is malformed."""
     body = unpack(encoded)
     if len(body) != 8:
         raise ValueError("a batch has eight parts")
@@ -107,7 +107,7 @@ def decode_batch(encoded: bytes) -> Batch:
         raise ValueError("columns of unequal length")
     if len(conditions) not in (0, count) or len(expiries) not in (0, count):
         raise ValueError("columns of unequal length")
-    # The empty key is where storage keeps the log's base.
+    # The empty key is reserved for checkpoint metadata.
     if not _BYTES.issuperset(map(type, keys)) or b"" in keys:
         raise ValueError("a key is binary, and not empty")
     if conditions or expiries or kinds.count(operations.PUT) != count or not _BYTES.issuperset(map(type, arguments)):
@@ -120,7 +120,7 @@ def decode_batch(encoded: bytes) -> Batch:
 
 
 def decode_entry(encoded: bytes) -> Entry:
-    """The inverse, for bytes from anywhere. Raises ValueError when they are no entry."""
+    """Decode an untrusted entry. Raises ValueError if it is malformed."""
     body = unpack(encoded)
     if len(body) < 3:
         raise ValueError("an entry has a term, a bound on values and a time")
@@ -138,7 +138,7 @@ def decode_entry(encoded: bytes) -> Entry:
 
 
 def unpack(encoded: bytes) -> tuple[Any, ...]:
-    """A msgpack array as a tuple. Raises ValueError for anything else."""
+    """Decode a msgpack array as a tuple. Raises ValueError for anything else."""
     try:
         body = msgpack.unpackb(encoded, use_list=False, max_map_len=0, max_ext_len=0)
     except RecursionError as error:
@@ -151,9 +151,9 @@ def unpack(encoded: bytes) -> tuple[Any, ...]:
 
 
 def integer(value: Any, least: int, most: int) -> int:
-    """The value, if it is a whole number within the bounds. Raises ValueError otherwise."""
+    """Return `value` if it is an integer within the bounds. Raises ValueError otherwise."""
     if type(value) is not int or not least <= value <= most:
-        # Not shown, if it is none: what is nested deeply enough, Python's repr gives up on.
+        # Name only the type of other values, because repr() fails on deep nesting.
         shown = value if type(value) is int else f"what is of type {type(value).__name__}"
         raise ValueError(f"{shown} is no number from {least} to {most}")
     return value

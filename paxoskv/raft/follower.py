@@ -1,8 +1,7 @@
-"""What a node does while it follows: take the leader's entries and snapshots, and turn to it for its own clients;
-dissertation, chapters 3, 5 and 6.
+"""The follower role: accept entries and snapshots, and forward client requests (dissertation, chapters 3, 5 and 6).
 
-(S3) Log matching: entries are taken where they fit what is here, and up to the last one that was found to be the
-leader's this node acknowledges them and believes them committed.
+(S3) Log matching: entries are accepted only after the consistency check. The follower acknowledges and commits only the
+prefix that it has verified against the current leader's log.
 """
 
 from collections import deque
@@ -30,7 +29,7 @@ from paxoskv.raft.origin import BEHIND, HANGING, LEADERLESS, Origin
 
 
 class Follower:
-    """One node, whoever leads."""
+    """Follower state, kept across terms."""
 
     def __init__(
         self,
@@ -50,51 +49,50 @@ class Follower:
         self._loads = loads
         self._origin = origin
         self._verified = 0
-        """The log equals that of this term's leader up to here."""
+        """Highest index known to match the current leader's log."""
         self._leader_committed = 0
         self._lag = Lag(context.timing.lag_s)
         self._round = 0
         """The leader's last read round."""
         self._answer_at_once = False
         self._answered = 0
-        """The index of the last Appended."""
+        """Match index in the last Appended sent."""
         self._stored: deque[tuple[int, int, Stored]] = deque()
-        """(turn, peer, answer) that wait for the disk."""
+        """(journal sequence, peer, reply) for snapshot replies waiting for the disk."""
         self._newest_snapshot = (0, 0)
-        """Term and number of the last one of which a part has come."""
+        """(term, number) of the newest snapshot from which a chunk has arrived."""
         self.counters = dict.fromkeys(
             ("ignored_while_disk_hangs", "ignored_while_behind", "chunks_taken", "snapshots_taken"), 0
         )
 
     def leader_changed(self) -> None:
-        """What was known of the former leader's log says nothing of the next one's."""
+        """Discard all knowledge of the previous leader's log."""
         self._verified = self._leader_committed = self._round = self._answered = 0
         self._answer_at_once = False
         self._stored.clear()
         self._lag.leader_changed()
 
     def peer_restarted(self, peer: int) -> None:
-        """What waits for this node's disk was meant for an incarnation that is gone."""
+        """Discard unsent replies to the peer's previous incarnation."""
         self._stored = deque([stored for stored in self._stored if stored[1] != peer])
 
     # Entries.
 
     def on_append(self, sender: int, message: Append) -> None:
-        """Dissertation, figure 3.1, AppendEntries."""
+        """Handle AppendEntries (figure 3.1)."""
         log = self._log
         previous = message.previous_index
         if message.term < self._election.term:
-            # From a leader that does not know yet that it was deposed, or one that this node, having been in a later
-            # term, cannot follow.
+            # The rejection tells the stale leader about the newer term.
             self._reject(sender, previous, log.base_index)
             return
-        self._election.heard(sender)
+        self._election.record_contact(sender)
         if message.round > self._round or not message.entries:
             self._round = max(self._round, message.round)
             self._answer_at_once = True
         self._leader_committed = max(self._leader_committed, message.committed)
         if not log.fits(previous, message.previous_term, message.entries):
-            self._answer_at_once = False  # This is the answer.
+            self._answer_at_once = False  # The rejection serves as the reply.
             hint = log.last_with_term_up_to(previous, message.previous_term)
             self._reject(sender, previous, max(hint, log.base_index))
             return
@@ -126,21 +124,21 @@ class Follower:
     # Snapshots.
 
     def on_chunk(self, sender: int, message: Chunk) -> None:
-        """A part of the records."""
+        """Store a snapshot chunk, and acknowledge it once it is durable."""
         if message.term < self._election.term:
             return
-        self._election.heard(sender)
-        # A part of a former snapshot that comes late would take back what the present one has brought.
+        self._election.record_contact(sender)
+        # A delayed chunk of an older snapshot could overwrite newer records.
         snapshot = (message.term, message.snapshot)
         if snapshot < self._newest_snapshot:
             return
         self._newest_snapshot = snapshot
         machine = self._machine
         cached = machine.records
-        # Records as of an index that this node is past, if only by some operations, would take it back.
+        # A chunk older than the applied state, even by part of an entry, could roll records back.
         if (
-            message.index < machine.applied + machine.is_amid
-            or self._journal.is_muted
+            message.index < machine.applied + machine.is_mid_entry
+            or self._journal.is_backlogged
             or cached.bytes > 2 * cached.cache_bytes
         ):
             return
@@ -151,7 +149,7 @@ class Follower:
         self._stored.append((self._journal.sequence, sender, answer))
 
     def take_records(self, message: Chunk) -> None:
-        """Have what the part says of its keys, as far as it is news."""
+        """Merge a chunk's records into the cache, keeping the newer version of each."""
         machine = self._machine
         for key, blob in zip(message.keys, message.records, strict=True):
             value, version, expires_at = records.parse(blob)
@@ -161,13 +159,13 @@ class Follower:
                 machine.expiry_seen = True
 
     def on_install(self, sender: int, message: Install) -> None:
-        """All parts have come: the records are those of the snapshot's index."""
+        """Complete a snapshot whose chunks have all been stored."""
         if message.term < self._election.term:
             return
-        self._election.heard(sender)
+        self._election.record_contact(sender)
         machine = self._machine
         if machine.applied < message.since:
-            # This node has restarted, and has not come back to where it was when the snapshot began.
+            # This node restarted and has not yet reapplied the log up to the snapshot's starting index.
             self._reject(sender, message.base.index, self._log.base_index)
             return
         if message.base.index > machine.applied:
@@ -177,7 +175,7 @@ class Follower:
             self._context.note("snapshot taken", peer=sender, since=message.since, index=message.base.index)
             self._origin.skipped(machine.sessions)
         answer = Stored(message.term, message.snapshot, message.number)
-        # What it answers may have come just before, and be on its way to the disk.
+        # Even for a duplicate Install, the original may not be durable yet.
         awaited = self._journal.awaited
         if awaited:
             self._stored.append((awaited, sender, answer))
@@ -186,23 +184,23 @@ class Follower:
         self._verified = max(self._verified, self._log.base_index)
 
     def install(self, base: Base) -> None:
-        """The records hold the log's effects up to the base."""
+        """Advance the log and state machine to `base`, which the records already reflect."""
         if not self._log.rebase(base.index, base.term):
-            # Of what was in the log only that stands which was applied.
-            self._journal.take_back(self._machine.applied)
+            # The log was discarded, so only its applied prefix still counts as durable.
+            self._journal.rewind(self._machine.applied)
         self._machine.rebase(base)
 
     def committed(self, sequence: int) -> None:
-        """The rows up to that turn's are on disk: answer for the parts of snapshots in them."""
+        """Acknowledge the snapshot messages in journal rows up to `sequence`, which are now durable."""
         stored = self._stored
         while stored and stored[0][0] <= sequence:
             _, peer, answer = stored.popleft()
             self._context.send(peer, answer)
 
-    # What this node's clients want of the leader.
+    # Replies to forwarded requests.
 
     def on_expected(self, sender: int, message: Expected) -> None:
-        """The leader misses batches from that number on, or leads no more."""
+        """Handle the leader's report of a gap in the batches, or that it has stepped down."""
         if message.term != self._election.term or sender != self._election.leader:
             return
         if message.number:
@@ -211,7 +209,7 @@ class Follower:
             self._election.leader_lost()
 
     def on_read_index(self, sender: int, message: ReadIndex) -> None:
-        """Reads may be answered as of that index, or the leader leads no more."""
+        """Handle a read index, or the leader's report that it has stepped down."""
         if message.term != self._election.term or sender != self._election.leader:
             return
         if message.index < 0:
@@ -223,15 +221,15 @@ class Follower:
     def _request_read(self, number: int) -> None:
         self._context.send(self._election.leader, ReadRequest(self._election.term, number))
 
-    # The end of a turn.
+    # End of an iteration.
 
-    def follow(self) -> None:
-        """Hand the leader what clients want, and acknowledge what is on disk."""
+    def end_iteration(self) -> None:
+        """Forward client requests to the leader and acknowledge durable entries."""
         context = self._context
         election = self._election
         leader = election.leader
         if not leader or leader not in context.up:
-            if election.is_left_out:
+            if election.is_isolated:
                 self._origin.refuse(LEADERLESS)
             return
         origin = self._origin
@@ -239,7 +237,8 @@ class Follower:
         if origin.is_idle:
             pass
         elif self._leader_committed > self._log.last_index and self._journal.hangs:
-            # It is sent few entries beyond those that it acknowledges, so what it would answer comes to it no more.
+            # Without acknowledgements the leader's send window fills, so the entries that clients wait for would never
+            # arrive.
             origin.refuse(HANGING)
         elif self._leader_committed > self._machine.applied + context.capacity.lag or self._lag.is_late:
             origin.refuse(HANGING if self._journal.hangs else BEHIND)

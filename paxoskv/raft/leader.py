@@ -1,12 +1,11 @@
-"""What a node does while it leads: replicate, commit, confirm reads, hand over; dissertation, chapters 3, 4 and 6.
+"""The leader role: replication, commitment, reads and leadership transfer (dissertation, chapters 3, 4 and 6).
 
-(E1) Every log holds the batches of one origin's incarnation with consecutive numbers, each once. A leader's log holds
-everything that any log had committed, so which batches it lacks can be told from it alone: they are added in their
-order, and whatever else arrives, again or too early, is left out. Entries of a leader that lost its log's end are in
-no later leader's way: they are in the log that counts, or they are not.
+(E1) Every log holds each incarnation's batches in order, without gaps or duplicates. The leader has all committed
+entries, so its log alone determines which batch comes next; it drops duplicate and out-of-order batches. A former
+leader's uncommitted entries are either in this log or will be overwritten.
 
-(S2) A leader only appends to its log. (S4) Only an entry of its own term is committed by counting; those before it are
-committed with it (3.6.2).
+(S2) A leader only appends to its log. (S4) Only entries of the current term are committed by counting replicas. Earlier
+entries are committed with them (3.6.2).
 """
 
 from collections import deque
@@ -16,7 +15,7 @@ from paxoskv.core.engine import Scan
 from paxoskv.raft.context import Context
 from paxoskv.raft.entry import ENTRY_OPERATIONS_MAX, Batch, Entry
 from paxoskv.raft.log import Log
-from paxoskv.raft.machine import Session, StateMachine, expected, follow
+from paxoskv.raft.machine import Session, StateMachine, advance_session, expected
 from paxoskv.raft.messages import (
     Append,
     Appended,
@@ -30,17 +29,17 @@ from paxoskv.raft.messages import (
 from paxoskv.raft.origin import Origin
 from paxoskv.raft.snapshot import Sender
 
-# What may be in the log without being committed.
+# Maximum total size of uncommitted entries.
 _OPEN_BYTES_MAX: Final = 32 * 1024 * 1024
 _ROUNDS_MAX: Final = 4
-# A probe that was not taken is sent again after so many times the interval of heartbeats.
+# Heartbeat intervals after which an unacknowledged probe is resent.
 _PROBE_HEARTBEATS: Final = 10
-# Of a snapshot of which nothing was stored for so many times as long as its parts are waited for, others do not wait.
+# A snapshot that makes no progress for this many resend timeouts stops blocking snapshots to other followers.
 _SNAPSHOT_RESENDS: Final = 4
 
 
 class Progress:
-    """What the leader knows of one other node's log."""
+    """The leader's replication state for one follower."""
 
     __slots__ = (
         "applied",
@@ -64,38 +63,38 @@ class Progress:
 
     def __init__(self, next_index: int, now: float) -> None:
         self.match = 0
-        """Its log equals the leader's up to here, durably."""
+        """Highest index known to be durably replicated (matchIndex)."""
         self.next = next_index
-        """The first entry that it was not sent."""
+        """Index of the next entry to send (nextIndex)."""
         self.probing = False
-        """Where its log departs from the leader's is not known: one message at a time, to find out."""
+        """Whether the leader is searching for the point where the logs diverge, one message at a time."""
         self.probe = 0
-        """What messages follow until that is known: an answer to the probe is known by it."""
+        """`previous_index` of the current probe, which identifies replies to it."""
         self.probed_at = float("-inf")
-        """When it was last sent entries behind the probe."""
+        """Time at which a probe with entries was last sent."""
         self.paused = False
-        """The probe is on its way."""
+        """Whether a probe is in flight."""
         self.flights: deque[tuple[int, int]] = deque()
-        """(last index, bytes) of messages with entries that are not acknowledged."""
+        """(last index, bytes) of each unacknowledged Append with entries."""
         self.flight_bytes = 0
         self.heard_at = now
         self.round = 0
-        """The last read round that it answered."""
+        """Last read round acknowledged."""
         self.round_asked = 0
-        """The last that it was asked for."""
+        """Last read round sent."""
         self.applied = -1
-        """Up to where it has applied the log, as of its last rejection."""
+        """Applied index reported in the last rejection, or -1 if unknown."""
         self.sent_at = float("-inf")
         self.told = 0
-        """The commit index that it was told."""
+        """Highest commit index sent."""
         self.sender: Sender | None = None
         self.catching_up = False
-        """It was sent a snapshot, and has not come to the end of what follows that."""
+        """Whether the follower was sent a snapshot and has not yet reached the commit index."""
         self.declined = 0
-        """How often it has not taken over in time."""
+        """Number of leadership transfers to this follower that timed out."""
 
-    def take_back(self, next_index: int) -> None:
-        """What was sent from that index on did not, or may not have, arrived."""
+    def rewind(self, next_index: int) -> None:
+        """Resume probing from `next_index`, treating everything in flight as lost."""
         self.next = next_index
         self.probe = next_index - 1
         self.flights.clear()
@@ -105,7 +104,7 @@ class Progress:
 
 
 class Round:
-    """Reads that wait until a majority has confirmed, after they came, that this node leads (6.4)."""
+    """Reads waiting for a majority to confirm this node's leadership after their arrival (6.4)."""
 
     __slots__ = ("number", "requests", "sent_at")
 
@@ -113,11 +112,11 @@ class Round:
         self.number = number
         self.sent_at = sent_at
         self.requests = requests
-        """(node, its number, index)."""
+        """(node, request number, read index)."""
 
 
 class Leader:
-    """One term of leadership. Dropped with it."""
+    """Leader state for one term."""
 
     def __init__(
         self,
@@ -131,11 +130,11 @@ class Leader:
     ) -> None:
         self.term = term
         self.durable = 0
-        """The own disk has the log up to here."""
+        """Last index that is durable on the leader's own disk."""
         self.first = log.last_index + 1
-        """Index of the entry that opens the term; nothing is known to be committed before it is."""
+        """Index of the term's first entry. The commit index may be stale until that entry commits."""
         self.target = 0
-        """Whom leadership is being handed to, 0 for nobody."""
+        """Target of the current leadership transfer, or 0."""
         self.followers = {peer: Progress(self.first, context.now) for peer in context.peers}
         self._context = context
         self._log = log
@@ -145,7 +144,7 @@ class Leader:
         self._sessions: dict[int, Session] = dict(machine.sessions)
         for index in range(machine.applied + 1, self.first):
             for batch in log.at(index).batches:
-                follow(self._sessions, batch)
+                advance_session(self._sessions, batch)
         self._incoming: list[Batch] = []
         self._open: deque[tuple[int, int]] = deque()
         """(index, bytes) of entries that are not committed."""
@@ -153,14 +152,14 @@ class Leader:
         self._round = 0
         self._rounds: deque[Round] = deque()
         self._requests: list[tuple[int, int, int]] = []
-        """Reads of this turn, for the next round: (node, its number, index)."""
+        """(node, request number, read index) for reads waiting for the next round."""
         self._early: list[tuple[int, int]] = []
-        """Reads from before the term's first entry was committed."""
+        """Reads waiting for the term's first entry to commit."""
         self._lease_reads = lease_reads
         self._lease_until = float("-inf")
         self._checked_at = context.now
-        self._excused = False
-        """It has waited, since it heard of a follower, for what was said while it did not run."""
+        self._pause_grace_used = False
+        """Whether the quorum check has been deferred for a process pause since the last reply from a follower."""
         self._transfer_since = 0.0
         self._campaign_sent_at = float("-inf")
         self._built: dict[tuple[int, int], Append] = {}
@@ -183,24 +182,24 @@ class Leader:
     # Proposals.
 
     def on_forward(self, sender: int, message: Forward) -> None:
-        """Take another node's batches, as far as the log lacks them and they follow what it has."""
+        """Accept forwarded batches that are next in sequence. Skip duplicates and report gaps."""
         for batch in message.batches:
             if batch.origin != sender:
                 return
             number = expected(self._sessions, batch.origin, batch.incarnation)
             if batch.number == number:
-                follow(self._sessions, batch)
+                advance_session(self._sessions, batch)
                 self._incoming.append(batch)
             elif batch.number > number > 0:
                 self._context.send(sender, Expected(self.term, number))
                 return
 
     def propose(self) -> list[Append]:
-        """Append this turn's batches to the log; what the journal has to hold of it."""
+        """Append waiting batches to the log. Returns the messages to journal."""
         log = self._log
         before = log.last_index
         if before < self.first:
-            # The no-op that opens the term, be it that something has come already (3.6.2, 6.4).
+            # Every term starts with an entry, a no-op if no batch is waiting (3.6.2, 6.4).
             self._append([] if self.target else self._take_batches())
         elif self.target or self._open_bytes >= _OPEN_BYTES_MAX:
             return []
@@ -219,7 +218,7 @@ class Leader:
         batches, self._incoming = self._incoming, []
         node = self._context.node
         for batch in self._origin.batches(expected(self._sessions, node, self._origin.incarnation)):
-            follow(self._sessions, batch)
+            advance_session(self._sessions, batch)
             batches.append(batch)
         return batches
 
@@ -246,7 +245,7 @@ class Leader:
     # Replication.
 
     def _message(self, previous_index: int, entries: list[Entry]) -> Append:
-        """The same object for all who need the same, so that it is encoded once."""
+        """Build an Append, shared between followers at the same index so that it is encoded once."""
         key = (previous_index, len(entries))
         message = self._built.get(key)
         if message is None:
@@ -258,9 +257,9 @@ class Leader:
         return message
 
     def replicate(self, may_scan: bool) -> tuple[Sender, Scan] | None:
-        """Send each follower what it lacks, as far as its window allows, and at least what it is waiting to hear.
+        """Send entries, snapshot chunks and urgent heartbeats within each follower's window.
 
-        Answers what storage has to be asked, for which snapshot, if it may be asked something.
+        If `may_scan` is true, may return a storage scan and the snapshot sender that needs it.
         """
         scan = None
         log = self._log
@@ -269,11 +268,12 @@ class Leader:
             if peer not in self._context.up:
                 continue
             if follower.sender is not None or follower.next <= log.base_index:
-                # One question at a time: of two, only one would hear the answer.
+                # The engine tracks only one snapshot scan at a time.
                 scan = self._send_snapshot(peer, follower, may_scan and scan is None) or scan
             elif follower.next <= last:
                 self._send_entries(peer, follower)
-            # At once, if its clients wait for a commit, or reads for its answer.
+            # Send a heartbeat now if reads need confirmation or the follower's clients are waiting for the commit
+            # index.
             if follower.round_asked < self._round or (peer in self._notify and follower.told < log.committed):
                 self._send_empty(peer, follower)
         self._built.clear()
@@ -310,27 +310,26 @@ class Leader:
         self._context.send(peer, message)
 
     def _send_empty(self, peer: int, follower: Progress) -> None:
-        """A heartbeat. It finds out, too, whether what was sent before has arrived."""
+        """Send a heartbeat, whose consistency check also detects lost entries."""
         previous = follower.probe if follower.probing else follower.next - 1
         if self._log.term_at(previous) is None:
-            # That is in a snapshot by now. The answer to this must be known for one to the probe, or nothing would ever
-            # be found out.
+            # That index was compacted. Move the probe too, or the reply would be discarded as stale.
             previous = follower.probe = self._log.base_index
         self._send(peer, follower, self._message(previous, []))
 
     def on_appended(self, sender: int, message: Appended) -> None:
-        """A follower's log equals this one up to an index."""
+        """Handle a follower's acknowledgement."""
         follower = self._heard(sender, message.round)
         if message.match > self._log.last_index:
             return
         if follower.probing and follower.flights and message.match <= follower.match:
-            # The logs agree so far, but it has taken nothing of what it was sent: that was lost, or its disk is behind.
+            # The logs match, but the probe's entries were lost or the follower's disk is behind.
             if self._context.now - follower.probed_at > _PROBE_HEARTBEATS * self._context.timing.heartbeat_s:
-                follower.take_back(follower.match + 1)
+                follower.rewind(follower.match + 1)
             return
         follower.probing = follower.paused = False
         if follower.sender is None:
-            # It has applied more since. A snapshot would begin from there, so it is to be asked again before one.
+            # The reported applied index is now stale. Ask again before starting a snapshot from it.
             follower.applied = -1
         if follower.sender is not None and message.match >= follower.sender.base.index:
             follower.sender = None
@@ -343,14 +342,14 @@ class Leader:
                 follower.flight_bytes -= flights.popleft()[1]
 
     def on_rejected(self, sender: int, message: Rejected) -> None:
-        """A follower's log does not have what the message was to follow; find where it departs (3.5)."""
+        """Handle a failed consistency check by searching backward for the last matching entry (3.5)."""
         follower = self._heard(sender, message.round)
         follower.applied = message.applied
         if follower.sender is not None:
             if not follower.sender.since <= message.applied < follower.sender.base.index:
-                # It has restarted, and knows less than it did; or what was on its way has arrived after all.
+                # The follower restarted from an older state, or delayed entries have made the snapshot unnecessary.
                 follower.sender = None
-                follower.take_back(max(min(message.applied, self._log.last_index), follower.match) + 1)
+                follower.rewind(max(min(message.applied, self._log.last_index), follower.match) + 1)
             return
         if follower.probing:
             if message.previous_index != follower.probe:
@@ -361,14 +360,14 @@ class Leader:
         self.counters["back_offs"] += 1
         last = log.last_with_term_up_to(message.hint_index, message.hint_term)
         if message.applied <= log.last_index:
-            # What it has applied is committed, so this log has it as well.
+            # Applied entries are committed, so they match this log.
             last = max(last, message.applied)
-        follower.take_back(max(last, follower.match) + 1)
+        follower.rewind(max(last, follower.match) + 1)
 
     def _heard(self, sender: int, round_: int) -> Progress:
         follower = self.followers[sender]
         follower.heard_at = self._context.now
-        self._excused = False
+        self._pause_grace_used = False
         if follower.sender is not None and follower.sender.transit is not None:
             follower.sender.transit.answered(round_, self._context.now)
         if follower.round < round_ <= self._round:
@@ -376,21 +375,21 @@ class Leader:
             self._confirm()
         return follower
 
-    def heard(self, sender: int) -> None:
-        """A follower of this term has said something else."""
+    def record_contact(self, sender: int) -> None:
+        """Record that a follower in the current term is alive."""
         self.followers[sender].heard_at = self._context.now
 
     def peer_up(self, peer: int) -> None:
-        """What was on its way may be lost, and what it knew if it has restarted."""
+        """Probe a reconnected follower, which may have lost messages or restarted."""
         follower = self.followers[peer]
         follower.applied = -1
-        follower.take_back((follower.match or self._log.last_index) + 1)
+        follower.rewind((follower.match or self._log.last_index) + 1)
         self._send_empty(peer, follower)
         if follower.sender is not None:
             follower.sender.resend(peer, self._round)
 
     def commit(self) -> bool:
-        """Advance the commit index; whether it did."""
+        """Advance the commit index. Returns whether it changed."""
         log = self._log
         matches = sorted([self.durable, *[follower.match for follower in self.followers.values()]], reverse=True)
         index = matches[self._context.quorum - 1]
@@ -411,7 +410,7 @@ class Leader:
     # Reads.
 
     def read(self, node: int, number: int) -> None:
-        """A node, perhaps this one, asks up to where it must have applied the log to read."""
+        """Handle a read index request from a follower or from this node."""
         committed = self._log.committed
         if committed < self.first:
             self.counters["early_reads"] += 1
@@ -425,10 +424,9 @@ class Leader:
             self._requests.append((node, number, committed))
 
     def _is_confirmed(self, node: int, round_: int) -> bool:
-        """Whether a majority was, after the read came, in no later term than this: so nobody else could have led.
+        """Whether a majority was still in this term after the read arrived, which rules out a newer leader.
 
-        This node is one of them, and so is the one that asks, since it was when it sent its request. Where three vote,
-        a follower's request is proof enough.
+        The leader and the requesting node both count. With three nodes, a follower's request is therefore sufficient.
         """
         heard = 1
         for peer, follower in self.followers.items():
@@ -443,7 +441,7 @@ class Leader:
             self._context.send(node, ReadIndex(self.term, number, index))
 
     def begin_round(self) -> None:
-        """Have this turn's reads, if there are any, confirmed by what is sent from now on."""
+        """Start a confirmation round for waiting reads, if there are any."""
         if self._requests and len(self._rounds) < _ROUNDS_MAX:
             self._begin_round()
 
@@ -477,7 +475,7 @@ class Leader:
     def _send_snapshot(self, peer: int, follower: Progress, may_scan: bool) -> tuple[Sender, Scan] | None:
         if follower.sender is None:
             if follower.applied < 0:
-                # It has to say first what it has. An empty Append makes it.
+                # A heartbeat makes the follower report its applied index.
                 if follower.sent_at + self._context.timing.heartbeat_s <= self._context.now:
                     self._send_empty(peer, follower)
                 return None
@@ -485,7 +483,7 @@ class Leader:
             if any(
                 [
                     other.sender is not None
-                    and self._is_heard(each)
+                    and self._is_responsive(each)
                     and other.sender.progress_at + progress_s > self._context.now
                     for each, other in self.followers.items()
                 ]
@@ -501,48 +499,51 @@ class Leader:
         self.counters["chunks_sent"] += follower.sender.chunks - chunks
         return None if scan is None else (follower.sender, scan)
 
-    def _doubts_a_part(self) -> bool:
-        """One is not acknowledged, and no read round has followed it, whose answer would say that it is through."""
+    def _needs_chunk_probe(self) -> bool:
+        """Whether a chunk is overdue and no read round has followed it to show whether it is still in flight."""
         now, timing = self._context.now, self._context.timing
         transits = [follower.sender.transit for follower in self.followers.values() if follower.sender is not None]
-        return any([each.question == self._round and each.is_in_doubt(now, timing) for each in transits if each])
+        return any([each.probe == self._round and each.is_in_doubt(now, timing) for each in transits if each])
 
-    def _is_heard(self, peer: int) -> bool:
-        """One that is gone, or says nothing, keeps no snapshot from the others, and nothing in memory."""
+    def _is_responsive(self, peer: int) -> bool:
+        """Whether a peer is connected and recently active. Only such a peer may delay compaction or other snapshots."""
         since = self._context.now - self._context.timing.election_s
         return peer in self._context.up and self.followers[peer].heard_at > since
 
-    def held(self) -> int:
-        """Up to this index the log is not needed by those that are getting a snapshot, or have just got one."""
-        found = [follower for peer, follower in self.followers.items() if follower.catching_up and self._is_heard(peer)]
+    def compaction_limit(self) -> int:
+        """Highest index that can be compacted without harming followers that are catching up from a snapshot."""
+        found = [
+            follower for peer, follower in self.followers.items() if follower.catching_up and self._is_responsive(peer)
+        ]
         return min(
             [follower.match if follower.sender is None else follower.sender.base.index for follower in found],
             default=self._log.last_index,
         )
 
     def on_stored(self, sender: int, message: Stored) -> None:
-        """A follower has a part of its snapshot on disk."""
+        """Handle the acknowledgement of a snapshot chunk or installation."""
         follower = self.followers[sender]
         follower.heard_at = self._context.now
-        self._excused = False
+        self._pause_grace_used = False
         snapshot = follower.sender
         if snapshot is None or snapshot.snapshot != message.snapshot or not snapshot.on_stored(message.number):
             return
         follower.sender = None
         follower.match = max(follower.match, snapshot.base.index)
         follower.applied = snapshot.base.index
-        follower.take_back(follower.match + 1)
+        follower.rewind(follower.match + 1)
 
-    # Handing over.
+    # Leadership transfer.
 
     def transfer(self, target: int) -> None:
-        """Hand leadership over (3.10): take nothing new, let the target catch up, tell it to stand."""
+        """Transfer leadership (3.10): stop proposing, let the target catch up, then tell it to campaign."""
         self.target = target
         self._transfer_since = self._context.now
         self.counters["transfers"] += 1
 
     def best_follower(self) -> int:
-        """Who is most up to date of those that were heard of lately, and have declined least; 0 if nobody was."""
+        """Choose a responsive transfer target by fewest failed transfers, then longest log. Returns 0 if there is
+        none."""
         context = self._context
         since = context.now - context.timing.election_s
         lately = [
@@ -558,25 +559,25 @@ class Leader:
             self.followers[self.target].match == self._log.last_index
             and self._campaign_sent_at + context.timing.heartbeat_s <= context.now
         ):
-            # Whoever is told to stand is elected in spite of what the others promised, so no lease holds any more.
+            # A transfer election overrides the followers' promises, so the lease ends here.
             self._campaign_sent_at = context.now
             self._lease_until = float("-inf")
             context.send(self.target, Campaign(self.term))
 
-    # Time.
+    # Timers.
 
     def tick(self) -> bool:
-        """Heartbeats. False when no majority was heard of for an election time-out: then this node leads no more."""
+        """Send heartbeats. Returns False if the leader must step down after an election timeout without a majority."""
         context = self._context
         timing = context.timing
         now = context.now
-        if context.resumed_at == now and not self._excused:
-            self._excused = True
+        if context.resumed_at == now and not self._pause_grace_used:
+            self._pause_grace_used = True
             self._checked_at = now
         if self.target and self._transfer_since + timing.election_s <= now:
             self.followers[self.target].declined += 1
             self.target = 0
-        if not self._rounds and (self._lease_reads or self._doubts_a_part()):
+        if not self._rounds and (self._lease_reads or self._needs_chunk_probe()):
             self._begin_round()
         for peer, follower in self.followers.items():
             if peer in context.up and follower.sent_at + timing.heartbeat_s <= now:

@@ -1,11 +1,11 @@
-"""The log as far as it is in memory: what follows `base_index`, up to which the records hold its effects."""
+"""The in-memory suffix of the log. Entries up to `base_index` have been applied and compacted."""
 
 from collections.abc import Iterable, Sequence
 from typing import Final
 
 from paxoskv.raft.entry import Entry
 
-# What an entry costs beside its bytes once it is applied: the Entry, its time, the bytes' header, a place in the list.
+# Memory overhead of an applied entry: the Entry, its timestamp, the bytes header and a list slot.
 ENTRY_BYTES: Final = 160
 
 
@@ -26,7 +26,7 @@ class Log:
         self.bytes = 0
         """Size of all entries that are in memory."""
         self.unapplied_bytes = 0
-        """Size of those that are not applied yet."""
+        """Size of the entries that are not yet applied."""
         self.truncations = 0
         self._entries: list[Entry] = []
 
@@ -39,19 +39,19 @@ class Log:
         return self._entries[-1].term if self._entries else self.base_term
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry, None when it is not there, or no longer."""
+        """Return an entry's term, or None if the index is compacted or past the end."""
         offset = index - self.base_index
         if 0 < offset <= len(self._entries):
             return self._entries[offset - 1].term
         return self.base_term if offset == 0 else None
 
     def at(self, index: int) -> Entry:
-        """An entry that is there."""
+        """Return an entry, which must be in memory."""
         assert index > self.base_index
         return self._entries[index - self.base_index - 1]
 
     def append(self, entry: Entry) -> int:
-        """Add one entry at the end; its index."""
+        """Append an entry and return its index."""
         assert entry.term >= self.last_term, "(L1)"
         self._entries.append(entry)
         size = len(entry.encoded) + ENTRY_BYTES
@@ -60,26 +60,26 @@ class Log:
         return self.last_index
 
     def applied(self, index: int) -> None:
-        """The effects of the next entry are in the records."""
+        """Record that the entry at `index` has been applied."""
         self.unapplied_bytes -= len(self.at(index).encoded) + ENTRY_BYTES
 
     def is_behind(self, applied_index: int, unapplied_bytes_max: int) -> bool:
-        """So much that is committed waits to be applied that the log should take nothing more."""
+        """Whether the apply backlog is too large to accept more entries."""
         return self.unapplied_bytes > unapplied_bytes_max and applied_index < self.committed
 
     def fits(self, previous_index: int, previous_term: int, entries: Sequence[Entry]) -> bool:
-        """Whether these entries, coming after that one, go on from something that is here; dissertation, 3.5."""
+        """The AppendEntries consistency check (3.5)."""
         if previous_index >= self.base_index:
             return self.term_at(previous_index) == previous_term
-        # The effects of what lies before the base are in the records. It is committed, so whoever leads has the same.
+        # Entries before the base are committed, so they match every leader's log.
         overlap = self.base_index - previous_index
         return overlap > len(entries) or entries[overlap - 1].term == self.base_term
 
     def merge(self, previous_index: int, entries: Sequence[Entry]) -> int:
-        """Make the log hold `entries` after `previous_index`, where they fit; dissertation, figure 3.1.
+        """Merge entries that passed the consistency check (figure 3.1).
 
-        Answers the index of the first entry that was new to it, 0 if none was. What follows the entries stays unless it
-        conflicts: it may be newer than a message that came late.
+        Returns the index of the first new entry, or 0. Later entries are kept unless there is a conflict, because the
+        message may have been delayed.
         """
         if previous_index < self.base_index:
             entries = entries[self.base_index - previous_index :]
@@ -108,7 +108,7 @@ class Log:
         self.truncations += 1
 
     def after(self, index: int, bytes_max: int) -> list[Entry]:
-        """Entries after `index`: as many as fit `bytes_max`, and one if there is any."""
+        """Return the entries after `index` that fit in `bytes_max`, but at least one if any exist."""
         start = index - self.base_index
         assert start >= 0
         size = 0
@@ -119,10 +119,10 @@ class Log:
         return self._entries[start:]
 
     def last_with_term_up_to(self, index: int, term: int) -> int:
-        """The greatest index, at most `index`, whose entry's term is at most `term`.
+        """Return the greatest index up to `index` whose term is at most `term`.
 
-        Both sides of a mismatch use it, so that each round skips whole terms; dissertation, section 3.5. Where that
-        leads beyond what is in memory, some index before the base.
+        Leader and follower both use this to skip whole terms after a mismatch (3.5). If no such entry is in memory, the
+        result is below the base.
         """
         index = min(index, self.last_index)
         while index >= self.base_index and (self.term_at(index) or 0) > term:
@@ -130,7 +130,7 @@ class Log:
         return index
 
     def compact(self, bytes_max: int, up_to: int) -> None:
-        """Forget the oldest entries, none beyond `up_to`, until the rest has at most `bytes_max`."""
+        """Drop the oldest entries, none beyond `up_to`, until at most `bytes_max` remain."""
         count = size = 0
         while self.bytes - size > bytes_max and self.base_index + count < up_to:
             size += len(self._entries[count].encoded) + ENTRY_BYTES
@@ -142,7 +142,7 @@ class Log:
             self.base_index += count
 
     def rebase(self, index: int, term: int) -> bool:
-        """The records hold everything up to `index`. What follows stays if it follows that very entry: answers that."""
+        """Move the base to a snapshot. Returns whether the log matched there; if not, all entries are discarded."""
         follows = self.term_at(index) == term
         if follows:
             del self._entries[: index - self.base_index]

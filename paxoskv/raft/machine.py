@@ -1,14 +1,12 @@
-"""The replicated state machine: committed entries in, records and results out; dissertation, chapters 3 and 6.3.
+"""The replicated state machine (dissertation, chapter 3 and section 6.3).
 
-The version of an operation is the index of its entry and its position in it, and becomes the version of the key that
-it changes. So versions are unique and grow, and a record says which operation it already holds.
+An operation's version combines its entry's index with its position in the entry, and becomes the version of the key it
+changes. Versions are therefore unique and increasing.
 
-(M1) A record that is folded, or shipped in a snapshot, shows its key as of some index at or after the base: the
-index that is stored, or sent, last. Applying the entries after the base in their order then gives every record exactly
-the effects it lacks. An operation whose version is not above the record's was evaluated already, and is passed over.
-One that failed left no trace, and fails again: nothing has changed the record since, or its version would be higher.
-
-Sessions are not per key, so they are stored, and sent, as of exactly the base.
+(M1) Checkpoints and snapshots are fuzzy: each record reflects some index at or after the base, which is written or sent
+last. Replaying the entries after the base gives each record exactly the effects it lacks. An operation whose version is
+not above the record's is skipped. A failed operation that is not skipped fails again, because the record has not
+changed since. Sessions are not per key, so they are saved exactly as of the base.
 """
 
 import sys
@@ -24,11 +22,11 @@ from paxoskv.raft.entry import POSITION_BITS, Batch, Entry
 from paxoskv.raft.records import Record, Records
 from paxoskv.records.cache import DIRTY
 
-_LACKING_MAX: Final = 256
+_MISSING_KEYS_MAX: Final = 256
 
 
 class Session(NamedTuple):
-    """The last batch of an origin that the log holds: dissertation, section 6.3. One for each node."""
+    """Deduplication state for one origin: its last batch in the log (6.3)."""
 
     incarnation: int
     number: int
@@ -36,7 +34,7 @@ class Session(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Base:
-    """Where the log begins: all that the entries up to `index`, of `term`, did, apart from the records."""
+    """Checkpoint or snapshot metadata: the last included index and term, and the sessions at that index."""
 
     index: int
     term: int
@@ -44,7 +42,7 @@ class Base:
     """(origin, incarnation, number), ascending."""
 
 
-PASSED: Final = Result(
+ALREADY_APPLIED: Final = Result(
     errors.OutcomeUnknown.status,
     b"the operation may or may not have happened: this node caught up past it without seeing its result",
     0,
@@ -52,7 +50,7 @@ PASSED: Final = Result(
 
 
 class StateMachine:
-    """The records, and who has asked for what already."""
+    """The records and the session table."""
 
     def __init__(self, node: int, incarnation: int, records: Records) -> None:
         self.records = records
@@ -60,35 +58,35 @@ class StateMachine:
         self.applied_term = 0
         self.applied_operations = 0
         self.bytes_left = sys.maxsize
-        """Of values that may still be made: a few bytes of log can append to a megabyte, which is copied for that."""
+        """Remaining budget for new values in this iteration. A small append can copy a large value."""
         self.expiry_seen = False
-        """Something that expires was applied here."""
+        """Whether any value with an expiry has been applied."""
         self.expiring: list[Record] = []
-        """What was, until the engine has taken note."""
+        """Newly written records with an expiry. Drained by `cleanup`."""
         self.absent_at = 0
-        """No entry after that one has left a tombstone."""
+        """Upper bound on the index of the newest tombstone."""
         self.absent: list[bytes] = []
-        """The keys of those, until the engine has taken note."""
+        """Keys of new tombstones. Drained by `cleanup`."""
         self.rebased_at = 0
-        """All entries after that one were applied here, by this process."""
+        """Index of the last restored checkpoint or snapshot. This process applied every later entry."""
         self.sessions: dict[int, Session] = {}
-        # How far the next entry is applied: so many of its batches, and so many operations of the one after these; and
-        # what came of both, where they are this node's own.
+        # Progress within a partly applied entry: completed batches, completed operations of the next batch, and the
+        # results of both for local clients.
         self._batches = 0
         self._operations = 0
         self._found: list[tuple[int, list[Result]]] = []
         self._results: list[Result] = []
         self._origin = (node, incarnation)
-        # One object for all, since an operation lives no longer than its evaluation.
+        # Reused for every evaluation to avoid allocation.
         self._scratch = Operation(operations.PUT, b"")
 
     def base(self) -> Base:
-        """The present state, to be stored or sent along with the records."""
+        """Return the metadata for a checkpoint or snapshot of the current state."""
         sessions = sorted((origin, *session) for origin, session in self.sessions.items())
         return Base(self.applied, self.applied_term, tuple(sessions))
 
     def rebase(self, base: Base) -> None:
-        """The records hold everything up to there."""
+        """Advance to `base`, which the records already reflect."""
         assert base.index >= self.applied
         self.applied, self.applied_term = base.index, base.term
         self.absent_at = self.rebased_at = base.index
@@ -97,11 +95,10 @@ class StateMachine:
         self._found, self._results = [], []
 
     def apply(self, index: int, entry: Entry) -> list[tuple[int, list[Result]]] | None:
-        """Apply the next committed entry, as far as its keys are resident, or known to be new, and `bytes_left` last.
+        """Apply the next committed entry until a record is missing or `bytes_left` runs out.
 
-        Answers the results of this very node's batches, by number; None if some of it is left: see `lacks`. The records
-        of an entry need not fit into memory together, and may be folded half-way, since each says which operation it
-        holds (M1).
+        Returns (batch number, results) for local batches, or None if the entry is incomplete; see `missing_keys`. An
+        entry's records need not fit in memory together, and may be flushed partway through (M1).
         """
         assert index == self.applied + 1, "(S5) entries are applied in the order of the log"
         version = index << POSITION_BITS
@@ -121,45 +118,44 @@ class StateMachine:
                 self._batches, self._operations = position + 1, 0
             version += count
         for batch in entry.batches:
-            follow(self.sessions, batch)
+            advance_session(self.sessions, batch)
         self.applied = index
         self.applied_term = entry.term
         found, self._found, self._batches = self._found, [], 0
-        # Nothing asks for them any more; the bytes are kept for replicas that lag.
+        # Keep only the encoded form, for lagging followers.
         entry.batches = ()
         return found
 
     def _reach(self, batch: Batch) -> int:
-        """How many of the batch's operations can be applied now, those included that are."""
+        """Return the position of the next operation whose record must be loaded, or the batch's length."""
         resident = self.records.resident
         keys = batch.keys
         if self.records.complete or all(map(resident.__contains__, keys)):
             return len(keys)
         return next((at for at in range(self._operations, len(keys)) if keys[at] not in resident), len(keys))
 
-    def lacks(self, entry: Entry) -> list[bytes]:
-        """The next records that have to be loaded to go on with the next entry, in the order of their use."""
+    def missing_keys(self, entry: Entry) -> list[bytes]:
+        """Return the next keys that must be loaded to continue applying `entry`, in order of use."""
         missing: list[bytes] = []
         for position in range(self._batches, len(entry.batches)):
             keys = entry.batches[position].keys
             missing += self.records.missing(keys[self._operations :] if position == self._batches else keys)
-            if len(missing) >= _LACKING_MAX:
+            if len(missing) >= _MISSING_KEYS_MAX:
                 break
-        return missing[:_LACKING_MAX]
+        return missing[:_MISSING_KEYS_MAX]
 
     @property
-    def is_amid(self) -> bool:
-        """The next entry is applied in part."""
+    def is_mid_entry(self) -> bool:
+        """Whether the next entry is partly applied."""
         return bool(self._batches or self._operations)
 
     def _evaluate(
         self, batch: Batch, version: int, entry: Entry, results: list[Result] | None, begin: int, end: int
     ) -> int:
-        """The operations from `begin` to `end`, in order; the batch's first has `version` + 1. Answers where it ended.
+        """Evaluate operations `begin` to `end` and return the position reached. The batch starts at `version` + 1.
 
-        A value whose time has passed by the entry's clock ceases to exist before an operation, and after it. That
-        gives the record the operation's version, also when the operation itself does nothing: or else an earlier
-        operation of the log could be taken for one that it does not hold (M1).
+        Expiry is checked against the entry's clock before and after each operation. An expired record takes the
+        operation's version even if the operation has no effect, so that replay skips earlier operations (M1).
         """
         value_bytes_max = entry.value_bytes_max
         wall_ms = entry.wall_ms
@@ -188,7 +184,7 @@ class StateMachine:
             record.used = True
             if record.version >= version:
                 if results is not None:
-                    results.append(PASSED)
+                    results.append(ALREADY_APPLIED)
                 if record.value is None:
                     self.absent_at = version >> POSITION_BITS
                     self.absent.append(key)
@@ -196,7 +192,7 @@ class StateMachine:
             old = record.value
             expires_at = 0
             if kind == operations.PUT and condition is None and expiry is None:
-                # What `evaluate` says of it, without the way there: most operations are of this kind.
+                # Fast path for the common unconditional PUT, equivalent to `evaluate`.
                 assert type(argument) is bytes
                 value: bytes | None = argument
                 if results is not None:
@@ -208,8 +204,8 @@ class StateMachine:
                 scratch.kind, scratch.argument, scratch.condition, scratch.expiry = kind, argument, condition, expiry
                 there, present = old, 0 if old is None else record.version
                 expires_at = record.expires_at
-                lapsed = 0 != expires_at <= wall_ms
-                if lapsed:
+                expired = 0 != expires_at <= wall_ms
+                if expired:
                     there, present, expires_at = None, 0, 0
                 done = operations.evaluate(scratch, there, present, expires_at, value_bytes_max)
                 value = done.value
@@ -222,7 +218,7 @@ class StateMachine:
                 if 0 != expires_at <= wall_ms:
                     value, expires_at = None, 0
                 elif not done.effect:
-                    if not lapsed:
+                    if not expired:
                         continue
                     value = None
                 if value is None:
@@ -241,21 +237,21 @@ class StateMachine:
         return end
 
     def read(self, record: Record | None) -> Result:
-        """What a get answers."""
+        """Return the result of a GET."""
         if record is None or record.value is None:
             return Result(operations.OK, None, 0)
         record.used = True
         return Result(operations.OK, record.value, record.version, record.expires_at)
 
 
-def follow(sessions: dict[int, Session], batch: Batch) -> None:
-    """Note that the log goes on with this batch."""
+def advance_session(sessions: dict[int, Session], batch: Batch) -> None:
+    """Record `batch` as the latest from its origin."""
     assert batch.number == expected(sessions, batch.origin, batch.incarnation), "(E1)"
     sessions[batch.origin] = Session(batch.incarnation, batch.number)
 
 
 def expected(sessions: Mapping[int, Session], origin: int, incarnation: int) -> int:
-    """The number of the batch that comes next, 0 if none of that incarnation may come any more."""
+    """Return the next expected batch number, or 0 if the incarnation has been superseded."""
     session = sessions.get(origin)
     if session is None or session.incarnation < incarnation:
         return 1

@@ -1,7 +1,7 @@
-"""What replicas say to each other, and what a journal row holds. Sections are the dissertation's.
+"""Peer messages and journal records. Section numbers refer to the dissertation.
 
-Every message carries its sender's term. Append, HardState, Chunk and Install are what the journal holds. Those
-without a tag travel in another form, which `wire.raft` has.
+Every message carries its sender's term. The journal holds Append, HardState, Chunk and Install. Messages without a tag
+have a custom encoding in `wire.raft`.
 """
 
 from collections.abc import Sequence
@@ -13,17 +13,16 @@ from paxoskv.core.message import Fields, Key
 from paxoskv.raft.entry import INDEX_MAX, NODE_MAX, NUMBER_MAX, Batch, Entry
 from paxoskv.raft.machine import Base
 
-# Within this bound, an engine looks at how far a term is ahead of its own (`TERMS_AHEAD_MAX`).
+# The engine also limits how far a term may be ahead of its own (`TERMS_AHEAD_MAX`).
 Term = Annotated[int, Meta(ge=0, le=2**48)]
 Index = Annotated[int, Meta(ge=0, le=INDEX_MAX)]
 Count = Annotated[int, Meta(ge=0, le=NUMBER_MAX)]
 
 
 class Append(Fields):
-    """AppendEntries (3.5). The same object goes to every follower in step, and its bytes to every journal.
+    """AppendEntries (3.5). One encoding is shared by all up-to-date followers and their journals.
 
-    `round`, when it is new to the follower or there are no entries, asks for an answer at once, which proves that at
-    that moment the sender was still leader (6.4).
+    A new `round` or empty `entries` requests an immediate reply, which confirms the sender's leadership (6.4).
     """
 
     term: Term
@@ -33,11 +32,11 @@ class Append(Fields):
     round: Count
     entries: Sequence[Entry]
     encoded: bytes = b""
-    """All of it as bytes, filled in by the wire when it encodes or decodes it."""
+    """Cached encoding, set by the codec."""
 
 
 class Appended(Fields, tag=1):
-    """The log equals the leader's up to `match`, durably. `round` is the highest that was heard."""
+    """AppendEntries succeeded: the log durably matches up to `match`. `round` is the highest read round received."""
 
     term: Term
     match: Index
@@ -45,10 +44,10 @@ class Appended(Fields, tag=1):
 
 
 class Rejected(Fields, tag=2):
-    """There is no entry of that term at `previous_index`, or the sender's term is past.
+    """AppendEntries failed: the log does not match at `previous_index`, or the leader's term is stale.
 
-    `hint_index` and `hint_term`: the last entry that can still match (3.5, fast back-off). `applied`: the records hold
-    everything up to there.
+    `hint_index` and `hint_term` identify the last entry that may match (3.5). `applied` is the follower's applied
+    index.
     """
 
     term: Term
@@ -60,25 +59,25 @@ class Rejected(Fields, tag=2):
 
 
 class VoteRequest(Fields, tag=3):
-    """RequestVote (3.4). `is_trial`: would you vote (9.6)? `by_transfer`: the leader itself asked for it (3.10)."""
+    """RequestVote (3.4) or PreVote (9.6). `by_transfer` marks an election requested by the leader (3.10)."""
 
     term: Term
     last_index: Index
     last_term: Term
-    is_trial: bool
+    is_pre_vote: bool
     by_transfer: bool
 
 
 class Vote(Fields, tag=4):
-    """The answer. When a trial is granted, the term is the one asked for."""
+    """Reply to VoteRequest. A granted pre-vote carries the requested term."""
 
     term: Term
     granted: bool
-    is_trial: bool
+    is_pre_vote: bool
 
 
 class Campaign(Fields, tag=5):
-    """TimeoutNow (3.10): stand for election at once."""
+    """TimeoutNow (3.10): start an election immediately."""
 
     term: Term
 
@@ -91,21 +90,21 @@ class Forward(Fields):
 
 
 class Expected(Fields, tag=7):
-    """Batches were not taken: send again from `number` on, or, when it is 0, to the leader; this node is not."""
+    """Rejects a Forward: resend from batch `number`. 0 means that the sender is not the leader."""
 
     term: Term
     number: Count
 
 
 class ReadRequest(Fields, tag=8):
-    """Up to where must this node have applied the log, to answer what it was asked before it sent this (6.4)?"""
+    """Requests a read index for reads that arrived before this message was sent (6.4)."""
 
     term: Term
     number: Count
 
 
 class ReadIndex(Fields, tag=9):
-    """Up to `index`, all of which is committed. -1: this node is not the leader."""
+    """Reply to ReadRequest with a committed index. -1 means that the sender is not the leader."""
 
     term: Term
     number: Count
@@ -113,7 +112,7 @@ class ReadIndex(Fields, tag=9):
 
 
 class Chunk(Fields, tag=10):
-    """Part `number`, from 1 on, of a snapshot (5): keys and their records, each as of some index from `index` on."""
+    """A snapshot chunk, numbered from 1 (chapter 5). Each record reflects `index` or a later index."""
 
     term: Term
     snapshot: Count
@@ -124,8 +123,7 @@ class Chunk(Fields, tag=10):
 
 
 class Install(Fields):
-    """The last part of a snapshot, sent when all others are stored: with them, what held everything up to `since` holds
-    everything up to `base`."""
+    """Completes a snapshot once all chunks are stored. Advances a follower that has applied `since` to `base`."""
 
     term: Term
     snapshot: Count
@@ -135,7 +133,7 @@ class Install(Fields):
 
 
 class Stored(Fields, tag=12):
-    """That part of the snapshot is durable."""
+    """Acknowledges that a Chunk or Install is durable."""
 
     term: Term
     snapshot: Count
@@ -143,9 +141,9 @@ class Stored(Fields, tag=12):
 
 
 class Checkpointed(Fields, tag=14):
-    """The sender's stored base is at `index`: it never starts from before that. See `purge`.
+    """Reports the index of the sender's durable checkpoint; see `purge`.
 
-    A follower says so, too, in the middle of a message that takes long, for its leader to know that it listens.
+    A follower also sends it as a keepalive while it receives a large message.
     """
 
     term: Term
@@ -153,7 +151,7 @@ class Checkpointed(Fields, tag=14):
 
 
 class HardState(Fields, tag=13):
-    """The current term, and the node that was voted for in it, 0 for none. For the journal alone."""
+    """The current term and the node voted for, or 0. Used only in the journal."""
 
     term: Term
     vote: Annotated[int, Meta(ge=0, le=NODE_MAX)]

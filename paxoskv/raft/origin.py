@@ -1,12 +1,11 @@
-"""What this node's clients ask, from its arrival until its answer, whoever leads meanwhile.
+"""Coordinates this node's client requests from arrival to reply, across leader changes.
 
-Mutations of one turn become a batch with a number, and from then on are exposed: the batch goes to the leader, which
-may be this node, and goes again, as it is, to every later one, until this node applies the entry that holds it. That
-entry exists at most once (E1), and applying it gives the results; nobody relays answers. What was never put into a
-batch certainly did not happen.
+Each iteration's writes form a numbered batch. The batch is sent unchanged to every successive leader, possibly this
+node, until its entry is applied here. It enters the log at most once (E1), and applying it locally produces the
+results. A write that was never batched has definitely not happened.
 
-Reads of one turn become a request to the leader, which answers with an index. Once the log is applied up to there, the
-records here may answer them (dissertation, section 6.4). Nothing is exposed by a read, so it is simply asked again.
+Each iteration's reads share one read index request and are served locally once that index is applied (dissertation,
+section 6.4). They are always safe to retry.
 """
 
 from collections import deque
@@ -17,15 +16,15 @@ from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation, value_bytes
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.raft.context import Context, Patience, Transit
+from paxoskv.raft.context import Context, ResendTimer, Transit
 from paxoskv.raft.entry import Batch
-from paxoskv.raft.machine import PASSED, Session, StateMachine
+from paxoskv.raft.machine import ALREADY_APPLIED, Session, StateMachine
 from paxoskv.raft.messages import Forward
 from paxoskv.raft.records import Record
 
 BATCH_BYTES_MAX: Final = 256 * 1024
 _REQUEST_BITS: Final = 39
-# Batches on their way, past which operations wait and make the next one larger.
+# Limits on batches in flight. Further operations wait and form a larger batch.
 PENDING_MAX: Final = 32
 PENDING_BYTES_MAX: Final = 4 * 1024 * 1024
 REQUESTS_MAX: Final = 4
@@ -33,17 +32,18 @@ _FORWARD_BYTES_MAX: Final = 512 * 1024
 
 
 class Pending:
-    """A batch that is not known to be applied, and who waits for it."""
+    """An unapplied batch and the client operations waiting for it."""
 
-    __slots__ = ("batch", "is_through", "operations", "transit")
+    __slots__ = ("batch", "is_delivered", "operations", "transit")
 
     def __init__(self, batch: Batch, operations_: list[Operation]) -> None:
         self.batch = batch
         self.operations = operations_
         self.transit: Transit | None = None
-        """Once it was sent. Its questions are requests for an index."""
-        self.is_through = False
-        """Then `transit` is that of this node's acknowledgement, which its commit may need: behind later batches."""
+        """Set when the batch is sent. Read index requests serve as its probes."""
+        self.is_delivered = False
+        """Once true, `transit` tracks this node's acknowledgement instead, which the commit may need and which can be
+        queued behind later batches."""
 
 
 class Request:
@@ -57,7 +57,7 @@ class Request:
 
 
 class Origin:
-    """All operations of this node's clients."""
+    """The outstanding operations of this node's clients."""
 
     def __init__(
         self, context: Context, machine: StateMachine, incarnation: int, load: Callable[[bytes], None]
@@ -69,30 +69,30 @@ class Origin:
         self._load = load
         self._waiting: list[Operation] = []
         self._number = 0
-        """Of the last batch."""
+        """Number of the last batch created."""
         self._pending: deque[Pending] = deque()
         self._pending_bytes = 0
         self._next = 1
-        """Number of the first batch that the present leader was not sent."""
+        """Number of the first batch not yet sent to the current leader."""
         self._rewound_to = 0
-        """The last gap that the present leader has told of."""
-        self._patience = Patience(context.timing.resend_large_s)
+        """Last gap reported by the current leader."""
+        self._resend_timer = ResendTimer(context.timing.resend_large_s)
         self._probes = False
-        """A request for an index is wanted though nobody reads: to learn whether a batch is through."""
+        """Whether to request a read index even without reads, to probe for a batch's delivery."""
         self._reads: list[Operation] = []
-        # Not from 1 on in each incarnation: a leader may have an answer to the former one's on its way.
+        # Unique across incarnations, because a reply to the previous one may still be in flight.
         self._request_number = incarnation << _REQUEST_BITS
         self._requests: dict[int, Request] = {}
         self._ready: deque[tuple[int, list[Operation]]] = deque()
-        """Reads with the index that they wait for, ascending."""
+        """(read index, reads) waiting for the index to be applied, in ascending order."""
         self._parked: dict[bytes, list[Operation]] = {}
         """Reads whose record is being loaded."""
         self.earliest = float("inf")
-        """No deadline comes before it."""
-        self.on_scan: Callable[[ScanOperation], None] = _unheard
-        """Takes scans for which enough is applied."""
-        self.settling = False
-        """In this turn reads were found that go to the log, since what they read has expired."""
+        """Lower bound on the deadlines of all outstanding operations."""
+        self.on_scan: Callable[[ScanOperation], None] = _no_scan_handler
+        """Called with a scan once its read index is applied."""
+        self.has_internal_work = False
+        """Whether internal reads or reads of expired values were queued and need another iteration."""
         self.counters = dict.fromkeys(
             (
                 "batches",
@@ -109,7 +109,7 @@ class Origin:
         )
 
     def submit(self, operation: Operation) -> None:
-        """Take an operation."""
+        """Queue an operation."""
         if operation.deadline < self.earliest:
             self.earliest = operation.deadline
         if operation.kind == operations.GET:
@@ -119,15 +119,15 @@ class Origin:
 
     @property
     def is_idle(self) -> bool:
-        """Nothing is wanted of the leader, nor of what it will commit but what it has been sent."""
+        """Whether there are no unsent writes or probes, and no reads waiting on the leader."""
         return not (
             self._waiting or self._reads or self._requests or self._ready or self._probes or self._next <= self._number
         )
 
-    # Mutations.
+    # Writes.
 
     def batches(self, number: int) -> list[Batch]:
-        """What the log of the present leader lacks, given that it lacks all from `number` on; those count as sent."""
+        """Return the unsent batches from `number` on and mark them as sent."""
         self._fill()
         self._next = max(self._next, number)
         if self._next > self._number:
@@ -135,12 +135,12 @@ class Origin:
         found = [pending for pending in self._pending if pending.batch.number >= self._next]
         transit = Transit(self._context.now, self._request_number, self._context.timing)
         for pending in found:
-            pending.transit, pending.is_through = transit, False
+            pending.transit, pending.is_delivered = transit, False
         self._next = self._number + 1
         return [pending.batch for pending in found]
 
     def forward(self, leader: int, term: int) -> None:
-        """Send the leader what it was not sent yet."""
+        """Send all unsent batches to the leader."""
         batches: list[Batch] = []
         size = 0
         for batch in self.batches(0):
@@ -154,7 +154,7 @@ class Origin:
             self.counters["relays_sent"] += 1
 
     def _fill(self) -> None:
-        """Make batches of what waits."""
+        """Group waiting writes into batches."""
         waiting = self._waiting
         start, count = 0, len(waiting)
         while start < count and len(self._pending) < PENDING_MAX and self._pending_bytes < PENDING_BYTES_MAX:
@@ -185,22 +185,21 @@ class Origin:
             self._waiting = waiting[start:]
 
     def on_expected(self, number: int) -> None:
-        """The leader lacks the batch of that number, and so has taken none after it."""
-        # Every batch behind a gap is answered so, for a round trip. One rewind is enough for all of them; if that is
-        # lost, `tick` sees to it.
+        """Rewind to batch `number`, which the leader reports as missing."""
+        # Every batch after a gap triggers this reply, so rewind only once. `tick` handles a lost retransmission.
         if self._pending and self._pending[0].batch.number <= number < self._next and number > self._rewound_to:
             self._rewound_to = self._next = number
             self.counters["resends"] += 1
 
     def applied(self, number: int, results: Sequence[Result]) -> None:
-        """The log has come to one of this node's batches."""
+        """Reply to the clients of a batch that has been applied."""
         pending = self._pending.popleft()
         assert pending.batch.number == number, "(E1)"
         self._pending_bytes -= len(pending.batch.encoded)
-        self._patience.reward(self._context.now)
+        self._resend_timer.reset(self._context.now)
         answer = self._context.answer
         for operation, result in zip(pending.operations, results, strict=True):
-            if result is PASSED:
+            if result is ALREADY_APPLIED:
                 if operation.kind == operations.GET:
                     self._reads.append(operation)
                     continue
@@ -208,18 +207,18 @@ class Origin:
             answer(operation, result)
 
     def skipped(self, sessions: Mapping[int, Session]) -> None:
-        """The records come from a snapshot, whose entries nobody will apply here."""
+        """Resolve batches covered by an installed snapshot. Their results are unknown."""
         session = sessions.get(self._context.node)
         if session is not None and session.incarnation == self.incarnation:
             while self._pending and self._pending[0].batch.number <= session.number:
                 batch = self._pending[0].batch
-                self.applied(batch.number, [PASSED] * len(batch.keys))
+                self.applied(batch.number, [ALREADY_APPLIED] * len(batch.keys))
 
     def leader_changed(self) -> None:
-        """Somebody else leads, or nobody, or the way there was broken: all of it goes again."""
+        """Resend all outstanding requests after a leader change or reconnection."""
         self._next = self._pending[0].batch.number if self._pending else self._number + 1
         self._rewound_to = 0
-        self._patience.reward(self._context.now)
+        self._resend_timer.reset(self._context.now)
         for request in self._requests.values():
             self._reads += request.operations
         self._requests.clear()
@@ -227,7 +226,7 @@ class Origin:
     # Reads.
 
     def request(self, ask: Callable[[int], None]) -> None:
-        """Have the leader asked for an index, under a number, for the reads that wait."""
+        """Request a read index for the waiting reads by calling `ask` with a new request number."""
         if not (self._reads or self._probes) or len(self._requests) >= REQUESTS_MAX:
             return
         self._probes = False
@@ -237,25 +236,25 @@ class Origin:
         ask(self._request_number)
 
     def on_read_index(self, number: int, index: int) -> None:
-        """The leader's answer."""
+        """Handle the leader's reply to a read index request."""
         if self._pending and (transit := (first := self._pending[0]).transit) is not None:
             now = self._context.now
             transit.answered(number, now)
-            if transit.ends_at <= now and not first.is_through:
-                first.transit, first.is_through = Transit(now, self._request_number, self._context.timing), True
+            if transit.ends_at <= now and not first.is_delivered:
+                first.transit, first.is_delivered = Transit(now, self._request_number, self._context.timing), True
         request = self._requests.pop(number, None)
         if request is None or not request.operations:
             return
         if index < 0:
             self._reads += request.operations
             return
-        # Leaders' indexes only grow, but their answers may overtake each other.
+        # Replies can arrive out of order. Waiting for a later index is safe and keeps the queue sorted.
         if self._ready and self._ready[-1][0] > index:
             index = self._ready[-1][0]
         self._ready.append((index, request.operations))
 
     def answer_reads(self) -> None:
-        """Answer the reads for which enough is applied."""
+        """Serve reads whose read index has been applied."""
         ready = self._ready
         applied = self._machine.applied
         if not ready or ready[0][0] > applied:
@@ -277,23 +276,24 @@ class Origin:
                     self._load(operation.key)
 
     def loaded(self, key: bytes) -> None:
-        """The key's record is in memory."""
+        """Serve reads that were waiting for this key's record."""
         for operation in self._parked.pop(key, ()):
             self._answer_read(operation, self._machine.records.resident[key])
 
     def _answer_read(self, operation: Operation, record: Record | None) -> None:
         result = self._machine.read(record)
         if 0 != result.expires_at <= self._context.wall_ms:
-            # Its time has passed, by this node's clock. That it is gone, the log has to say, or another node would
-            # still show it.
+            # Expired by the local clock. The deletion must go through the log, or another node could still return the
+            # value.
             self.counters["expired_reads"] += 1
-            self.settling = True
+            self.has_internal_work = True
             self._waiting.append(operation)
         else:
             self._context.answer(operation, result)
 
     def refuse(self, result: Result) -> None:
-        """Send clients to other nodes, with this result; but those whose operations are in batches have to wait."""
+        """Fail waiting reads and unbatched writes with `result`. Batched writes may still commit, so they keep
+        waiting."""
         counter = "refused_without_leader" if result is LEADERLESS else "refused_while_behind"
         waiting, self._waiting = self._waiting, []
         reads, self._reads = self._reads, []
@@ -310,10 +310,10 @@ class Origin:
                 self.counters[counter] += not operation.done
                 self._context.answer(operation, result)
 
-    # Time.
+    # Timers.
 
     def tick(self) -> None:
-        """Look for what has waited too long."""
+        """Resend overdue requests and enforce deadlines."""
         now = self._context.now
         resend_s = self._context.timing.resend_s
         for number, request in list(self._requests.items()):
@@ -322,7 +322,7 @@ class Origin:
                 self._reads += request.operations
         self._probes = False
         if self._pending and (first := self._pending[0]).batch.number < self._next and first.transit is not None:
-            if self._patience.ends(first.transit.ends_at, now):
+            if self._resend_timer.is_due(first.transit.ends_at, now):
                 self._rewound_to = 0
                 self._next = first.batch.number
                 self.counters["resends"] += 1
@@ -331,7 +331,7 @@ class Origin:
             self._expire()
 
     def _expire(self) -> None:
-        """Answer what is past its deadline: definite if it was in no batch, unknown otherwise."""
+        """Fail operations past their deadline. Only batched writes have an unknown outcome."""
         now = self._context.now
         live: list[Operation] = []
 
@@ -357,7 +357,7 @@ class Origin:
         self._parked = {key: reads for key, reads in parked.items() if reads}
         before = self.counters["timeouts"]
         for pending in self._pending:
-            # A batch stays as it is: its results come for all of it.
+            # Keep the list intact, because results are matched by position.
             expire([o for o in pending.operations if o.kind != operations.GET], _UNKNOWN)
         self.counters["unknown_outcomes"] += self.counters["timeouts"] - before
         for pending in self._pending:
@@ -365,7 +365,7 @@ class Origin:
         self.earliest = min([operation.deadline for operation in live], default=float("inf"))
 
 
-def _unheard(operation: ScanOperation) -> None:
+def _no_scan_handler(operation: ScanOperation) -> None:
     raise AssertionError("nobody takes scans")
 
 
@@ -398,5 +398,5 @@ _UNAVAILABLE: Final = Result(
 
 
 def _size(operation: Operation) -> int:
-    """At least as many bytes as the operation takes in a batch."""
+    """Upper bound on an operation's encoded size."""
     return len(operation.key) + 32 + value_bytes(operation.argument, operation.condition)

@@ -1,20 +1,16 @@
-"""Tombstones, the records of keys that are absent, and when they go.
+"""Tombstone garbage collection.
 
-A tombstone tells the version of what made the key absent, and two may need that: a node that applies the entries after
-its stored base again (M1), and a snapshot that brings a follower what has changed since an index.
+A tombstone holds the version of a deletion. Log replay (M1) and incremental snapshots both need it.
 
-(T1) A tombstone from entry i goes only when the stored base of every node of the cluster is at i or beyond it. A base
-never goes back. So whoever starts again applies only entries after i; whoever needs a snapshot has applied i, and lacks
-what came after it; and whoever sends one shows each key as of i or later. None of them has to know any more which
-operation made the key absent, and to all that come, a key with a tombstone and one without a record are the same.
+(T1) A tombstone from entry i is purged only when every node's stored base is at least i. Bases never move backward, so
+from then on recovery replays only entries after i, every snapshot receiver has applied i, and every snapshot reflects i
+or later. To later operations, a tombstone and a missing record are equivalent.
 
-So each node purges by itself, whenever it likes: nothing of it is in the log, and it makes no difference who leads.
-Nodes tell each other where their stored bases are. One that is down, or that has not been heard of since this process
-began, keeps all tombstones that are newer than what is known of it.
+Each node therefore purges independently of the log and the leader. Nodes report their stored bases to each other. A
+peer that is down, or has not reported since this process started, holds back all tombstones after its last known base.
 
-A node remembers the tombstones that it makes, as far as it has room. All others, those from before its start or from a
-snapshot, are found by going through storage in the order of the keys, a page at a time. What is found is loaded like
-any other record, because a page may be older than what has left memory since it was read.
+New tombstones are tracked in a bounded queue. The others, including those from before startup or from a snapshot, are
+found by scanning storage. A scanned page may be stale, so each record is loaded and checked before it is purged.
 """
 
 from collections import OrderedDict
@@ -29,25 +25,24 @@ from paxoskv.raft.messages import Checkpointed
 from paxoskv.raft.records import tombstone_version
 from paxoskv.records.timer_wheel import ENTRY_BYTES
 
-# Until a checkpoint has removed them from storage, purged keys take memory.
+# Purged keys occupy memory until a checkpoint deletes them from storage.
 _PURGED_MAX: Final = 32_768
-# After a page with so many tombstones the next one is asked for at once; otherwise ticks set the pace.
+# After a page with this many tombstones, request the next one without waiting for a tick.
 _BUSY_KEYS: Final = 32
-# Of those that are remembered so many go with a tick, and two more for each that was made since the last: so writers
-# cannot outrun them.
-_WAVE: Final = 1024
-_WAVE_MAX: Final = 16_384
+# Queued tombstones purged per tick, plus two for each one created since the last tick so that purging outpaces writers.
+_BATCH_KEYS: Final = 1024
+_BATCH_KEYS_MAX: Final = 16_384
 
 
 class Purge:
-    """One node's. Bounded: a wave or a page at a time, and where memory is short few between two checkpoints."""
+    """Purges one batch or page at a time. Under memory pressure, it limits the number purged between checkpoints."""
 
     def __init__(
         self, context: Context, machine: StateMachine, pages: LocalPages, load: Callable[[Iterable[bytes]], None]
     ) -> None:
-        """`load` wants records that are not in memory; `loaded` says that they are."""
+        """`load` requests uncached records. The engine calls `loaded` when they arrive."""
         self.base = 0
-        """The index of the stored base: what a restart would begin with."""
+        """Index of the last durable checkpoint."""
         self.wants_checkpoint = False
         self.counters = {"forgotten_tombstones": 0}
         self._context = context
@@ -56,43 +51,43 @@ class Purge:
         self._pages = pages
         self._load = load
         self._bases = dict.fromkeys(context.peers, 0)
-        """Of the others, as far as they have said."""
+        """Highest base reported by each peer."""
         self._told_at = float("-inf")
         self._told = 0
-        """The base that the others were last told."""
-        self._floor = 0
-        """Tombstones up to there may go (T1)."""
+        """Base last announced to peers."""
+        self._watermark = 0
+        """Tombstones up to this index may be purged (T1)."""
         self._remembered: OrderedDict[bytes, int] = OrderedDict()
-        """Keys, the oldest first, each with the index of its tombstone or a later one. Not an `TimerWheel`, which would
-        keep a slot for every index while a node is down, be it for one key."""
+        """Maps keys, oldest first, to an upper bound on their tombstone's index. A `TimerWheel` would keep a slot per
+        index while a node is down, even for a single key."""
         self._bytes_left = context.capacity.timer_wheel_bytes
         self._made = 0
-        """Tombstones since the last wave."""
+        """Tombstones created since the last batch."""
         self._missed_at = 0
-        """For those from after that index there was room."""
-        self._passed = 0
-        """The floor when the last pass through storage began."""
+        """Last index at which the queue overflowed."""
+        self._scanned_watermark = 0
+        """Watermark at the start of the last storage scan."""
         self._start: bytes | None = None
-        """The key that this pass goes on from, None between two passes."""
+        """Next key of the storage scan, or None between scans."""
         self._paging = False
-        """Storage was asked for a page."""
+        """Whether a page request is in flight."""
         self._loading: set[bytes] = set()
         """Tombstones whose records are not in memory yet."""
         self._found = 0
-        """How many the last page had."""
+        """Number of purgeable tombstones in the last page."""
         self._purged = 0
-        """Since the last checkpoint began."""
+        """Number purged since the last checkpoint began."""
 
     def on_checkpointed(self, sender: int, message: Checkpointed) -> None:
-        """That is where a peer's stored base is, or was."""
+        """Record a peer's stored base. Reports may arrive out of order."""
         self._bases[sender] = max(self._bases[sender], message.index)
 
-    def tell(self, peer: int, term: int) -> None:
-        """Tell a peer where this node's stored base is."""
+    def announce_base(self, peer: int, term: int) -> None:
+        """Report this node's stored base to a peer."""
         self._context.send(peer, Checkpointed(term, self.base))
 
     def remember(self, keys: list[bytes]) -> None:
-        """What was just applied has left tombstones of these keys."""
+        """Queue newly created tombstones."""
         remembered, index = self._remembered, self._machine.absent_at
         self._made += len(keys)
         for key in keys:
@@ -104,43 +99,46 @@ class Purge:
             remembered[key] = index
 
     def checkpoint_begins(self) -> None:
-        """It removes what was purged by now."""
+        """Reset the purge count: this checkpoint deletes everything purged so far."""
         self._purged = 0
         self.wants_checkpoint = False
 
     def tick(self, term: int) -> None:
-        """Tell the others, if it is time, and go on."""
+        """Announce the base when due, advance the watermark and continue purging."""
         context = self._context
         is_time = self._told_at + context.timing.purge_s <= context.now
         if is_time or self._told < self.base:
             self._told = self.base
             for peer in context.peers:
                 if peer in context.up:
-                    self.tell(peer, term)
+                    self.announce_base(peer, term)
         if is_time:
             self._told_at = context.now
-            # Where little is written, no other reason for a checkpoint may come for days.
+            # With few writes, nothing else may trigger a checkpoint for days.
             if self._purged or self._machine.absent_at > self.base:
                 self.wants_checkpoint = True
-        self._floor = min([self.base, *self._bases.values()])
-        if self._start is None and min(self._floor, max(self._missed_at, self._machine.rebased_at)) > self._passed:
-            self._passed = self._floor
+        self._watermark = min([self.base, *self._bases.values()])
+        if (
+            self._start is None
+            and min(self._watermark, max(self._missed_at, self._machine.rebased_at)) > self._scanned_watermark
+        ):
+            self._scanned_watermark = self._watermark
             self._start = b""
         if not self._loading:
-            self._go_on()
-            self._wave()
+            self._continue_scan()
+            self._purge_batch()
 
     @property
     def _has_room(self) -> bool:
         return self._purged < _PURGED_MAX or self._records.bytes <= self._records.cache_bytes
 
-    def _wave(self) -> None:
-        """Purge the oldest of those that are remembered."""
-        most = min((_WAVE if self._has_room else 0) + 2 * self._made, _WAVE_MAX)
+    def _purge_batch(self) -> None:
+        """Purge the oldest queued tombstones."""
+        most = min((_BATCH_KEYS if self._has_room else 0) + 2 * self._made, _BATCH_KEYS_MAX)
         self._made = 0
         keys: list[bytes] = []
         for key, index in self._remembered.items():
-            if index > self._floor or len(keys) == most:
+            if index > self._watermark or len(keys) == most:
                 break
             keys.append(key)
         for key in keys:
@@ -148,8 +146,8 @@ class Purge:
             self._bytes_left += ENTRY_BYTES + len(key)
         self._load_and_purge(keys)
 
-    def _go_on(self) -> None:
-        """With the pass through storage."""
+    def _continue_scan(self) -> None:
+        """Request the next page of the storage scan, if possible."""
         if self._start is not None and not self._paging and not self._loading and self._has_room:
             self._paging = True
             self._pages.saved(self._start, self._take)
@@ -168,14 +166,14 @@ class Purge:
         self._purge(keys)
 
     def loaded(self, keys: Collection[bytes]) -> None:
-        """These records are in memory, as far as there are any."""
+        """Purge tombstones that were waiting for these loads."""
         if self._loading:
             found = self._loading.intersection(keys)
             self._loading -= found
             self._purge(found)
 
     def _purge(self, keys: Iterable[bytes]) -> None:
-        """Make the records of those keys what unknown keys have, as far as they are tombstones still."""
+        """Mark records for deletion if they are still tombstones at or below the watermark."""
         records = self._records
         for key in keys:
             record = records.resident.get(key)
@@ -187,8 +185,8 @@ class Purge:
         if self._purged >= _PURGED_MAX:
             self.wants_checkpoint = True
         if self._found >= _BUSY_KEYS:
-            self._go_on()
+            self._continue_scan()
 
     def _is_old(self, version: int) -> bool:
-        """Whether a tombstone of that version may go (T1); 0 is none."""
-        return 0 < version >> POSITION_BITS <= self._floor
+        """Whether a tombstone with this version may be purged (T1). Version 0 is not a tombstone."""
+        return 0 < version >> POSITION_BITS <= self._watermark

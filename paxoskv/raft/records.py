@@ -1,9 +1,7 @@
-"""What the replicated state holds of each key, in memory and as storage keeps it.
+"""Per-key state, in memory and in its storage encoding.
 
-A record tells the version of the last operation that changed it. An operation whose version is not above that is
-already in the record, so that entries can be applied again to records that were written later: recovery, checkpoints
-in slices and snapshots in chunks stand on it (see `machine`). A deleted key keeps its record for the same reason, as a
-tombstone, for as long as somebody may need it (see `purge`).
+A record holds the version of the last operation that changed it, which makes replay idempotent. Recovery, checkpoints
+and snapshots rely on this (see `machine`). For the same reason, a deleted key leaves a tombstone (see `purge`).
 """
 
 from typing import Final
@@ -16,14 +14,13 @@ _ABSENT: Final = b"\0"
 _PRESENT: Final = b"\1"
 _EXPIRING: Final = b"\2"
 
-# What a cached key costs beyond its key and its value: the Record with its version, the two bytes objects' headers, its
-# slots in the dictionary and on the clock. Measured with tracemalloc over 100,000 keys.
+# Memory overhead per cached key: the Record, its version, two bytes headers, and its dictionary and eviction queue
+# slots. Measured with tracemalloc over 100,000 keys.
 RECORD_BYTES: Final = 270
 
 
 class Record:
-    """One key: its value, None if it is absent, the version of what made it so, 0 if nothing ever did, and when the
-    value ceases to exist, in milliseconds since the epoch, 0 for never."""
+    """One key's value (None if absent), version (0 if never written) and expiry (Unix milliseconds, 0 for none)."""
 
     __slots__ = ("expires_at", "key", "state", "used", "value", "version")
 
@@ -37,21 +34,21 @@ class Record:
 
     @property
     def busy(self) -> bool:
-        """Nothing stands on it between two turns."""
+        """Always false: Raft does not pin records between iterations."""
         return False
 
     @property
     def is_void(self) -> bool:
-        """Nothing ever happened to the key, as far as anybody has to know."""
+        """Whether the key was never written or its tombstone has been purged."""
         return not self.version
 
     @property
     def cached_bytes(self) -> int:
-        """What it costs in memory."""
+        """Estimated memory use."""
         return RECORD_BYTES + len(self.key) + len(self.value or b"")
 
     def to_blob(self) -> bytes:
-        """The record as storage keeps it: its version first, so that blobs compare as versions do."""
+        """Encode for storage. The version comes first, so that blobs sort by version."""
         head = self.version.to_bytes(VERSION_BYTES, "big")
         if self.value is None:
             return head + _ABSENT
@@ -61,7 +58,7 @@ class Record:
 
 
 def parse(blob: bytes) -> tuple[bytes | None, int, int]:
-    """Value, version and expiry in a blob. Raises ValueError when it is none."""
+    """Decode a blob into (value, version, expiry). Raises ValueError if it is malformed."""
     version = int.from_bytes(blob[:VERSION_BYTES], "big")
     flag = blob[VERSION_BYTES : VERSION_BYTES + 1]
     if flag == _PRESENT:
@@ -75,12 +72,12 @@ def parse(blob: bytes) -> tuple[bytes | None, int, int]:
 
 
 def tombstone_version(blob: bytes) -> int:
-    """The version in a blob that says that its key is absent, 0 if it says anything else."""
+    """Return the version of an encoded tombstone, or 0 for any other record."""
     return int.from_bytes(blob[:VERSION_BYTES], "big") if blob[VERSION_BYTES:] == _ABSENT else 0
 
 
 class Records(RecordCache[Record]):
-    """All records of one replica, as far as they are in memory."""
+    """One replica's record cache."""
 
     def decode(self, key: bytes, blob: bytes | None) -> Record:
         if blob is None:
@@ -90,7 +87,7 @@ class Records(RecordCache[Record]):
         return record
 
     def put(self, key: bytes, value: bytes | None, version: int, expires_at: int) -> None:
-        """Take a record from another replica, unless the one here is as new."""
+        """Store a record from a snapshot, unless the cached one is at least as new."""
         record = self.resident.get(key)
         if record is None:
             record = self.add(Record(key, value, version, expires_at))

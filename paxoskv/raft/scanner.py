@@ -1,7 +1,7 @@
-"""Scans: once enough of the log is applied, as for any read, this node's own records in the order of their keys.
+"""Range scans, served from local records once the read index is applied (dissertation, section 6.4).
 
-Each key is as it was at some moment after that, and so after the scan was asked for (dissertation, section 6.4). What
-is not at hand, and what has expired by this node's clock, is read as any key is.
+Each key reflects some moment after the request. Keys whose value is not in the cache or the page, or has expired by the
+local clock, fall back to an ordinary read.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -19,7 +19,7 @@ class Scanner:
     """The scans of this node's clients."""
 
     def __init__(self, context: Context, records: Records, pages: LocalPages, get: Callable[[Operation], None]) -> None:
-        """`get` takes a get whose answer the scan waits for."""
+        """`get` submits an internal read."""
         self._context = context
         self._records = records
         self._pages = pages
@@ -28,7 +28,7 @@ class Scanner:
         self.counters = dict.fromkeys(("scan_pages", "scan_reads", "scan_keys"), 0)
 
     def take(self, operation: ScanOperation) -> None:
-        """Make the page of a scan."""
+        """Start building one page of a scan."""
         self.counters["scan_pages"] += 1
         self._waiting.append(operation)
         self._pages.page(
@@ -76,7 +76,7 @@ class Scanner:
         PageBuilder(operation, found, following, page_bytes, self._get, self._context.answer).advance()
 
     def tick(self) -> None:
-        """Give up what is past its deadline while the disk hangs."""
+        """Fail scans whose deadline passed while they waited for storage."""
         for operation in [each for each in self._waiting if each.deadline <= self._context.now]:
             self._waiting.remove(operation)
             self._context.answer(operation, _UNAVAILABLE)

@@ -1,12 +1,11 @@
-"""Snapshots for followers that are behind the log; dissertation, chapter 5, and after it in the order of what is sent.
+"""Incremental snapshots for followers that need compacted entries (dissertation, chapter 5).
 
-The records are the snapshot. Nothing is copied and nothing stops: each is sent as it is when its turn comes, which is
-as of some index at or after the base, and that is all that (M1) asks. First go those that storage does not have yet,
-then storage is read in the order of the keys, a handful at a time, records in memory taking precedence. Who has been
-away gets only what has changed since the index up to which it had applied the log.
+Live records are streamed without copying the state or pausing writes. Each reflects some index at or after the base,
+which satisfies (M1). Dirty records go first, then storage is scanned in key order, with cached records taking
+precedence. Only records changed after the follower's applied index are sent.
 
-Parts are acknowledged when they are durable, and sent again otherwise, whatever happens to connections and to the
-follower in between; only then `Install` follows, which moves the follower's log to the base.
+Chunks are resent until acknowledged as durable, across reconnections and follower restarts. `Install` then moves the
+follower's log to the base.
 """
 
 from collections import deque
@@ -14,7 +13,7 @@ from collections.abc import Sequence
 
 from paxoskv.core.engine import Scan
 from paxoskv.core.scan import after
-from paxoskv.raft.context import Context, Patience, Transit
+from paxoskv.raft.context import Context, ResendTimer, Transit
 from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.messages import Chunk, Install
@@ -22,16 +21,16 @@ from paxoskv.raft.records import VERSION_BYTES
 
 
 class Sender:
-    """One snapshot on its way to one follower."""
+    """Sends one snapshot to one follower."""
 
     def __init__(self, context: Context, machine: StateMachine, term: int, snapshot: int, since: int) -> None:
-        """`since`: the follower's records hold everything up to there."""
+        """`since` is the follower's applied index."""
         self.snapshot = snapshot
         self.since = since
         self.base = machine.base()
         self.chunks = 0
         self.progress_at = context.now
-        """When something of it was last stored."""
+        """Time of the last acknowledgement."""
         self.scanning = False
         self._context = context
         self._records = machine.records
@@ -39,24 +38,26 @@ class Sender:
         self._version_min = since + 1 << POSITION_BITS
         self._floor = self._version_min.to_bytes(VERSION_BYTES, "big")
         self._unsaved = machine.records.unsaved()
-        """Keys of which storage has nothing, or something old."""
+        """Dirty keys that remain to be sent."""
         self._first: set[bytes] = set()
-        """Those of them that went, from memory; not again when storage is read and has them by then."""
+        """Dirty keys already sent, which the storage scan skips."""
         self._after: bytes | None = b""
-        """The last key read from storage, None at its end."""
+        """Last key scanned, or None when the scan is complete."""
         self._found: deque[tuple[bytes, bytes]] = deque()
         self._number = 0
         self._unacknowledged: dict[int, Chunk | Install] = {}
         self.transit: Transit | None = None
-        """Of the last part that went, until all are acknowledged. Its questions are the leader's read rounds."""
-        self._patience = Patience(context.timing.resend_large_s)
+        """Tracks the last message sent until all are acknowledged. Read rounds serve as its probes."""
+        self._resend_timer = ResendTimer(context.timing.resend_large_s)
         self._installing = False
 
     def pump(self, peer: int, may_scan: bool, round_: int) -> Scan | None:
-        """Send what the window allows, after that read round. Answers what storage has to be asked, if it may;
-        `scanned` brings the answer."""
+        """Send as many chunks as the window allows. `round_` is the leader's latest read round.
+
+        If `may_scan` is true, may return a storage scan, whose result must be passed to `scanned`.
+        """
         context = self._context
-        if self.transit is not None and self._patience.ends(self.transit.ends_at, context.now):
+        if self.transit is not None and self._resend_timer.is_due(self.transit.ends_at, context.now):
             self.resend(peer, round_)
         while len(self._unacknowledged) < context.flow.window_chunks and not self._installing:
             chunk = self._next_chunk()
@@ -82,7 +83,7 @@ class Sender:
         self._context.send(peer, message)
 
     def resend(self, peer: int, round_: int) -> None:
-        """Send again what was not acknowledged."""
+        """Resend all unacknowledged messages."""
         for message in self._unacknowledged.values():
             self._send(peer, message, round_)
 
@@ -95,8 +96,8 @@ class Sender:
             if self._unsaved:
                 key, blob = self._unsaved.pop(), b""
                 record = resident.get(key)
-                # What is not there is in storage by now, and comes when that is read. What is too old is not even
-                # encoded: of a million in memory the follower may lack ten.
+                # The storage scan will find evicted records. Skip old ones before encoding them, since the follower may
+                # need very few.
                 if record is None or record.version < self._version_min:
                     continue
                 self._first.add(key)
@@ -119,17 +120,17 @@ class Sender:
         return Chunk(self._term, self.snapshot, self._number, self.base.index, tuple(keys), tuple(blobs))
 
     def scanned(self, records: Sequence[tuple[bytes, bytes]], last: bytes | None) -> None:
-        """What storage has, and where to go on."""
+        """Accept a page from storage. `last` is the key to resume after, or None at the end."""
         self.scanning = False
         self._found.extend(records)
         self._after = last
 
     def on_stored(self, number: int) -> bool:
-        """A part is durable. True when that was the last."""
+        """Record an acknowledgement. Returns True if it completes the snapshot."""
         message = self._unacknowledged.pop(number, None)
         if message is not None:
             self.progress_at = self._context.now
-            self._patience.reward(self.progress_at)
+            self._resend_timer.reset(self.progress_at)
         if not self._unacknowledged:
             self.transit = None
         return type(message) is Install

@@ -1,15 +1,16 @@
-"""The five safety properties of the Raft paper (figure 3; dissertation, figure 3.2), held against every step.
+"""Checks Raft's safety properties (dissertation, figure 3.2) after every simulation step.
 
-(S1) Election safety: at most one leader in a term. (S2) A leader only appends to its log. (S3) Log matching: logs that
-have an entry of the same index and term are the same up to it. (S4) Leader completeness: what is committed is in the
-logs of all later leaders. (S5) State machine safety: where somebody has applied an entry, nobody applies another.
+The paper's five properties and two more are checked:
+- (S1) Election safety: each term has at most one leader.
+- (S2) Leader append-only: a leader never removes its entries.
+- (S3) Log matching: logs that share an index and term are identical up to that index.
+- (S4) Leader completeness: all later leaders have every committed entry.
+- (S5) State machine safety: no two nodes apply different entries at one index.
+- (P1) Every election follows a successful pre-vote (9.6) or a leadership transfer.
+- (D1) Everything a node acknowledges is durable and survives a restart.
 
-(P1) Nobody stands whom a majority had not told before that it would elect it, but for whom the leader itself has told
-to stand (the dissertation's pre-vote, 9.6). (D1) What a node claims is on its disk, and is there again after a restart.
-
-All of it is done as things change, so that watching costs little: an entry is looked at when it is journaled, when it
-is committed and when it is applied. What a log holds is kept here by hand, from what was journaled, and not taken from
-the engine that is judged.
+Checks are incremental: an entry is examined when it is journaled, committed and applied. Logs are reconstructed from
+journal rows, independently of the engine under test.
 """
 
 from collections import deque
@@ -25,17 +26,17 @@ from paxoskv.raft.messages import Append, Appended, HardState, Install, Message,
 
 
 class View:
-    """What journal rows say of a log: the terms of its entries, and term and vote."""
+    """A log's entry terms, current term and vote, reconstructed from journal rows."""
 
     def __init__(self) -> None:
         self.base = 0
         self.term = 0
         self.vote = 0
         self._terms = [0]
-        """Of the entries from the base on."""
+        """Entry terms, starting at the base."""
 
     def copy(self) -> "View":
-        """One that goes on by itself."""
+        """Return an independent copy."""
         view = View()
         view.base, view.term, view.vote, view._terms = self.base, self.term, self.vote, self._terms.copy()
         return view
@@ -46,16 +47,16 @@ class View:
         return self.base + len(self._terms) - 1
 
     def term_at(self, index: int) -> int | None:
-        """The term of an entry, None when it is not there, or no longer."""
+        """Return an entry's term, or None if the index is compacted or past the end."""
         offset = index - self.base
         return self._terms[offset] if 0 <= offset < len(self._terms) else None
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry is there, or its effects are."""
+        """Whether the entry is in the log or covered by the base."""
         return index < self.base or self.term_at(index) == term
 
     def take(self, message: Message) -> None:
-        """Go on as a log does whose journal has that message next."""
+        """Apply the next journal message."""
         if isinstance(message, HardState):
             assert (message.term, message.vote) >= (self.term, self.vote), "terms never decrease, votes never change"
             self.term, self.vote = message.term, message.vote
@@ -71,52 +72,52 @@ class View:
             self.rebase(message.base.index, message.base.term)
 
     def rebase(self, index: int, term: int) -> None:
-        """Records hold everything up to there."""
+        """Move the base to a snapshot's index and term."""
         if index > self.base:
             follows = self.term_at(index) == term
             self._terms = self._terms[index - self.base :] if follows else [term]
             self.base = index
 
     def append(self, term: int) -> None:
-        """One more entry."""
+        """Append an entry of `term`."""
         self._terms.append(term)
 
 
 class _Node:
-    """What is known of one node."""
+    """The checker's model of one node."""
 
     def __init__(self) -> None:
         self.disk = View()
-        """What a restart would find."""
+        """The durable log."""
         self.log = View()
-        """What the engine holds, on disk or not."""
+        """The full log, including entries that are not yet durable."""
         self.queued: deque[tuple[int, Sequence[Message]]] = deque()
         self.led: tuple[int, int, int] | None = None
         """(term, last index, truncations), while it leads."""
         self.committed = 0
-        """What this process takes for committed was looked at up to here."""
+        """Highest commit index checked for this incarnation."""
         self.applied = 0
 
 
 class Properties:
-    """Watches a cluster of log engines; see `sim.mode.Watch`."""
+    """Checks a cluster of Raft engines. Implements `sim.mode.Watch`."""
 
     def __init__(self) -> None:
         self._nodes: dict[int, _Node] = {}
         self._votes: dict[int, dict[int, int]] = {}
-        """By term, whom each node has voted for, as far as it got to a disk."""
-        self._trials: dict[tuple[int, int], set[int]] = {}
-        """By candidate and term, who has said that it would vote so."""
+        """Durable votes, by term and voter."""
+        self._pre_votes: dict[tuple[int, int], set[int]] = {}
+        """Nodes that granted a pre-vote, by (candidate, term)."""
         self._leaders: dict[int, int] = {}
-        """Who led in a term."""
+        """Leader of each term."""
         self._entries: dict[tuple[int, int], tuple[bytes, int, frozenset[bytes]]] = {}
-        """By index and term, of every entry that any log ever held: its bytes, the term before it, its keys."""
+        """(encoding, previous term, keys) of every entry ever journaled, by (index, term)."""
         self._chosen: dict[int, int] = {}
-        """The term of every entry that anybody took for committed,"""
+        """Term of each committed entry, by index."""
         self._committed_in: dict[int, int] = {}
-        """and the term of who did first: in no later one a leader had committed it."""
+        """Term in which each index was first seen to be committed."""
         self._states: dict[tuple[bytes, int], bytes | None] = {}
-        """What each version of each key is."""
+        """Values by (key, version)."""
 
     def started(self, node: int, engine: Engine[Any]) -> None:
         assert isinstance(engine, RaftEngine)
@@ -130,7 +131,7 @@ class Properties:
         known.committed = known.applied = max(log.base_index - 1, disk.base - 1, 0)
         for index in range(max(log.base_index, disk.base), disk.last + 1):
             assert log.term_at(index) == disk.term_at(index), f"(D1) node {node} has forgotten entry {index}"
-        # A checkpoint stores term, vote and the log's end as they are, and may be on the disk before the row is.
+        # A checkpoint also stores the term, vote and log tail, and may become durable before the journal row.
         disk.term, disk.vote = found
         if log.base_index > disk.last:
             disk.rebase(log.base_index, log.base_term)
@@ -191,7 +192,7 @@ class Properties:
             votes = list(self._votes.get(term, {}).values()).count(node)
             assert 2 * votes > _size(engine), f"(D1) node {node} leads in term {term} by {votes} votes on disks"
             for index, chosen in self._chosen.items():
-                # Late votes may make a leader of a term that is past already, without what was committed since.
+                # Delayed votes can elect a leader of an old term, which need not have entries committed since.
                 assert term <= self._committed_in[index] or known.log.holds(index, chosen), (
                     f"(S4) node {node} leads in term {term} without the committed entry {index}"
                 )
@@ -230,11 +231,11 @@ class Properties:
                     held = known.log.term_at(message.match)
                     stored = held is None or disk.holds(message.match, held)
                     assert stored, f"(D1) node {node} acknowledges entry {message.match}, which is not on its disk"
-                elif isinstance(message, VoteRequest) and not (message.is_trial or message.by_transfer):
-                    asked = 1 + len(self._trials.get((node, message.term), ()))
+                elif isinstance(message, VoteRequest) and not (message.is_pre_vote or message.by_transfer):
+                    asked = 1 + len(self._pre_votes.get((node, message.term), ()))
                     assert 2 * asked > _size(engine), f"(P1) node {node} stands in term {message.term} unasked for"
-                elif isinstance(message, Vote) and message.granted and message.is_trial:
-                    self._trials.setdefault((target, message.term), set()).add(node)
+                elif isinstance(message, Vote) and message.granted and message.is_pre_vote:
+                    self._pre_votes.setdefault((target, message.term), set()).add(node)
                 elif isinstance(message, Vote) and message.granted:
                     given = (disk.term, disk.vote)
                     assert given == (message.term, target), f"(D1) node {node} gives a vote that is not on its disk"
@@ -247,5 +248,5 @@ class Properties:
 
 
 def _size(engine: RaftEngine) -> int:
-    """Of the cluster, as one of its nodes has it: another one later, where nodes are replaced."""
+    """Cluster size as seen by this node. It can change when nodes are replaced."""
     return len(engine.context.peers) + 1

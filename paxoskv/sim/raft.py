@@ -1,4 +1,4 @@
-"""The log engine in the simulator."""
+"""Adapts the Raft engine to the simulator."""
 
 import random
 from typing import Any
@@ -15,7 +15,7 @@ from paxoskv.wire import raft
 
 
 def mode() -> Mode:
-    """A fresh mode for one universe."""
+    """Create the mode for one simulation run."""
     return Mode(
         raft.CODEC,
         _build,
@@ -51,9 +51,9 @@ def _build(
             resend_s=default.resend_s * scale,
             resend_large_s=default.resend_large_s * scale,
             transit_s_max=default.transit_s_max * scale,
-            disk_patience_s=default.disk_patience_s * scale,
+            disk_timeout_s=default.disk_timeout_s * scale,
             lag_s=default.lag_s * scale,
-            # As soon as that, so that a universe sees tombstones go.
+            # Short enough for tombstones to be purged within a run.
             purge_s=configuration.election_s,
             clock_drift=default.clock_drift,
         ),
@@ -81,9 +81,9 @@ def _state(engine: Engine[Any], stored: bytes | None, key: bytes) -> object:
     else:
         found = (None, 0, 0) if stored is None else records.parse(stored)
     if found[0] is None:
-        # Each node purges its tombstones when it likes, and to everybody an absent key is an absent key.
+        # Nodes purge independently, so treat a tombstone as a missing record.
         found = (None, 0, 0)
-    # All of them have applied all of the log, too, and know who has asked for what.
+    # Converged nodes must also agree on the term, log position and sessions.
     machine = engine.machine
     return found, engine.election.term, engine.log.last_index, machine.applied, tuple(sorted(machine.sessions.items()))
 

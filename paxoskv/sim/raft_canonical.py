@@ -1,8 +1,8 @@
-"""What distinguishes one explored state of the log engine from another.
+"""Canonical Raft states, used to deduplicate states in the exhaustive search.
 
-Times count from now on, and what is longer ago than any time-out is alike; so are all turns that are on disk. The past
-that the properties are held against is a part of the state, or a violation that takes two visits to one state of the
-engines, with different pasts, would be missed.
+Times are relative to now. Times older than every timeout are equivalent, as are all durable journal sequence numbers.
+The property checker's history is part of the state; otherwise the search would miss violations that depend on how an
+engine state was reached.
 """
 
 import pickle
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from paxoskv.raft import messages
-from paxoskv.raft.election import CANDIDATE, TRYING, Election
+from paxoskv.raft.election import CANDIDATE, PRE_CANDIDATE, Election
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.entry import Batch, Entry
 from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
@@ -24,10 +24,10 @@ from paxoskv.wire import peer, raft
 if TYPE_CHECKING:
     from paxoskv.sim.raft_world import RaftWorld
 
-# No time-out is longer than an election's, so that all that lies further back is past alike.
+# The election timeout is the longest, so all older times are equivalent.
 _PAST_S: Final = 4.0
 
-# Words of a leader, or for one, which nobody listens to who is in a later term.
+# Messages that a node in a later term ignores.
 _OF_ONE_TERM: Final = (
     messages.Appended,
     messages.Rejected,
@@ -38,9 +38,9 @@ _OF_ONE_TERM: Final = (
     messages.Stored,
 )
 
-# Nothing that can still happen depends on them: the parts of an engine know each other, counters count, effects are
-# empty between turns, memory is large enough, nobody scans, makes checkpoints or needs a snapshot, all others can be
-# reached, and `sent_at` of a follower lies a heartbeat back whenever somebody looks at it, since time passes first.
+# Fields that cannot affect the search: references between components, counters, and effects, which are empty between
+# iterations. The search has no memory pressure, scans, checkpoints, snapshots or disconnections. A follower's `sent_at`
+# is at least a heartbeat old whenever it is read, because time advances first.
 _IGNORED: Final = frozenset(
     (
         "_backlog",
@@ -54,27 +54,29 @@ _IGNORED: Final = frozenset(
         "_effects",
         "_election",
         "_folding",
+        "_follower",
         "_handlers",
         "_journal",
         "_lag",
         "_load",
         "_loads",
         "_log",
-        "_looked_at",
+        "_sampled_at",
         "_machine",
         "_on_change",
         "_origin",
         "_past",
-        "_patience",
+        "_resend_timer",
         "_pending_bytes",
         "_probes",
-        "_recovered",
+        "_purge",
+        "recovered_index",
         "_runs",
         "_scratch",
         "_stuck_since",
         "_ticked_at",
-        "_trying_since",
-        "_turn_bytes",
+        "_pre_candidate_since",
+        "_row_bytes",
         "_unordered",
         "absent_at",
         "applied_operations",
@@ -91,15 +93,14 @@ _IGNORED: Final = frozenset(
         "order",
         "pages",
         "purge",
-        "reaper",
+        "cleanup",
         "rebased_at",
         "scanner",
         "sent_at",
         "sizes",
         "stored",
-        "sweep",
         "transit",
-        "is_through",
+        "is_delivered",
         "truncations",
         "may_trim",
         "unapplied_bytes",
@@ -112,22 +113,22 @@ _TIMES: Final = frozenset(
         "_campaign_sent_at",
         "_checked_at",
         "_lease_until",
-        "_stand_at",
+        "_timeout_at",
         "_transfer_since",
         "heard_at",
     )
 )
-_TURNS: Final = frozenset(("durable_sequence", "_journaled", "sequence"))
-# Nodes; of `leader`, an engine's is an object.
+_SEQUENCES: Final = frozenset(("durable_sequence", "_journaled", "sequence"))
+# Fields that hold node ids, except that `RaftEngine.leader` is an object.
 _NODE: Final = frozenset(("vote", "leader", "target"))
 _NODES: Final = frozenset(("_voters", "_notify"))
 _BY_NODE: Final = frozenset(("_incarnations", "followers", "sessions", "_sessions"))
-# Tuples that begin with one.
+# Lists of tuples that start with a node id.
 _OF_NODES: Final = frozenset(("_held", "_early", "_requests", "requests"))
 
 
 class _Walk(Walk):
-    """Through a log engine."""
+    """Converts a Raft engine to its canonical form."""
 
     def __init__(self, engine: RaftEngine, now: float, names: Naming) -> None:
         super().__init__(names)
@@ -143,8 +144,8 @@ class _Walk(Walk):
         return super().of(value)
 
     def attributes(self, kind: type, value: Any) -> Iterable[Any]:
-        if kind is Election and value.role not in (TRYING, CANDIDATE):
-            # Nobody asks any more who has voted.
+        if kind is Election and value.role not in (PRE_CANDIDATE, CANDIDATE):
+            # The votes are irrelevant once the election is over.
             return [self._field(name, getattr(value, name)) for name in _fields(kind, value) if name != "_voters"]
         return [self._field(name, getattr(value, name)) for name in _fields(kind, value)]
 
@@ -154,7 +155,7 @@ class _Walk(Walk):
     def _field(self, name: str, value: Any) -> Any:
         if name in _TIMES:
             return self._time(value)
-        if name in _TURNS:
+        if name in _SEQUENCES:
             return self._turn(value)
         if name == "_appended":
             return tuple([(self._turn(sequence), index) for sequence, index in value])
@@ -176,7 +177,7 @@ class _Walk(Walk):
         return max(at - self._now, -_PAST_S)
 
     def _turn(self, sequence: int) -> int:
-        """How many turns from being durable; all that are, are alike."""
+        """Distance from the last durable sequence number, or 0 if already durable."""
         return max(0, sequence - self._durable)
 
 
@@ -191,7 +192,7 @@ def _fields(kind: type, value: Any) -> list[str]:
 
 
 def find_form(world: "RaftWorld", number: int, names: Naming | None = None) -> bytes:
-    """Of a node's engine as it is now; with the nodes' own names, if no others are given."""
+    """Return the digest of a node's engine under `names`, by default the identity permutation."""
     node = world.nodes[number]
     if names is None:
         names = world.namings[0]
@@ -204,7 +205,7 @@ def find_form(world: "RaftWorld", number: int, names: Naming | None = None) -> b
 
 
 def prune(world: "RaftWorld") -> None:
-    """Take frames out that nobody takes any more: for a former incarnation, or words of a term that is past."""
+    """Drop frames that would be ignored because of a stale incarnation or term."""
     kept = []
     for source, target, frame in world.frames:
         incarnation, recipient, term = _envelope(frame)
@@ -219,7 +220,7 @@ def prune(world: "RaftWorld") -> None:
 
 @lru_cache(maxsize=100_000)
 def _envelope(frame: bytes) -> tuple[int, int, int | None]:
-    """From and for which incarnation it is, and the term beyond which nobody listens, None if somebody always does."""
+    """Return the sender's and recipient's incarnations, and the last term in which the frame matters, if any."""
     header, encoded = _opened(frame)
     said = [raft.CODEC.decode(message) for message in encoded]
     bounded = all(isinstance(message, _OF_ONE_TERM) for message in said)
@@ -232,19 +233,18 @@ def _opened(frame: bytes) -> tuple[peer.Header, Sequence[bytes]]:
 
 @lru_cache(maxsize=100_000)
 def _said(frame: bytes) -> tuple[object, ...]:
-    """What a frame says, but for whom it is from and for. What messages name are nodes that clients ask, or asked
-    before the beginning, and those are not exchanged."""
+    """Return a frame's content without sender and recipient. Messages name only origins, which are never permuted."""
     header, encoded = _opened(frame)
     return header.incarnation, header.recipient_incarnation, *encoded
 
 
 def identity(world: "RaftWorld") -> bytes:
-    """A digest of the state: equal for states that differ in nothing that matters, be it for who is called what."""
+    """Return a digest shared by all states that are equivalent up to a permutation of node ids."""
     return min([_named(world, names) for names in world.namings])
 
 
 def _named(world: "RaftWorld", names: Naming) -> bytes:
-    """The digest, if nodes are called so."""
+    """Return the state's digest under one permutation."""
     nodes = []
     for number in sorted(world.nodes, key=names.__getitem__):
         node = world.nodes[number]
@@ -264,9 +264,9 @@ def _named(world: "RaftWorld", names: Naming) -> bytes:
 
 @lru_cache(maxsize=10_000)
 def _known(past: bytes, names: Naming) -> Any:
-    """The past, as far as anything is still held against it.
+    """Return the part of the checker's history that can affect future checks.
 
-    Of what was journaled, an engine and its disk tell; how long a leader's log was, its log tells.
+    Journal contents and a leader's log length are omitted, because engine and disk state imply them.
     """
     properties: Properties = pickle.loads(past)
     nodes = []
@@ -275,7 +275,7 @@ def _known(past: bytes, names: Naming) -> Any:
         led = None if node.led is None else node.led[0]
         disk_says = (disk.base, disk.term, names[disk.vote], disk._terms)
         nodes.append((names[number], *disk_says, led, node.committed, node.applied))
-    trials = properties._trials.items()
+    trials = properties._pre_votes.items()
     return (
         sorted(nodes),
         [
@@ -298,7 +298,7 @@ def _known(past: bytes, names: Naming) -> Any:
 
 @lru_cache(maxsize=100_000)
 def _recovered(rows: tuple[bytes, ...], names: Naming) -> bytes:
-    """What an engine finds that starts on these rows."""
+    """Return the digest of an engine recovered from these rows."""
     engine = RaftEngine(1, 1, (1,), FIRST, stored=0)
     for row in rows:
         engine.recover([raft.CODEC.decode(encoded) for encoded in msgpack.unpackb(row, use_list=False)])

@@ -1,8 +1,7 @@
-"""States of the log engine's exhaustive search, watched by the five safety properties of the paper.
+"""Raft states and transitions for the exhaustive search, checked against the paper's five safety properties.
 
-Time is a choice. Between two such choices none passes, and each node's part in one is to find its timer due, or not to
-have looked at it yet, as slow nodes do; so nothing but the order of events is decided by it. An entry goes in a message
-of its own, so that every prefix of a log can arrive alone.
+Time advances only in explicit steps. Each fires one node's timer while the other nodes have not yet checked theirs, so
+time determines only the order of events. Each entry is sent in its own message, so any log prefix can be delivered.
 """
 
 import pickle
@@ -20,21 +19,21 @@ from paxoskv.wire import peer, raft
 
 HEARTBEAT_S: Final = 1.0
 ELECTION_S: Final = 4.0
-# No disk hangs here, and nobody is thought to have paused: that is a matter of how long, and time has no length.
+# Stall and lag detection are disabled because the search does not model durations.
 _TIMING: Final = Timing(
     heartbeat_s=HEARTBEAT_S,
     election_s=ELECTION_S,
     resend_s=ELECTION_S,
     resend_large_s=ELECTION_S,
     transit_s_max=0.0,
-    disk_patience_s=1e9,
+    disk_timeout_s=1e9,
     lag_s=float("inf"),
 )
 _FLOW: Final = Flow(append_bytes=1)
 
 
 class RaftWorld(World):
-    """One state."""
+    """One state of a Raft cluster."""
 
     codec: ClassVar[peer.Codec[Any]] = raft.CODEC
 
@@ -64,7 +63,7 @@ class RaftWorld(World):
         super().seal()
         self.recall(self.past())
 
-    # What happens.
+    # Transitions.
 
     def build(self, number: int) -> RaftEngine:
         nodes = tuple(self.nodes)
@@ -73,7 +72,7 @@ class RaftWorld(World):
         engine.follower.counters = Ignored()
         engine.election.counters = Ignored()
         engine.origin.counters = Ignored()
-        # From its first tick on it waits for a leader.
+        # The first tick starts the election timer.
         engine.tick(self.now)
         return engine
 
@@ -101,23 +100,23 @@ class RaftWorld(World):
                 yield Step(f"node {number}'s heartbeat is due", beat)
 
     def _engine(self, number: int) -> RaftEngine:
-        """To look at."""
+        """Return a node's engine for read-only use."""
         engine = self.nodes[number].peek()
         assert isinstance(engine, RaftEngine)
         return engine
 
     def expire(self, number: int) -> None:
-        """Nothing was heard for an election time-out, and of all nodes this one notices first."""
+        """Advance time by an election timeout and fire this node's timer."""
         self._pass(ELECTION_S, number)
 
     def beat(self, number: int) -> None:
-        """A heartbeat is due at this node."""
+        """Advance time by a heartbeat interval and fire this node's timer."""
         self._pass(HEARTBEAT_S, number)
 
     def _pass(self, seconds: float, number: int) -> None:
         self.now += seconds
         for node in self.nodes.values():
-            # Nobody has paused.
+            # Advance every clock so that no node detects a process pause.
             node.engine.context.advance(self.now)
         self.nodes[number].engine.tick(self.now)
         self.turn(number)
@@ -125,17 +124,17 @@ class RaftWorld(World):
     def settle(self) -> None:
         for passed in range(SETTLE_TICKS):
             self.drain()
-            if self._rests():
+            if self._is_quiescent():
                 return
-            # In turn, so that not all stand at once for ever, which in life is up to chance.
+            # Fire timers round-robin to avoid endless split votes, which real nodes avoid by randomization.
             for number in self.nodes:
                 if self._engine(number).leader is not None:
                     self.beat(number)
             self.beat(list(self.nodes)[passed % len(self.nodes)])
         raise AssertionError("somebody waits for what will not come")
 
-    def _rests(self) -> bool:
-        """There is a leader, everybody has applied its log, and no client waits."""
+    def _is_quiescent(self) -> bool:
+        """Whether there is a leader, all nodes have applied its log and no client is waiting."""
         engines = [self._engine(number) for number in self.nodes]
         leading = max(engines, key=lambda engine: (engine.leader is not None, engine.election.term))
         last = leading.log.last_index
@@ -158,10 +157,10 @@ class RaftWorld(World):
     def describe(self, message: Any) -> list[dict[str, Any]]:
         return describe.message(message)
 
-    # Beginnings.
+    # Initial states.
 
     def elect(self, number: int, voters: Iterable[int]) -> None:
-        """The node stands and is elected by those. Of all that was said, only its first words as leader are left."""
+        """Elect a node with the given voters, leaving only its first messages as leader in flight."""
         self.frames.clear()
         self.expire(number)
         reached = {number, *voters}
@@ -179,7 +178,7 @@ class RaftWorld(World):
         self.frames = [frame for frame in self.frames[before:] if frame[0] == number]
 
     def drop_and_commit(self) -> None:
-        """What is on its way to disks arrives, and nothing else."""
+        """Complete all disk writes and drop all messages."""
         for number, node in self.nodes.items():
             while node.queued:
                 self.commit(number)
@@ -187,24 +186,24 @@ class RaftWorld(World):
 
 
 def _cold(world: RaftWorld) -> None:
-    """Nobody leads, and every log is empty."""
+    """There is no leader and every log is empty."""
     world.drain()
 
 
 def _elected(world: RaftWorld) -> None:
-    """Node 1 leads in term 1, and all have the entry that opens it."""
+    """Node 1 leads term 1, and all nodes have its first entry."""
     world.elect(1, world.nodes)
     world.drain()
 
 
 def _earlier_term(world: RaftWorld) -> None:
-    """Figure 3.7 of the dissertation, (c), with three nodes.
+    """Figure 3.7 (c) of the dissertation, with three nodes.
 
-    Node 1 led in term 1 and has its second entry alone; node 3 was elected by node 2 in term 2, has another second
-    entry alone, and has restarted; node 1 was elected by node 2 in term 3, which has not heard from it yet.
+    Node 1 led term 1 and has an unreplicated entry at index 2. Node 3 won term 2, wrote a different unreplicated entry
+    there and restarted. Node 1 has won term 3 with node 2's vote, but has not yet replicated to it.
     """
     _elected(world)
-    # Not one of the operations that clients are seen to ask.
+    # This write is not part of the client history.
     world.submit(1, -1, (operations.PUT, b"earlier", b"term", None))
     world.events.clear()
     world.drop_and_commit()
@@ -222,7 +221,7 @@ def _earlier_term(world: RaftWorld) -> None:
 
 
 _LED: Final = {"cold": set[int](), "elected": {1}, "earlier-term": {1, 3}}
-"""Who led before a beginning, which the properties remember for ever."""
+"""Past leaders in each initial state. The checker remembers them, so their ids are not permuted."""
 
 BEGINNINGS: Final[dict[str, Callable[[RaftWorld], None]]] = {
     "cold": _cold,

@@ -14,9 +14,10 @@ from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.raft import messages
+from paxoskv.raft.checkpoint import BASE_KEY
 from paxoskv.raft.context import Timing
 from paxoskv.raft.election import LEADER
-from paxoskv.raft.engine import BASE_KEY, RaftEngine
+from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.entry import POSITION_BITS, decode_entry, unpack
 from paxoskv.raft.messages import Message
 from paxoskv.wire import peer, raft
@@ -560,7 +561,7 @@ class Cluster:
                 elif (
                     isinstance(message, messages.Vote)
                     and message.granted
-                    and not message.is_trial
+                    and not message.is_pre_vote
                     and (node.disk.view.term, node.disk.view.vote) != (message.term, target)
                 ):
                     raise Unsafe(f"(D1) node {node.number} gives a vote that is not on its disk")

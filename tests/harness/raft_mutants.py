@@ -2,6 +2,7 @@
 
 from harness.mutants import SCANS_OF_BOTH, Mutant
 
+_CHECKPOINTER = "paxoskv.raft.checkpoint:Checkpointer."
 _ELECTION = "paxoskv.raft.election:Election."
 _ENGINE = "paxoskv.raft.engine:RaftEngine."
 _FOLLOWER = "paxoskv.raft.follower:Follower."
@@ -54,8 +55,8 @@ RAFT = (
         "own vote counted before its commit",
         "3.8",
         _ELECTION + "_campaign",
-        "self._ask(self.term, is_trial=False, by_transfer=by_transfer)",
-        "self._ask(self.term, is_trial=False, by_transfer=by_transfer)\n    self._count(self._context.node)",
+        "self._ask(self.term, is_pre_vote=False, by_transfer=by_transfer)",
+        "self._ask(self.term, is_pre_vote=False, by_transfer=by_transfer)\n    self._count(self._context.node)",
     ),
     Mutant(
         "two votes in a term",
@@ -88,7 +89,7 @@ RAFT = (
     Mutant(
         "pre-vote ignored",
         "9.6",
-        _ELECTION + "_stand",
+        _ELECTION + "_start_pre_vote",
         "if self._context.quorum == 1:",
         "if True:",
     ),
@@ -96,14 +97,14 @@ RAFT = (
         "a deposed leader goes on",
         "3.3",
         _ELECTION + "on_vote_request",
-        "self.follow(message.term, 0)",
+        "self.become_follower(message.term, 0)",
         "self.term, self.vote, self._changed = message.term, 0, True",
     ),
     # Replication and commitment.
     Mutant(
         "entry acknowledged before its commit",
         "10.2.1",
-        _FOLLOWER + "follow",
+        _FOLLOWER + "end_iteration",
         "min(self._journal.durable_index, self._verified)",
         "self._verified",
     ),
@@ -228,15 +229,15 @@ RAFT = (
     Mutant(
         "a checkpoint forgets the entries after it",
         "5",
-        _ENGINE + "begin_checkpoint",
-        "self.election.term, self.election.vote, tail",
-        "self.election.term, self.election.vote, []",
+        _CHECKPOINTER + "begin",
+        "self._election.term, self._election.vote, tail",
+        "self._election.term, self._election.vote, []",
     ),
     Mutant(
         "a checkpoint forgets the vote",
         "5",
-        _ENGINE + "begin_checkpoint",
-        "self.election.term, self.election.vote, tail",
+        _CHECKPOINTER + "begin",
+        "self._election.term, self._election.vote, tail",
         "0, 0, tail",
     ),
     Mutant(
@@ -313,7 +314,7 @@ RAFT_RARE = (
     Mutant(
         "tombstones go as soon as all have applied them",
         "T1",
-        _PURGE + "tell",
+        _PURGE + "announce_base",
         "Checkpointed(term, self.base)",
         "Checkpointed(term, self._machine.applied)",
     ),
@@ -327,9 +328,9 @@ RAFT_RARE = (
     Mutant(
         "a base counts before it is stored",
         "T1",
-        _ENGINE + "begin_checkpoint",
+        _CHECKPOINTER + "begin",
         "self._base_index = base.index",
-        "self.purge.base = self._base_index = base.index",
+        "self._purge.base = self._base_index = base.index",
     ),
     Mutant(
         "a page of storage is believed after its keys have changed",
@@ -341,8 +342,8 @@ RAFT_RARE = (
     Mutant(
         "parts of a snapshot that the base is past are taken again",
         "T1",
-        _ENGINE + "_replay",
-        "if message.index >= self.machine.applied + self.machine.is_amid:",
+        "paxoskv.raft.recovery:Recovery._replay",
+        "if message.index >= self._machine.applied + self._machine.is_mid_entry:",
         "if True:",
     ),
 )

@@ -78,7 +78,7 @@ class Schedule:
             self._partition: rng.choice((0, 0.05, 0.2)),
             self._heal: 0.1,
             self._transfer: rng.choice((0, 0, 0.1)),
-            self._stand: rng.choice((0, 0.1, 0.4)),
+            self._start_pre_vote: rng.choice((0, 0.1, 0.4)),
         }
         self._wanted = rng.choice((8, 12, 25, 40))
         self._stalled = rng.choice((0, 0, *self.cluster.nodes))
@@ -253,7 +253,7 @@ class Schedule:
             engine.command("raft-transfer", self.rng.choice(list(self.cluster.nodes)), self.cluster.now)
             self.cluster.turn(number)
 
-    def _stand(self) -> None:
+    def _start_pre_vote(self) -> None:
         """A node finds that it has heard of no leader for long, and so do the others."""
         up = self.cluster.up
         if up:

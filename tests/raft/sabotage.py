@@ -66,7 +66,7 @@ class _ForgetsTerm(Election):
 
 class _VotesTwice(Election):
     def on_vote_request(self, sender: int, message: VoteRequest) -> None:
-        if not message.is_trial:
+        if not message.is_pre_vote:
             self.vote = 0
         super().on_vote_request(sender, message)
 
@@ -87,7 +87,7 @@ class _LeadsWithoutItsOwnVote(Election):
 
 class _VotesForAnyLog(Election):
     def on_vote_request(self, sender: int, message: VoteRequest) -> None:
-        longest = VoteRequest(message.term, 2**40, 2**40, message.is_trial, message.by_transfer)
+        longest = VoteRequest(message.term, 2**40, 2**40, message.is_pre_vote, message.by_transfer)
         super().on_vote_request(sender, longest)
 
 
@@ -95,7 +95,7 @@ class _ComparesLengthsOnly(Election):
     def on_vote_request(self, sender: int, message: VoteRequest) -> None:
         last_term = self._log.last_term
         super().on_vote_request(
-            sender, VoteRequest(message.term, message.last_index, last_term, message.is_trial, message.by_transfer)
+            sender, VoteRequest(message.term, message.last_index, last_term, message.is_pre_vote, message.by_transfer)
         )
 
 
@@ -240,7 +240,7 @@ class _BasesTooLate(RaftEngine):
     """Says of records that were written at the beginning that they hold what was applied by the end."""
 
     def checkpoint_slice(self, limit: int) -> list[tuple[bytes, bytes | None]]:
-        if self._base_blob is not None:
+        if self.checkpointer._base_blob is not None:
             records = self.records
             chosen = records._unordered, records._runs, records._folding
             dirty = dict(records.dirty)
@@ -255,18 +255,18 @@ class _DropsTheTail(RaftEngine):
 
     def begin_checkpoint(self, sequence: int) -> int:
         count = super().begin_checkpoint(sequence)
-        assert self._base_blob is not None
-        index, term, sessions, voted_term, vote, _ = entry.unpack(self._base_blob)
-        self._base_blob = entry.msgpack.packb((index, term, sessions, voted_term, vote, []))
+        assert self.checkpointer._base_blob is not None
+        index, term, sessions, voted_term, vote, _ = entry.unpack(self.checkpointer._base_blob)
+        self.checkpointer._base_blob = entry.msgpack.packb((index, term, sessions, voted_term, vote, []))
         return count
 
 
 class _CheckpointsWithoutTheVote(RaftEngine):
     def begin_checkpoint(self, sequence: int) -> int:
         count = super().begin_checkpoint(sequence)
-        assert self._base_blob is not None
-        index, term, sessions, _, _, tail = entry.unpack(self._base_blob)
-        self._base_blob = entry.msgpack.packb((index, term, sessions, 0, 0, tail))
+        assert self.checkpointer._base_blob is not None
+        index, term, sessions, _, _, tail = entry.unpack(self.checkpointer._base_blob)
+        self.checkpointer._base_blob = entry.msgpack.packb((index, term, sessions, 0, 0, tail))
         return count
 
 

@@ -145,7 +145,7 @@ def test_a_follower_that_takes_nothing_is_not_sent_the_same_window_with_every_he
     for put in puts(8):
         cluster.submit(1, put)
         pump()
-    assert cluster.engine(3).journal.is_muted
+    assert cluster.engine(3).journal.is_backlogged
     sent.clear()
     for _ in range(200):
         cluster.tick(0.025, 1, 2, 3)

@@ -5,7 +5,7 @@ from harness.raft import Cluster
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
-from paxoskv.raft.election import CANDIDATE, LEADER, TRYING
+from paxoskv.raft.election import CANDIDATE, LEADER, PRE_CANDIDATE
 
 
 def put(value: bytes, key: bytes = b"k") -> Operation:
@@ -15,7 +15,7 @@ def put(value: bytes, key: bytes = b"k") -> Operation:
 def stand(cluster: Cluster, number: int, other: int) -> None:
     """Let a node's time-out pass and the other say that it would vote for it; its requests for votes are in flight."""
     election = cluster.engine(number).election
-    while election.role != TRYING:
+    while election.role != PRE_CANDIDATE:
         cluster.tick(0.05, number)
     cluster.hand(number, other)
     cluster.hand(other, number)
@@ -41,7 +41,7 @@ def test_a_vote_that_waits_for_the_disk_is_not_for_the_candidates_next_incarnati
     vote it led without an entry that was committed meanwhile, by four of five."""
     cluster = Cluster(5)
     election = cluster.engine(1).election
-    while election.role != TRYING:
+    while election.role != PRE_CANDIDATE:
         cluster.tick(0.05, 1)
     for other in (3, 4):
         cluster.hand(1, other, messages.VoteRequest)

@@ -106,7 +106,7 @@ def test_the_expiry_survives_a_restart_and_a_checkpoint() -> None:
 def test_the_leader_sweeps_what_nobody_reads_in_memory_and_on_disk() -> None:
     cluster = led_by(1)
     engine = cluster.engine(1)
-    engine.sweep = Sweep(engine.pages, engine._look)
+    engine.cleanup.sweep = Sweep(engine.pages, engine.cleanup._check_page)
     set_clocks(cluster, 1_000)
     keys = [b"%02d" % number for number in range(12)]
     for index, key in enumerate(keys):

@@ -169,7 +169,7 @@ def test_a_leader_whose_disk_takes_nothing_hands_over() -> None:
     assert cluster.leader() in (2, 3)
     assert cluster.result(operation) is not None
     assert cluster.engine(1).status()["engine"]["disk_hangs"]
-    assert not cluster.engine(1).election.may_stand
+    assert not cluster.engine(1).election.may_campaign
 
 
 def test_what_is_on_its_way_is_bounded_in_bytes_as_well() -> None:

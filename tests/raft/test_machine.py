@@ -3,7 +3,7 @@
 from paxoskv.core import operations
 from paxoskv.core.results import Result
 from paxoskv.raft.entry import POSITION_BITS, Batch, Entry
-from paxoskv.raft.machine import PASSED, StateMachine
+from paxoskv.raft.machine import ALREADY_APPLIED, StateMachine
 from paxoskv.raft.records import Record, Records
 
 KEYS = (b"a", b"b", b"c")
@@ -48,4 +48,4 @@ def test_what_was_applied_of_an_entry_before_a_snapshot_is_passed_over() -> None
     made.rebase(made.base())
     for key in KEYS[1:]:
         made.records.add(Record(key, b"value", 1))
-    assert made.apply(1, entry) == [(1, [PASSED, *[Result(operations.OK, None, 0)] * 2])]
+    assert made.apply(1, entry) == [(1, [ALREADY_APPLIED, *[Result(operations.OK, None, 0)] * 2])]

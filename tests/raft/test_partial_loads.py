@@ -205,7 +205,7 @@ def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: boo
     if restarts:
         cluster.crash(1)
         cluster.restart(1)
-        assert cluster.engine(1).machine.is_amid
+        assert cluster.engine(1).machine.is_mid_entry
     for _ in range(10):
         cluster.settle(1.0)
         assert cluster.engine(1).records.bytes < 20 * VALUE

@@ -17,7 +17,7 @@ def test_a_rejected_probe_leads_to_an_earlier_one_also_when_it_carried_entries()
     cluster.settle(1.0)
     leader = cluster.engine(1).leader
     assert leader is not None
-    leader.followers[3].take_back(4)
+    leader.followers[3].rewind(4)
     leader.followers[3].match = 0
     cluster.turn(1)
     (probe,) = [packet for packet in cluster.of(1, 3, Append) if packet.message.entries]  # type: ignore[union-attr]
@@ -40,7 +40,7 @@ def test_a_probe_whose_place_in_the_log_was_compacted_away_still_leads_somewhere
     cluster.settle(1.0)
     engine = cluster.engine(1)
     assert engine.leader is not None
-    engine.leader.followers[3].take_back(engine.log.last_index + 1)
+    engine.leader.followers[3].rewind(engine.log.last_index + 1)
     cluster.submit(1, Operation(operations.PUT, b"k", b"2", deadline=cluster.now + 10))
     for packet in cluster.of(1, 3, Append):
         cluster.packets.remove(packet)

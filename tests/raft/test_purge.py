@@ -16,8 +16,9 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.raft import messages
+from paxoskv.raft.checkpoint import BASE_KEY
 from paxoskv.raft.context import Timing
-from paxoskv.raft.engine import BASE_KEY, RaftEngine
+from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.records import Record, tombstone_version
 from paxoskv.wire import raft
@@ -292,7 +293,7 @@ def test_what_a_node_has_stored_deposes_no_leader() -> None:
 @pytest.mark.parametrize("timer_wheel_bytes", [0, 1 << 20])
 def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch, timer_wheel_bytes: int) -> None:
     monkeypatch.setattr("paxoskv.raft.purge._PURGED_MAX", 4)
-    monkeypatch.setattr("paxoskv.raft.purge._WAVE_MAX", 2)
+    monkeypatch.setattr("paxoskv.raft.purge._BATCH_KEYS_MAX", 2)
     cluster = purging(timer_wheel_bytes=timer_wheel_bytes)
     for number in range(20):
         cluster.run(1, put(b"v", key=b"%02d" % number))
@@ -338,7 +339,7 @@ def test_what_was_stored_before_a_start_is_searched() -> None:
 
 
 def test_writers_cannot_outrun_it(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxoskv.raft.purge._WAVE", 1)
+    monkeypatch.setattr("paxoskv.raft.purge._BATCH_KEYS", 1)
     cluster = purging(1)
     for wave in range(20):
         keys = [b"%d/%d" % (wave, number) for number in range(50)]

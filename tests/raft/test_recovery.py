@@ -10,7 +10,8 @@ from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
-from paxoskv.raft.engine import BASE_KEY, RaftEngine
+from paxoskv.raft.checkpoint import BASE_KEY
+from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.entry import POSITION_BITS, Batch, Entry
 from paxoskv.raft.machine import Base
 from paxoskv.raft.records import Record
@@ -181,7 +182,7 @@ def test_a_long_journal_that_does_not_fit_into_memory_stays_until_it_is_applied(
     crashes: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each base took all that was left of it along; one of a gigabyte SQLite refuses, which ended the node."""
-    monkeypatch.setattr("paxoskv.raft.engine._APPLY_MAX", 4)
+    monkeypatch.setattr("paxoskv.raft.applier._APPLY_MAX", 4)
     capacity = Capacity(excess_bytes=10_000, unapplied_bytes=20_000)
     cache_bytes = 1 << 28
 

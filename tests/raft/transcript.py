@@ -56,7 +56,7 @@ class Transcript(Player):
         cluster = self.cluster
         self._commands: dict[str, Callable[..., object]] = {
             "elect": self._elect,
-            "stand": self._stand,
+            "stand": self._start_pre_vote,
             "submit": self._submit,
             "deliver": self._deliver,
             "duplicate": self._duplicate,
@@ -90,7 +90,7 @@ class Transcript(Player):
         self.cluster.elect(int(node))
         self.cluster.packets.clear()
 
-    def _stand(self, node: str, _: str = "", *others: str) -> None:
+    def _start_pre_vote(self, node: str, _: str = "", *others: str) -> None:
         cluster = self.cluster
         election = cluster.engine(int(node)).election
         trials = election.counters["trials"]
@@ -197,11 +197,11 @@ def _words(message: Message) -> str:
         hint = f"{message.hint_index}/{message.hint_term}"
         return f"Rejected term={message.term} after={message.previous_index} hint={hint} applied={message.applied}"
     if isinstance(message, messages.VoteRequest):
-        kind = "TrialRequest" if message.is_trial else "VoteRequest"
+        kind = "TrialRequest" if message.is_pre_vote else "VoteRequest"
         last = f"{message.last_index}/{message.last_term}"
         return f"{kind} term={message.term} last={last}" + " by-transfer" * message.by_transfer
     if isinstance(message, messages.Vote):
-        return f"{'Trial' if message.is_trial else 'Vote'} term={message.term} {'yes' if message.granted else 'no'}"
+        return f"{'Trial' if message.is_pre_vote else 'Vote'} term={message.term} {'yes' if message.granted else 'no'}"
     if isinstance(message, messages.Forward):
         batches = ",".join(f"{batch.origin}#{batch.number}" for batch in message.batches)
         return f"Forward term={message.term} batches={batches}"

@@ -1,0 +1,81 @@
+"""Background cleanup of expired keys and tombstones.
+
+The leader expires a key by reading it. A read that finds an expired value goes through the log, so all replicas delete
+the key at the same index.
+"""
+
+from collections.abc import Callable
+
+from paxoskv.core.operations import Operation
+from paxoskv.core.scan import LocalPages
+from paxoskv.raft import records
+from paxoskv.raft.context import Context
+from paxoskv.raft.election import LEADER, Election
+from paxoskv.raft.machine import StateMachine
+from paxoskv.raft.purge import Purge
+from paxoskv.records.expiry import ExpiryScheduler
+from paxoskv.records.sweep import Findings, Sweep
+
+
+class Cleanup:
+    """Drives the expiry scheduler, the storage sweep and tombstone purging."""
+
+    def __init__(
+        self,
+        context: Context,
+        machine: StateMachine,
+        election: Election,
+        purge: Purge,
+        pages: LocalPages,
+        get: Callable[[Operation], None],
+        enabled: bool,
+    ) -> None:
+        self._context = context
+        self._machine = machine
+        self._election = election
+        self._purge = purge
+        self.scheduler = ExpiryScheduler(context, machine.records, self._expiry_of, get)
+        self.sweep = Sweep(pages, self._check_page) if enabled else None
+
+    def _expiry_of(self, key: bytes) -> int | None:
+        """The key's expiry time: 0 if this node has nothing to expire, None if the record is not cached."""
+        if self._election.role != LEADER:
+            return 0
+        record = self._machine.records.resident.get(key)
+        return None if record is None else record.expires_at
+
+    def _check_page(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Findings:
+        """Schedule expiry for the keys in one page of the sweep."""
+        expired = 0
+        expiring = False
+        for key in keys:
+            expires_at = self._expiry_of(key)
+            if expires_at is None and key in blobs:
+                expires_at = records.parse(blobs[key])[2]
+            if expires_at:
+                expiring = True
+                expired += self.scheduler.found(key, expires_at)
+        return Findings(expired, expiring)
+
+    def schedule(self) -> None:
+        """Schedule cleanup for newly applied writes. Every node purges tombstones; only the leader expires keys."""
+        machine = self._machine
+        if self.sweep is not None:
+            self._purge.remember(machine.absent)
+            if self._election.role == LEADER:
+                for record in machine.expiring:
+                    self.scheduler.written(record.key, record.expires_at)
+        machine.expiring, machine.absent = [], []
+
+    def tick(self, now: float, is_leader: bool) -> None:
+        """Run the cleanup work that is due."""
+        if self.sweep is not None:
+            self.scheduler.tick()
+            if is_leader:
+                self.sweep.tick(now, self._machine.expiry_seen, self.scheduler.is_behind)
+            self._purge.tick(self._election.term)
+
+    @property
+    def counters(self) -> dict[str, int]:
+        """Status counters, empty if cleanup is disabled."""
+        return self.scheduler.counters | self.sweep.counters if self.sweep is not None else {}
