@@ -4,6 +4,7 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core.context import EngineContext
 from paxoskv.core.engine import Event
 from paxoskv.core.limits import Capacity
@@ -105,6 +106,7 @@ class Context(EngineContext[Message]):
     ) -> None:
         super().__init__(node, rng, capacity, len(nodes) // 2 + 1)
         self.peers = tuple(sorted(set(nodes) - {node}))
+        self.replicas = ReplicaSet(tuple(sorted(nodes)), self.quorum)
         self.timing = timing
         self.flow = flow
         self.leader = 0

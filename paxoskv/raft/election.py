@@ -10,6 +10,7 @@ not disrupt the cluster.
 from collections.abc import Callable
 from typing import Final
 
+from paxoskv.cluster.quorum import is_quorum
 from paxoskv.raft.context import Context
 from paxoskv.raft.log import Log
 from paxoskv.raft.messages import Campaign, HardState, Vote, VoteRequest
@@ -189,7 +190,7 @@ class Election:
         self._voters.add(voter)
         # The candidate's own vote must be durable. Otherwise it could crash, win the same term again and create a
         # second entry with the same index and term.
-        if len(self._voters) < self._context.quorum or self._context.node not in self._voters:
+        if not is_quorum(self._context.replicas, self._voters) or self._context.node not in self._voters:
             return
         if self.role == PRE_CANDIDATE:
             self._campaign(by_transfer=False)

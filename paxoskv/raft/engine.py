@@ -423,14 +423,14 @@ class RaftEngine:
     def command(self, name: str, argument: Any, now: float) -> str:
         self.context.advance(now)
         if name != "raft-transfer":
-            return f"unknown command {name!r}; there is raft-transfer, with the id of the node that shall lead"
+            return f"unknown command {name!r}; Raft mode supports raft-transfer with a target node id"
         if argument == self.node and self.leader is not None:
             return ""
         if self.leader is None:
-            leads = f"node {self.election.leader} does" if self.election.leader else "nobody is known to, just now"
+            leads = f"node {self.election.leader} does" if self.election.leader else "no leader is currently known"
             return f"node {self.node} does not lead; {leads}"
         if type(argument) is not int or argument not in self.context.peers:
-            return f"leadership goes to one of the nodes {', '.join(map(str, self.context.peers))}, not {argument!r}"
+            return f"the target must be one of the nodes {', '.join(map(str, self.context.peers))}, not {argument!r}"
         if argument not in self.context.up:
             return f"node {argument} cannot be reached from the leader"
         self.leader.transfer(argument)

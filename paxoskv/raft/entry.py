@@ -92,16 +92,16 @@ def decode_batch(encoded: bytes) -> Batch:
     """Decode an untrusted batch. Raises ValueError if it is malformed."""
     body = unpack(encoded)
     if len(body) != 8:
-        raise ValueError("a batch has eight parts")
+        raise ValueError("a batch must have eight fields")
     origin, incarnation, number, kinds, keys, arguments, conditions, expiries = body
     if not type(origin) is type(incarnation) is type(number) is int or not (
         0 < origin <= NODE_MAX and 0 < incarnation <= INCARNATION_MAX and 0 < number <= NUMBER_MAX
     ):
-        raise ValueError("a batch has an origin, its incarnation and a number")
+        raise ValueError("invalid origin, incarnation or number in batch")
     if type(kinds) is not bytes or not 0 < len(kinds) <= BATCH_OPERATIONS_MAX or kinds.translate(None, _KINDS):
-        raise ValueError("a batch's kinds are those of operations")
+        raise ValueError("invalid operation kinds in batch")
     if not type(keys) is type(arguments) is type(conditions) is type(expiries) is tuple:
-        raise ValueError("a batch's columns are arrays")
+        raise ValueError("batch columns must be arrays")
     count = len(kinds)
     if len(keys) != count or len(arguments) != count:
         raise ValueError("columns of unequal length")
@@ -109,7 +109,7 @@ def decode_batch(encoded: bytes) -> Batch:
         raise ValueError("columns of unequal length")
     # The empty key is reserved for checkpoint metadata.
     if not _BYTES.issuperset(map(type, keys)) or b"" in keys:
-        raise ValueError("a key is binary, and not empty")
+        raise ValueError("keys must be non-empty byte strings")
     if conditions or expiries or kinds.count(operations.PUT) != count or not _BYTES.issuperset(map(type, arguments)):
         for kind, argument, condition, expiry in zip(
             kinds, arguments, conditions or (None,) * count, expiries or (None,) * count, strict=True
@@ -123,17 +123,17 @@ def decode_entry(encoded: bytes) -> Entry:
     """Decode an untrusted entry. Raises ValueError if it is malformed."""
     body = unpack(encoded)
     if len(body) < 3:
-        raise ValueError("an entry has a term, a bound on values and a time")
+        raise ValueError("an entry must start with a valid term, value size limit and timestamp")
     term, value_bytes_max, wall_ms, *batches = body
     if not type(term) is type(value_bytes_max) is type(wall_ms) is int or not (
         0 < term <= NUMBER_MAX and 0 < value_bytes_max <= NUMBER_MAX and 0 <= wall_ms <= NUMBER_MAX
     ):
-        raise ValueError("an entry has a term, a bound on values and a time")
+        raise ValueError("an entry must start with a valid term, value size limit and timestamp")
     if not _BYTES.issuperset(map(type, batches)):
-        raise ValueError("a batch is binary")
+        raise ValueError("batches in an entry must be byte strings")
     decoded = tuple([decode_batch(batch) for batch in batches])
     if sum([len(batch.kinds) for batch in decoded]) > ENTRY_OPERATIONS_MAX:
-        raise ValueError("an entry with more operations than its versions tell apart")
+        raise ValueError(f"an entry may hold at most {ENTRY_OPERATIONS_MAX} operations")
     return Entry(term, value_bytes_max, wall_ms, decoded, encoded)
 
 
@@ -154,6 +154,6 @@ def integer(value: Any, least: int, most: int) -> int:
     """Return `value` if it is an integer within the bounds. Raises ValueError otherwise."""
     if type(value) is not int or not least <= value <= most:
         # Name only the type of other values, because repr() fails on deep nesting.
-        shown = value if type(value) is int else f"what is of type {type(value).__name__}"
-        raise ValueError(f"{shown} is no number from {least} to {most}")
+        shown = value if type(value) is int else type(value).__name__
+        raise ValueError(f"expected an integer from {least} to {most}, got {shown}")
     return value

@@ -179,7 +179,7 @@ class StateMachine:
             version += 1
             record = resident.get(key)
             if record is None:
-                assert records.complete, "a key that may have a record was to be loaded first"
+                assert records.complete, "stored records must be loaded before they are evaluated"
                 record = records.add(Record(key))
             record.used = True
             if record.version >= version:

@@ -366,24 +366,24 @@ class Origin:
 
 
 def _no_scan_handler(operation: ScanOperation) -> None:
-    raise AssertionError("nobody takes scans")
+    raise AssertionError("no scan handler is registered")
 
 
 _UNKNOWN: Final = Result(
     errors.OutcomeUnknown.status,
-    b"the operation may or may not have happened: it was handed to the leader, and nothing was heard of it in time",
+    b"the operation may or may not have happened: it timed out after being sent to the leader",
     0,
 )
 BEHIND: Final = Result(
     errors.Unavailable.status,
-    b"this node is far behind the others, and catching up; nothing was changed, ask another node",
+    b"this node is far behind the leader and catching up; nothing was changed, ask another node",
     0,
 )
 HANGING: Final = Result(
-    errors.Unavailable.status, b"this node's disk hangs, or is full; nothing was changed, ask another node", 0
+    errors.Unavailable.status, b"this node's disk hangs or is full; nothing was changed, ask another node", 0
 )
 LEADERLESS: Final = Result(
-    errors.Unavailable.status, b"this node has found no leader for a while; nothing was changed, ask another node", 0
+    errors.Unavailable.status, b"this node has found no leader; nothing was changed, ask another node", 0
 )
 _UNREAD: Final = Result(
     errors.Unavailable.status,
@@ -392,7 +392,7 @@ _UNREAD: Final = Result(
 )
 _UNAVAILABLE: Final = Result(
     errors.Unavailable.status,
-    b"no leader that a majority follows could be reached in time; nothing was changed, try again",
+    b"timed out waiting for a leader with a quorum; nothing was changed, try again",
     0,
 )
 

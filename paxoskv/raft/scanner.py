@@ -83,5 +83,5 @@ class Scanner:
 
 
 _UNAVAILABLE: Final = Result(
-    errors.Unavailable.status, b"this node's disk did not bring the page in time; nothing was read, try again", 0
+    errors.Unavailable.status, b"the scan timed out waiting for this node's disk; nothing was read, try again", 0
 )

@@ -162,8 +162,10 @@ class Properties:
             if isinstance(message, Append):
                 self._check_matching(message)
         log = engine.log
-        assert known.log.last == log.last_index, f"node {node} journaled something else than it holds"
-        assert known.log.term_at(log.last_index) == log.last_term, f"node {node} journaled something else than it holds"
+        assert known.log.last == log.last_index, f"node {node} has a log that differs from its journal"
+        assert known.log.term_at(log.last_index) == log.last_term, (
+            f"node {node} has a log that differs from its journal"
+        )
         self._check_leader(node, known, engine)
         self._check_committed(node, known, engine)
         self._check_claims(node, known, engine, effects)
@@ -177,7 +179,7 @@ class Properties:
                 self._entries[index, entry.term] = (entry.encoded, previous, keys)
             else:
                 same = known[:2] == (entry.encoded, previous)
-                assert same, f"(S3) entry {index} of term {entry.term} is not everywhere the same"
+                assert same, f"(S3) entry {index} of term {entry.term} differs between nodes"
             previous = entry.term
 
     def _check_leader(self, node: int, known: _Node, engine: RaftEngine) -> None:
@@ -190,7 +192,7 @@ class Properties:
         assert first == node, f"(S1) nodes {first} and {node} both lead in term {term}"
         if known.led is None or known.led[0] != term:
             votes = list(self._votes.get(term, {}).values()).count(node)
-            assert 2 * votes > _size(engine), f"(D1) node {node} leads in term {term} by {votes} votes on disks"
+            assert 2 * votes > _size(engine), f"(D1) node {node} leads in term {term} with {votes} durable votes"
             for index, chosen in self._chosen.items():
                 # Delayed votes can elect a leader of an old term, which need not have entries committed since.
                 assert term <= self._committed_in[index] or known.log.holds(index, chosen), (
@@ -198,12 +200,12 @@ class Properties:
                 )
         else:
             kept = log.last_index >= known.led[1] and log.truncations == known.led[2]
-            assert kept, f"(S2) node {node} took entries out of its log while it led"
+            assert kept, f"(S2) node {node} truncated its log while leader"
         known.led = (term, log.last_index, log.truncations)
 
     def _check_committed(self, node: int, known: _Node, engine: RaftEngine) -> None:
         log, machine = engine.log, engine.machine
-        assert log.committed <= log.last_index, f"node {node} takes for committed what it does not have"
+        assert log.committed <= log.last_index, f"node {node} has a commit index past the end of its log"
         for index in range(max(known.committed + 1, known.log.base), log.committed + 1):
             term = known.log.term_at(index)
             assert term is not None
@@ -220,7 +222,7 @@ class Properties:
                 record = resident.get(key)
                 if record is not None and record.version:
                     value = self._states.setdefault((key, record.version), record.value)
-                    assert value == record.value, f"(S5) version {record.version} of {key!r} is not everywhere the same"
+                    assert value == record.value, f"(S5) version {record.version} of {key!r} differs between nodes"
         known.applied = machine.applied
 
     def _check_claims(self, node: int, known: _Node, engine: RaftEngine, effects: Effects[Message]) -> None:
@@ -233,7 +235,7 @@ class Properties:
                     assert stored, f"(D1) node {node} acknowledges entry {message.match}, which is not on its disk"
                 elif isinstance(message, VoteRequest) and not (message.is_pre_vote or message.by_transfer):
                     asked = 1 + len(self._pre_votes.get((node, message.term), ()))
-                    assert 2 * asked > _size(engine), f"(P1) node {node} stands in term {message.term} unasked for"
+                    assert 2 * asked > _size(engine), f"(P1) node {node} skipped the pre-vote for term {message.term}"
                 elif isinstance(message, Vote) and message.granted and message.is_pre_vote:
                     self._pre_votes.setdefault((target, message.term), set()).add(node)
                 elif isinstance(message, Vote) and message.granted:
@@ -244,7 +246,7 @@ class Properties:
             if result.status < operations.ERROR_STATUS_MIN and index:
                 term = self._chosen[index]
                 holders = sum([other.disk.holds(index, term) for other in self._nodes.values()])
-                assert 2 * holders > _size(engine), f"(D1) {operation} is answered with what {holders} disks hold"
+                assert 2 * holders > _size(engine), f"(D1) {operation} is answered with only {holders} durable copies"
 
 
 def _size(engine: RaftEngine) -> int:

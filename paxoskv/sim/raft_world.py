@@ -131,7 +131,7 @@ class RaftWorld(World):
                 if self._engine(number).leader is not None:
                     self.beat(number)
             self.beat(list(self.nodes)[passed % len(self.nodes)])
-        raise AssertionError("somebody waits for what will not come")
+        raise AssertionError("liveness violation: the cluster did not converge")
 
     def _is_quiescent(self) -> bool:
         """Whether there is a leader, all nodes have applied its log and no client is waiting."""

@@ -1,8 +1,7 @@
-"""A cluster of log engines whose network, disks and time are in the hands of a test, and whose safety is watched.
+"""A Raft cluster whose network, disks and clock are controlled by the test.
 
-As in `harness.cluster`, messages travel as bytes, a disk keeps what was committed, and nothing happens by itself. After
-every turn the five properties of the paper (dissertation, figure 3.2) are asserted, and whatever leaves a node is held
-against what is on its disk.
+As in `harness.cluster`, messages are encoded, disks keep only committed rows, and nothing runs by itself. After every
+iteration, the harness asserts Raft's five safety properties and checks outgoing messages against durable state.
 """
 
 import random
@@ -26,17 +25,17 @@ LIMIT = 1024 * 1024
 
 
 class Unsafe(AssertionError):
-    """A property that must hold does not."""
+    """A safety property was violated."""
 
 
 class View:
-    """What journal rows and folded records say of a log, kept by hand: the terms of its entries, and term and vote."""
+    """A log's entry terms, current term and vote, reconstructed from the journal and checkpoints."""
 
     def __init__(self) -> None:
         self.base = 0
         self.base_term = 0
         self.terms: dict[int, int] = {}
-        """Of the entries after the base."""
+        """Terms of the entries after the base."""
         self.term = 0
         self.vote = 0
 
@@ -47,14 +46,14 @@ class View:
         return view
 
     def take(self, message: Message) -> None:
-        """Go on as a row does that holds the message."""
+        """Apply the next journal message."""
         if isinstance(message, messages.HardState):
             if (message.term, message.vote) > (self.term, self.vote):
                 self.term, self.vote = message.term, message.vote
         elif isinstance(message, messages.Append):
             previous = message.previous_index
             if previous >= self.base and self.term_at(previous) != message.previous_term:
-                # Older than the base, and taken back by a later row.
+                # Predates the base and is overwritten by a later row.
                 return
             for index, entry in enumerate(message.entries, previous + 1):
                 if index > self.base and self.terms.get(index) != entry.term:
@@ -65,7 +64,7 @@ class View:
             self.rebase(message.base.index, message.base.term)
 
     def rebase(self, index: int, term: int) -> None:
-        """The effects of everything up to there are in records."""
+        """Move the base to a snapshot's index and term."""
         if index > self.base:
             follows = self.terms.get(index) == term
             self.terms = {i: t for i, t in self.terms.items() if i > index} if follows else {}
@@ -75,13 +74,13 @@ class View:
         return self.base_term if index == self.base else self.terms.get(index)
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry is there, or its effects are."""
+        """Whether the entry is in the log or covered by the base."""
         return index < self.base or self.term_at(index) == term
 
 
 @dataclass
 class Disk:
-    """Rows that are committed, rows on their way there, and records that a checkpoint wrote."""
+    """Committed rows, queued rows and checkpointed records."""
 
     rows: list[list[bytes]] = field(default_factory=list)
     queued: list[tuple[int, list[bytes], list[Message]]] = field(default_factory=list)
@@ -92,7 +91,7 @@ class Disk:
     """What a restart would find."""
 
     def commit_one(self) -> int:
-        """The oldest queued row gets to the disk; its sequence."""
+        """Commit the oldest queued row and return its sequence number."""
         sequence, row, said = self.queued.pop(0)
         self.rows.append(row)
         for message in said:
@@ -100,7 +99,7 @@ class Disk:
         return sequence
 
     def fold(self, records: Sequence[tuple[bytes, bytes | None]]) -> None:
-        """A slice of a checkpoint gets to the disk."""
+        """Write one checkpoint slice."""
         for key, record in records:
             if record is None:
                 self.records.pop(key, None)
@@ -127,7 +126,7 @@ class Disk:
 
 @dataclass(eq=False)
 class Packet:
-    """One frame in flight, and what is in it, for tests to choose by."""
+    """A frame in flight, with its decoded messages for filtering."""
 
     source: int
     target: int
@@ -146,13 +145,13 @@ class Node:
         self.loads: list[bytes] = []
         self.scans: list[Scan] = []
         self.checkpoint: Iterator[None] | None = None
-        # What the last turn left, to see what the next one makes of it.
+        # State after the last iteration, for comparison with the next.
         self.view = View()
-        """The log as it is, on disk or not."""
+        """The full log, including entries that are not yet durable."""
         self.led: tuple[int, int, int] | None = None
         """(term, last index, truncations) while leader."""
         self.checked = 0
-        """Applied entries up to here were held against the others'."""
+        """Highest applied index compared with other nodes."""
 
 
 Build = Callable[..., RaftEngine]
@@ -190,21 +189,21 @@ class Cluster:
             "log_bytes": log_bytes,
             "lease_reads": lease_reads,
         }
-        # What was true once and must stay so.
+        # History for the safety checks.
         self.leaders: dict[int, int] = {}
-        """Who led in a term."""
+        """Leader of each term."""
         self.entries: dict[tuple[int, int], tuple[bytes, int]] = {}
-        """(index, term) of every entry that any log ever held: its bytes, and the term before it."""
+        """(encoding, previous term) of every entry ever logged, by (index, term)."""
         self.chosen: dict[int, int] = {}
-        """The term of every entry that anybody took for committed."""
+        """Term of each committed entry, by index."""
         self.states: dict[tuple[bytes, int], bytes | None] = {}
-        """What each version of each key is."""
+        """Values by (key, version)."""
         if start:
             for number in self.nodes:
                 self.restart(number)
 
     def trace(self, line: str, *parts: object) -> None:
-        """Put together only if somebody reads it: a part may hold megabytes."""
+        """Format lazily, because an argument may hold megabytes."""
         if self._trace is not None:
             self._trace(line.format(*parts))
 
@@ -217,7 +216,7 @@ class Cluster:
     def up(self) -> list[int]:
         return [number for number, node in self.nodes.items() if node.engine is not None]
 
-    # The life of a node.
+    # Node lifecycle.
 
     def restart(self, number: int) -> None:
         node = self.nodes[number]
@@ -252,9 +251,9 @@ class Cluster:
         self.turn(number)
 
     def crash(self, number: int, committed: int = 0, notice: bool = True) -> None:
-        """Kill a node. Of the rows on their way to its disk, the first `committed` arrive all the same.
+        """Kill a node after its first `committed` queued rows reach the disk.
 
-        Without `notice` nobody hears of it, as when a machine loses its power.
+        Without `notice`, peers see no disconnection, as after a power failure.
         """
         node = self.nodes[number]
         assert node.engine is not None
@@ -272,10 +271,10 @@ class Cluster:
                     other.engine.peer_lost(number, self.now)
                     self.turn(other.number)
 
-    # Turns.
+    # Iterations.
 
     def turn(self, number: int) -> None:
-        """End a node's turn: send, queue for its disk, collect answers."""
+        """End a node's iteration: queue its messages and disk work, and collect its replies."""
         node = self.nodes[number]
         assert node.engine is not None
         effects = node.engine.take_effects()
@@ -302,7 +301,7 @@ class Cluster:
         self.turn(number)
 
     def deliver(self, packet: Packet, keep: bool = False) -> None:
-        """Hand a packet over; `keep` leaves a duplicate in flight."""
+        """Deliver a packet. `keep` leaves a duplicate in flight."""
         if not keep:
             self.packets.remove(packet)
         node = self.nodes[packet.target]
@@ -321,7 +320,7 @@ class Cluster:
         self.turn(packet.target)
 
     def commit(self, number: int) -> bool:
-        """The node's disk finishes the oldest group it was given."""
+        """Commit the node's oldest queued row."""
         node = self.nodes[number]
         if node.engine is None or not node.disk.queued:
             return False
@@ -332,7 +331,7 @@ class Cluster:
         return True
 
     def load(self, number: int) -> bool:
-        """The node's disk answers what was asked of it."""
+        """Complete the node's pending storage reads."""
         node = self.nodes[number]
         if node.engine is None or not (node.loads or node.scans):
             return False
@@ -351,7 +350,7 @@ class Cluster:
         return True
 
     def step_checkpoint(self, number: int) -> None:
-        """Begin a checkpoint, or do one step of the one that has begun: a slice, or the end."""
+        """Start a checkpoint, write its next slice or finish it."""
         node = self.nodes[number]
         assert node.engine is not None
         if node.checkpoint is None:
@@ -377,14 +376,14 @@ class Cluster:
         self.trace("{} ends a checkpoint", node.number)
 
     def checkpoint(self, number: int) -> None:
-        """Fold everything, and forget the journal rows that are committed."""
+        """Run a whole checkpoint and trim the journal."""
         node = self.nodes[number]
         self.step_checkpoint(number)
         while node.checkpoint is not None:
             self.step_checkpoint(number)
 
     def tick(self, seconds: float, *only: int) -> None:
-        """Let time pass, for everybody; `only` those nodes see to what is due."""
+        """Advance the clock. If `only` is given, tick only those nodes."""
         self.now += seconds
         for number, node in self.nodes.items():
             if node.engine is not None and (not only or number in only):
@@ -394,7 +393,7 @@ class Cluster:
                     self.turn(number)
 
     def settle(self, seconds: float = 3.0, until: Callable[[], bool] | None = None) -> None:
-        """Everything works and time passes, for so long, or until something holds."""
+        """Run without faults for `seconds`, or until the condition holds."""
         end = self.now + seconds
         while self.now < end:
             busy = True
@@ -418,7 +417,7 @@ class Cluster:
     # For tests.
 
     def leader(self) -> int:
-        """Who leads in the latest term, 0 if nobody does."""
+        """The leader with the highest term, or 0."""
         leading = {
             node.engine.election.term: number
             for number, node in self.nodes.items()
@@ -427,7 +426,7 @@ class Cluster:
         return leading[max(leading)] if leading else 0
 
     def elect(self, number: int) -> None:
-        """Have that node stand for election, everything else working, until all know that it leads."""
+        """Start an election at a node and run until all nodes follow it."""
         if self.leader() != number:
             trials = self.engine(number).election.counters["trials"]
             while self.engine(number).election.counters["trials"] == trials:
@@ -455,7 +454,7 @@ class Cluster:
             self.deliver(packet)
 
     def say(self, source: int, target: int, message: Message) -> list[Message]:
-        """One node hears a message, whoever sent it; what it answers to `source` at once, which is not sent."""
+        """Inject a message and return the immediate replies to `source` without delivering them."""
         before = list(self.packets)
         self.engine(target).receive(source, [raft.CODEC.decode(raft.CODEC.encode(message))], self.now)
         self.turn(target)
@@ -480,20 +479,20 @@ class Cluster:
                 busy = self.commit(number) or self.load(number) or busy
 
     def result(self, operation: Operation) -> Result | None:
-        """The answer to an operation, None as long as there is none."""
+        """Return an operation's result, or None while it is pending."""
         found = [result for answered, result in self.answers if answered is operation]
         assert len(found) <= 1, "an operation is answered once"
         return found[0] if found else None
 
     def run(self, number: int, operation: Operation) -> Result:
-        """Submit, and let everything happen until it is answered."""
+        """Submit an operation and run until it completes."""
         self.submit(number, operation)
         self.settle(30.0, until=lambda: self.result(operation) is not None)
         result = self.result(operation)
         assert result is not None
         return result
 
-    # What must hold.
+    # Safety checks.
 
     def _watch(self, node: Node, effects: Effects[Message]) -> None:
         engine = node.engine
@@ -526,7 +525,7 @@ class Cluster:
         node.checked = max(node.checked, engine.machine.applied)
         for key, record in engine.records.resident.items():
             if record.version and self.states.setdefault((key, record.version), record.value) != record.value:
-                raise Unsafe(f"(S5) version {record.version} of {key!r} is not everywhere the same")
+                raise Unsafe(f"(S5) version {record.version} of {key!r} differs between nodes")
         self._check_disk(node, effects)
 
     def _check_completeness(self, node: Node, engine: RaftEngine) -> None:
@@ -544,7 +543,7 @@ class Cluster:
         for index, entry in enumerate(message.entries, message.previous_index + 1):
             known = self.entries.setdefault((index, entry.term), (entry.encoded, previous))
             if known != (entry.encoded, previous):
-                raise Unsafe(f"(S3) entry {index} of term {entry.term} is not everywhere the same")
+                raise Unsafe(f"(S3) entry {index} of term {entry.term} differs between nodes")
             previous = entry.term
 
     def _check_disk(self, node: Node, effects: Effects[Message]) -> None:

@@ -1,4 +1,4 @@
-"""Log engines broken on purpose, as `harness.mutants` has leaderless ones. Sections are the dissertation's."""
+"""Seeded bugs for the Raft engine; see `harness.mutants`. Section numbers refer to the dissertation."""
 
 from harness.mutants import SCANS_OF_BOTH, Mutant
 
@@ -287,8 +287,8 @@ RAFT = (
     ),
 )
 
-# Universes come to them too seldom: not within several hundred seeds. Of the first a transcript takes notice, of the
-# second schedules that keep messages back as long as they like (tests/raft), of those about tombstones `test_purge`.
+# Several hundred simulation runs do not detect these. In tests/raft, a transcript catches the first, schedules with
+# unbounded delays the second, and `test_purge` those about tombstones.
 RAFT_RARE = (
     Mutant(
         "commit of an earlier term's entry by counting",

@@ -1,7 +1,7 @@
-"""Random schedules of a cluster of log engines: everything that can happen, in any order, then an end to all trouble.
+"""Random schedules for a Raft cluster: arbitrary events and faults, followed by a fault-free period.
 
-Safety is asserted all along by `harness.raft`; in the end everything must be answered, all replicas must hold the same,
-and what clients saw must have an order.
+`harness.raft` asserts safety throughout. At the end, all operations must be complete, the replicas must agree and the
+history must be linearizable.
 """
 
 import random
@@ -34,11 +34,11 @@ _HOT = (operations.INCR, operations.INCR, operations.CAS, operations.GET, operat
 
 
 class Illegal(AssertionError):
-    """No order explains what clients saw."""
+    """The history is not linearizable."""
 
 
 class Schedule:
-    """One seed's worth of trouble."""
+    """One seeded schedule."""
 
     def __init__(
         self, seed: int, build: Build = RaftEngine, trace: Callable[[str], None] | None = None, **options: Any
@@ -55,7 +55,7 @@ class Schedule:
             "nodes": rng.choice((3, 3, 3, 3, 5, 1, 2)),
             "cache_bytes": rng.choice((1 << 28, 1 << 28, 900)),
             "log_bytes": rng.choice((1 << 25, 400, 0)),
-            # Where nothing counts as on its way, far more goes twice.
+            # Disabling in-flight tracking produces many more duplicates.
             "timing": Timing() if seed % 2 else Timing(transit_s_max=0.0),
         }
         self.cluster = Cluster(seed=seed, trace=trace, build=build, **{**drawn, **options})
@@ -82,10 +82,10 @@ class Schedule:
         }
         self._wanted = rng.choice((8, 12, 25, 40))
         self._stalled = rng.choice((0, 0, *self.cluster.nodes))
-        """A node whose disk commits nothing before the end of all trouble."""
+        """A node whose disk is stalled until the faults end."""
 
     def run(self) -> Counter[str]:
-        """Raises what is found. Answers how the operations ended."""
+        """Run the schedule and count operation outcomes. Raises on a violation."""
         if self.rng.random() < 0.8:
             self.cluster.settle(until=lambda: bool(self.cluster.leader()))
         actions, weights = list(self._weights), list(self._weights.values())
@@ -100,7 +100,7 @@ class Schedule:
             "failed" if event.failed else "ok" if event.outcome else "unknown" for event in self.events.values()
         )
 
-    # What can happen.
+    # Events.
 
     def _submit(self) -> None:
         up = self.cluster.up
@@ -208,7 +208,7 @@ class Schedule:
             self.cluster.step_checkpoint(self.rng.choice(up))
 
     def _blink(self) -> None:
-        """A connection breaks and is made again."""
+        """Disconnect and reconnect one link."""
         up = self.cluster.up
         if len(up) > 1:
             one, other = self.rng.sample(up, 2)
@@ -254,12 +254,12 @@ class Schedule:
             self.cluster.turn(number)
 
     def _start_pre_vote(self) -> None:
-        """A node finds that it has heard of no leader for long, and so do the others."""
+        """Expire one node's election timeout while no node has contact with a leader."""
         up = self.cluster.up
         if up:
             self.cluster.tick(1.0, self.rng.choice(up))
 
-    # The end.
+    # Final checks.
 
     def _end(self) -> None:
         cluster = self.cluster
@@ -268,7 +268,7 @@ class Schedule:
             if cluster.nodes[number].engine is None:
                 cluster.restart(number)
         for number in cluster.nodes:
-            # Whatever was cut, or dropped, or not noticed: every connection is made anew.
+            # Reconnect every link, including those with undetected failures.
             for other in cluster.nodes:
                 if other != number:
                     cluster.engine(number).peer_up(other, cluster.nodes[other].disk.incarnation, cluster.now)

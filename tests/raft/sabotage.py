@@ -1,7 +1,4 @@
-"""Engines broken on purpose, each in one rule, to see that the watched cluster and the search for an order notice.
-
-A check that cannot fail proves nothing. Each is a mistake that somebody has made, or could.
-"""
+"""Engines that each break one rule, to verify that the safety checks and the linearizability checker detect it."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -25,7 +22,7 @@ from paxoskv.raft.origin import Origin
 def _with(part: str, kind: type) -> Build:
     def build(*args: Any, **options: Any) -> RaftEngine:
         engine = RaftEngine(*args, **options)
-        # The parts hold no state of their class, so another class on the same object is another behaviour.
+        # The subclasses add no state, so swapping the class changes only behavior.
         getattr(engine, part).__class__ = kind
         engine._handlers = {
             message: getattr(handler.__self__, handler.__name__)  # type: ignore[attr-defined]
@@ -132,7 +129,7 @@ class _CommitsWhatItAppends(Leader):
 
 
 class _TruncatesAlways(Log):
-    """Takes a late message for the newest."""
+    """Treats a delayed Append as the newest."""
 
     def merge(self, previous_index: int, entries: Sequence[Entry]) -> int:
         if entries and self.base_index <= previous_index < self.last_index:
@@ -148,14 +145,14 @@ class _SkipsTheCheck(Log):
 
 
 class _TrustsItsOwnEnd(Follower):
-    """Takes for verified whatever it has, and so for committed what nobody else has."""
+    """Commits entries that it has not verified against the leader's log."""
 
     def _commit(self, committed: int) -> None:
         self._log.committed = max(self._log.committed, min(committed, self._log.last_index))
 
 
 class _AcknowledgesPastTerms(Follower):
-    """Goes on acknowledging what a former leader's log had."""
+    """Keeps acknowledging a former leader's entries."""
 
     def leader_changed(self) -> None:
         verified = self._verified
@@ -163,14 +160,14 @@ class _AcknowledgesPastTerms(Follower):
         self._verified = min(verified, self._log.last_index)
 
 
-# Once.
+# Deduplication.
 
 
 class _TakesDuplicates(Leader):
     def on_forward(self, sender: int, message: messages.Forward) -> None:
         for batch in message.batches:
             if batch.number != machine.expected(self._sessions, sender, batch.incarnation):
-                # What a log without numbers would do.
+                # Behave like a log without batch numbers.
                 self._incoming.append(batch)
         super().on_forward(sender, message)
 
@@ -190,7 +187,7 @@ class _SnapshotsWithoutSessions(StateMachine):
 
 
 class _ForgetsOwnBatches(Origin):
-    """Takes what it handed to a leader that is gone for lost, and says so."""
+    """Reports a definite failure for batches sent to a former leader."""
 
     def leader_changed(self) -> None:
         super().leader_changed()
@@ -228,7 +225,7 @@ class _CountsEarlierRounds(Leader):
 
 
 class _AppliesTwice(StateMachine):
-    """Does not look at the version that a record has."""
+    """Ignores record versions."""
 
     def _evaluate(self, *args: Any) -> int:
         for record in self.records.resident.values():
@@ -237,7 +234,7 @@ class _AppliesTwice(StateMachine):
 
 
 class _BasesTooLate(RaftEngine):
-    """Says of records that were written at the beginning that they hold what was applied by the end."""
+    """Labels a checkpoint with the index applied at its end instead of its start."""
 
     def checkpoint_slice(self, limit: int) -> list[tuple[bytes, bytes | None]]:
         if self.checkpointer._base_blob is not None:
@@ -251,7 +248,7 @@ class _BasesTooLate(RaftEngine):
 
 
 class _DropsTheTail(RaftEngine):
-    """A checkpoint that forgets the entries which are not applied."""
+    """Omits unapplied entries from checkpoints."""
 
     def begin_checkpoint(self, sequence: int) -> int:
         count = super().begin_checkpoint(sequence)
@@ -271,7 +268,7 @@ class _CheckpointsWithoutTheVote(RaftEngine):
 
 
 class _InstallsAnywhere(Follower):
-    """Takes a snapshot of what changed since an index that it has not reached."""
+    """Installs an incremental snapshot without having reached its starting index."""
 
     def on_install(self, sender: int, message: Any) -> None:
         message.since = 0
@@ -299,7 +296,7 @@ class _SendsStorageAlone(Leader):
 
 
 class _BelievesOldRows(Log):
-    """Recovers what a row says, though the base is newer."""
+    """Replays conflicting journal rows that predate the base."""
 
     def fits(self, previous_index: int, previous_term: int, entries: Sequence[Entry]) -> bool:
         if previous_index < self.base_index:

@@ -1,4 +1,4 @@
-"""What clients can make a log engine propose, send and hold in one turn."""
+"""Limits on what a Raft engine proposes, sends and buffers per iteration."""
 
 from typing import Any
 
@@ -20,7 +20,7 @@ def puts(count: int) -> list[Operation]:
 
 
 def test_a_turn_proposes_only_so_much_and_the_rest_follows() -> None:
-    """A turn is one row of the journal; one of a gigabyte SQLite refuses, which ended the leader."""
+    """An iteration writes one journal row, and SQLite rejects rows of a gigabyte."""
     cluster = Cluster(1)
     cluster.settle(2.0)
     asked = puts(40)
@@ -44,7 +44,7 @@ def test_a_follower_forwards_only_so_much_and_the_rest_follows() -> None:
 
 
 def test_a_follower_whose_disk_hangs_sends_its_clients_to_other_nodes() -> None:
-    """It is sent few entries beyond those that it acknowledges, so it would hear of no answer to them."""
+    """The leader's send window fills, so the follower would never learn the results."""
     cluster = Cluster(3)
     cluster.elect(1)
     for number in range(200):
@@ -87,7 +87,7 @@ def test_a_read_that_the_own_disk_does_not_serve_blames_no_leader() -> None:
 
 
 def test_a_term_far_ahead_of_all_is_not_followed() -> None:
-    """One such message spread, and nobody could be elected any more: there was no term left."""
+    """Otherwise one bad message could exhaust the term space on every node."""
     cluster = Cluster(3)
     cluster.elect(1)
     for message in (
@@ -105,7 +105,7 @@ def test_a_term_far_ahead_of_all_is_not_followed() -> None:
 
 
 def test_nobody_is_left_behind_when_the_others_have_followed_a_lie() -> None:
-    """Just short of what is not believed. The next election takes those who did follow beyond it."""
+    """The false term is just below the bound, and the next election takes the other nodes past it."""
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.say(3, 1, messages.Appended(cluster.engine(1).election.term + TERMS_AHEAD_MAX, 0, 0))
@@ -119,7 +119,6 @@ def test_nobody_is_left_behind_when_the_others_have_followed_a_lie() -> None:
 
 
 def test_a_follower_that_takes_nothing_is_not_sent_the_same_window_with_every_heartbeat() -> None:
-    """It was 44 MB/s, for as long as its disk hung."""
 
     def build(*arguments: Any, **options: Any) -> RaftEngine:
         return RaftEngine(*arguments, **options | {"capacity": Capacity(backlog_bytes=MEGABYTE)})
@@ -129,7 +128,7 @@ def test_a_follower_that_takes_nothing_is_not_sent_the_same_window_with_every_he
     sent: list[int] = []
 
     def pump() -> None:
-        """Everything but node 3's disk, which hangs."""
+        """Run everything except node 3's stalled disk."""
         busy = True
         while busy:
             busy = False
@@ -159,7 +158,7 @@ def test_a_follower_that_takes_nothing_is_not_sent_the_same_window_with_every_he
 
 @pytest.mark.parametrize("gap_s", [0.15, 0.25, 0.5])
 def test_a_leader_that_hardly_ever_runs_steps_down_where_it_hears_of_nobody(gap_s: float) -> None:
-    """Every turn looked like the first after a pause, before which nothing can have been heard."""
+    """Every iteration looks like the end of a process pause, which must not defer the quorum check forever."""
     cluster = Cluster(3, seed=1)
     cluster.elect(1)
     for _ in range(10):
@@ -188,7 +187,7 @@ def test_nodes_that_hardly_ever_run_elect_a_leader() -> None:
 
 
 def test_disks_that_are_behind_and_work_do_not_make_leadership_wander() -> None:
-    """The oldest row was over a second old, so that each leader handed over to the next, whose disk was no better."""
+    """The oldest row is over a second old, but the disks make progress and are equally slow."""
     cluster = Cluster(3, seed=1)
     cluster.elect(1)
     term = cluster.engine(1).election.term

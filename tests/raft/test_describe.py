@@ -1,4 +1,4 @@
-"""Every message of the log engine in words, for traces."""
+"""Trace descriptions of every Raft message."""
 
 import json
 from typing import get_args

@@ -13,7 +13,7 @@ def put(value: bytes, key: bytes = b"k") -> Operation:
 
 
 def stand(cluster: Cluster, number: int, other: int) -> None:
-    """Let a node's time-out pass and the other say that it would vote for it; its requests for votes are in flight."""
+    """Let a node time out and win the pre-vote with `other`, leaving its vote requests in flight."""
     election = cluster.engine(number).election
     while election.role != PRE_CANDIDATE:
         cluster.tick(0.05, number)
@@ -24,7 +24,7 @@ def stand(cluster: Cluster, number: int, other: int) -> None:
 
 
 def test_nobody_leads_before_its_own_vote_is_on_its_disk() -> None:
-    """With two of three votes of others it would not need its own; see the next test for why it does."""
+    """This holds even when the other nodes' votes form a majority."""
     cluster = Cluster()
     stand(cluster, 1, 3)
     for other in (2, 3):
@@ -37,8 +37,7 @@ def test_nobody_leads_before_its_own_vote_is_on_its_disk() -> None:
 
 
 def test_a_vote_that_waits_for_the_disk_is_not_for_the_candidates_next_incarnation() -> None:
-    """B9. That one may lack what the log held that the vote was asked for with, and stand in the same term: with the
-    vote it led without an entry that was committed meanwhile, by four of five."""
+    """B9: the new incarnation may campaign in the same term with a shorter log, and win without a committed entry."""
     cluster = Cluster(5)
     election = cluster.engine(1).election
     while election.role != PRE_CANDIDATE:
@@ -58,9 +57,8 @@ def test_a_vote_that_waits_for_the_disk_is_not_for_the_candidates_next_incarnati
 
 
 def test_a_term_has_one_log_though_its_leader_forgot_that_it_was_elected() -> None:
-    """Node 5 hands over to node 1, which crashes before its disk has its vote, and is told to stand again: with the
-    same term, and those who voted for it vote for it once more. If it led before its vote was on its disk, there were
-    two leaders of one term (S1), with different entries at one index (S3)."""
+    """Node 5 transfers leadership to node 1, which crashes before its vote is durable and then wins the same term
+    again. Had it led the first time, one index and term could have two entries (S1, S3)."""
     cluster = Cluster(nodes=5)
     cluster.elect(5)
     term = cluster.engine(5).election.term
@@ -146,7 +144,7 @@ def test_who_lacks_entries_gets_no_vote() -> None:
 
 
 def test_time_outs_are_drawn_anew_each_time_from_one_to_two_election_times() -> None:
-    """Section 3.4: so that two nodes that split the votes once do not do so for ever."""
+    """Section 3.4: randomization prevents repeated split votes."""
     cluster = Cluster()
     cluster.elect(1)
     election = cluster.engine(2).election
@@ -174,7 +172,7 @@ def test_split_votes_end() -> None:
 
 
 def test_a_leader_that_hears_of_no_majority_leads_no_more_and_one_that_does_leads_on() -> None:
-    """Section 6.2, check-quorum: else its clients would wait for it though another leads."""
+    """Section 6.2, CheckQuorum: otherwise clients would keep waiting on a deposed leader."""
     cluster = Cluster(nodes=5)
     cluster.elect(1)
     for _ in range(20):

@@ -1,4 +1,4 @@
-"""Expiry is a change that the log decides on, by the leader's clock: protocol.md section 8."""
+"""Expiry goes through the log and uses the leader's clock."""
 
 from harness.raft import Cluster
 
@@ -70,7 +70,7 @@ def test_what_is_put_with_an_expiry_in_the_past_is_gone_for_every_clock() -> Non
 
 
 def test_a_failed_condition_that_found_a_value_expired_leaves_its_trace() -> None:
-    """Or else the log, applied again to a record that was written later, would come to another state (M1)."""
+    """Otherwise replaying the log over a newer record would produce a different state (M1)."""
     cluster = led_by(1)
     set_clocks(cluster, 1_000)
     cluster.run(1, put(b"v", 2_000))
@@ -83,7 +83,7 @@ def test_a_failed_condition_that_found_a_value_expired_leaves_its_trace() -> Non
     assert base
     record = cluster.engine(1).records.resident[KEY]
     assert record.value is None
-    # The record is on disk, and the base is not: as a crash between a checkpoint's slices leaves them.
+    # Store the record but not the base, as after a crash between checkpoint slices.
     node.disk.records[KEY] = blobs[KEY]
     cluster.crash(1)
     cluster.restart(1)

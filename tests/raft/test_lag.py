@@ -1,4 +1,4 @@
-"""A follower that is few entries behind, and long at them, left its clients' writes in doubt."""
+"""A lagging follower rejects writes instead of letting them time out with an unknown outcome."""
 
 import pytest
 from harness.raft import Cluster
@@ -46,7 +46,7 @@ def test_a_write_is_kept_back_until_it_is_clear_whether_the_node_keeps_up(
 
 @pytest.mark.parametrize("steps", [1, 3])
 def test_who_is_always_a_little_behind_forwards_at_once(steps: int) -> None:
-    """Kept back, writes had too little of their time left, and ended in doubt."""
+    """Delaying the writes would use up their deadlines."""
     cluster = Cluster()
     cluster.elect(1)
     keys = [b"%d" % number for number in range(20)]
@@ -69,7 +69,7 @@ def test_who_is_always_a_little_behind_forwards_at_once(steps: int) -> None:
 
 
 def test_who_cannot_reach_the_leader_that_the_others_follow_sends_its_clients_away() -> None:
-    """Each call waited there for its deadline, for as long as that one link was cut."""
+    """Otherwise every request would wait until its deadline."""
     cluster = Cluster()
     cluster.elect(1)
 
@@ -94,7 +94,7 @@ def test_who_cannot_reach_the_leader_that_the_others_follow_sends_its_clients_aw
 
 
 def test_who_is_late_stays_so_until_something_is_applied_in_time() -> None:
-    """With each index that it came to, clients were taken again, and refused when they had waited for two seconds."""
+    """Otherwise each applied sample would admit requests only to reject them two seconds later."""
     lag = Lag(2.0)
     lag.observe(committed=10, applied=0, now=0.0)
     lag.observe(committed=30, applied=5, now=4.0)
@@ -113,7 +113,7 @@ def test_a_pause_of_its_own_makes_nobody_late() -> None:
 
 
 def test_who_reaches_the_leader_needs_nobody_else() -> None:
-    """One of five that had lost three refused its clients as cut off, while it applied what all committed."""
+    """A follower that reaches the leader serves clients even if it cannot reach a majority."""
     cluster = Cluster(5)
     cluster.elect(1)
     for peer in (2, 3, 4):

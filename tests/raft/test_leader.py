@@ -15,7 +15,7 @@ def put(value: bytes, key: bytes = b"k") -> Operation:
 
 
 def led(nodes: int = 3, **options: int) -> tuple[Cluster, Leader, int]:
-    """Node 1 leads; its part as a leader, and the term."""
+    """Return a cluster led by node 1, its Leader and the term."""
     cluster = Cluster(nodes, **options)
     cluster.elect(1)
     cluster.packets.clear()
@@ -59,7 +59,7 @@ def test_an_entry_is_committed_when_a_majority_of_disks_has_it() -> None:
 
 
 def test_the_leaders_own_disk_is_one_among_the_others() -> None:
-    """Section 10.2.1: it writes in parallel, and what a majority without it has is committed."""
+    """Section 10.2.1: the leader writes in parallel, and a majority of followers can commit without it."""
     cluster, _, _ = led()
     cluster.submit(1, put(b"x"))
     index = cluster.engine(1).log.last_index
@@ -154,7 +154,7 @@ def test_late_and_impossible_rejections_take_nothing_back() -> None:
 
 
 def test_a_leader_whose_disk_takes_nothing_hands_over() -> None:
-    """As when it is full or hangs. What was committed meanwhile was so by the others' disks."""
+    """Until the transfer, entries commit on the followers' disks."""
     cluster, _, _ = led()
     operation = put(b"x")
     cluster.submit(1, operation)
@@ -186,7 +186,7 @@ def test_what_is_on_its_way_is_bounded_in_bytes_as_well() -> None:
 
 
 def test_a_node_that_does_not_keep_up_with_applying_takes_no_more_than_memory_allows() -> None:
-    """Its records are being loaded, say, from a disk that is slow to read."""
+    """For example, because slow disk reads delay its record loads."""
     cluster = Cluster(cache_bytes=1)
     cluster.elect(1)
     cluster.run(1, put(b"x"))

@@ -1,4 +1,4 @@
-"""What storage is asked for ahead of an entry."""
+"""Prefetching the records that an entry needs."""
 
 from harness.raft import Cluster
 

@@ -26,7 +26,7 @@ def terms_of(log: Log) -> list[int | None]:
     return [log.term_at(index) for index in range(log.base_index + 1, log.last_index + 1)]
 
 
-# As data: AppendEntries, receiver implementation, rules 2 to 4.
+# The Log class: AppendEntries receiver rules 2 to 4.
 
 
 def test_it_goes_on_from_an_entry_that_is_there_and_from_no_other() -> None:
@@ -52,7 +52,7 @@ def test_it_goes_on_from_an_entry_that_is_there_and_from_no_other() -> None:
 def test_new_entries_take_the_place_of_those_that_conflict_and_of_nothing_else(
     there: Sequence[int], previous: int, new: Sequence[int], after: list[int]
 ) -> None:
-    """Rules 3 and 4. What follows entries that are there already stays: the message may have come late."""
+    """Rules 3 and 4. Entries after a matching prefix are kept, because the message may be delayed."""
     log = log_of(*there)
     log.merge(previous, [entry(term) for term in new])
     assert terms_of(log) == after
@@ -143,7 +143,7 @@ def test_the_last_entry_of_a_term_is_found_by_both_sides() -> None:
 
 
 def _back_offs(leader: Sequence[int], follower: Sequence[int]) -> int:
-    """How many rejections it takes until a leader with one log knows where a follower's departs."""
+    """Count the rejections needed to find where two logs diverge."""
     ours, theirs = log_of(*leader), log_of(*follower)
     count, previous = 0, ours.last_index
     while not theirs.fits(previous, ours.term_at(previous) or 0, []):
@@ -153,7 +153,7 @@ def _back_offs(leader: Sequence[int], follower: Sequence[int]) -> int:
     return count
 
 
-# Figure 3.6 of the dissertation: the leader of term 8, and followers that may be met then.
+# Figure 3.6 of the dissertation: the leader of term 8 and its possible followers.
 FIGURE_LEADER = (1, 1, 1, 4, 4, 5, 5, 6, 6, 6)
 FIGURE_FOLLOWERS = {
     "a": (1, 1, 1, 4, 4, 5, 5, 6, 6),
@@ -175,11 +175,11 @@ def test_ten_thousand_entries_of_one_term_are_skipped_at_once() -> None:
     assert _back_offs([1] * 10 + [3] * 10_000, [1] * 10 + [2] * 10_000) <= 2
 
 
-# As messages, to a node that follows.
+# A follower receiving messages.
 
 
 def follower() -> tuple[Cluster, int, int]:
-    """Node 2 follows node 1; the term, and the last index."""
+    """Return a cluster in which node 2 follows node 1, the term and the last index."""
     cluster = Cluster()
     cluster.elect(1)
     cluster.packets.clear()
@@ -199,7 +199,7 @@ def test_a_message_of_a_past_term_is_refused_with_the_term() -> None:
 
 
 def test_a_gap_is_refused_and_the_last_entry_named() -> None:
-    """Rule 2, and an entry from the future: it is not kept for later."""
+    """Rule 2. Out-of-order entries are not buffered."""
     cluster, term, last = follower()
     [answer] = cluster.say(1, 2, messages.Append(term, last + 7, term, 0, 0, [entry(term)]))
     assert isinstance(answer, messages.Rejected)
@@ -218,7 +218,7 @@ def test_nothing_is_acknowledged_before_it_is_on_the_disk() -> None:
 
 
 def test_a_follower_commits_at_most_what_it_was_sent() -> None:
-    """Rule 5: commitIndex = min(leaderCommit, index of last new entry). What it has beyond that may be another's."""
+    """Rule 5: commitIndex = min(leaderCommit, index of last new entry). Later entries may be a former leader's."""
     cluster, term, last = follower()
     cluster.say(1, 2, messages.Append(term, last, term, 0, 0, [entry(term), entry(term)]))
     cluster.say(3, 2, messages.Append(term + 1, last + 1, term, last + 2, 0, []))

@@ -10,7 +10,7 @@ KEYS = (b"a", b"b", b"c")
 
 
 def machine(node: int = 1) -> StateMachine:
-    """Of node 1 or another, whose storage has some records."""
+    """Create a state machine whose storage is not empty."""
     records = Records(1 << 20)
     records.complete = False
     return StateMachine(node, 1, records)
@@ -21,13 +21,12 @@ def deletes(number: int, origin: int = 1) -> Batch:
 
 
 def test_an_entry_goes_on_where_a_record_was_lacking() -> None:
-    """All that one turn deleted had to be in memory at once: 1,200 values of a megabyte killed every node, and again at
-    each start."""
+    """Otherwise one entry that deletes many large values would exhaust memory on every node, and again on replay."""
     made = machine()
     entry = Entry(1, 1000, 0, (deletes(1), deletes(1, origin=2)))
     for key in KEYS:
         assert made.apply(1, entry) is None
-        assert made.lacks(entry)[0] == key
+        assert made.missing_keys(entry)[0] == key
         assert made.base().sessions == (), "as of the entry before, until this one is applied"
         made.records.add(Record(key, b"value", 1))
     found = made.apply(1, entry)

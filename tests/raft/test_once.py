@@ -1,4 +1,4 @@
-"""One effect for each operation, whatever is sent again: dissertation, section 6.3; numbers of batches per origin."""
+"""Batch numbers make retransmitted operations take effect at most once (dissertation, section 6.3)."""
 
 from harness.raft import Cluster
 
@@ -49,7 +49,7 @@ def test_a_batch_that_comes_too_early_is_left_out_and_what_lacks_is_asked_for() 
 
 
 def test_what_the_old_leader_had_committed_is_not_appended_again_by_the_new_one() -> None:
-    """The answer was lost, not the entry: node 2 asks the new leader again, which knows by the batch's number."""
+    """Node 2 resends a committed batch, and the new leader recognizes its number."""
     cluster = led()
     operation = incr()
     cluster.submit(2, operation)
@@ -81,7 +81,7 @@ def test_what_the_old_leader_alone_had_is_appended_by_the_new_one() -> None:
 
 
 def test_the_numbers_come_with_a_snapshot() -> None:
-    """A snapshot that lost them would let a batch in that is in the records already."""
+    """Without the session table, an already applied batch would be accepted again."""
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
     cluster.packets.clear()
@@ -168,7 +168,7 @@ def test_what_may_have_been_appended_is_never_called_a_failure() -> None:
 
 
 def test_of_two_that_both_must_find_the_key_absent_one_fails() -> None:
-    """Evaluated once, in the order of the log, and answered from there."""
+    """Conditions are evaluated once, in log order."""
     cluster = led()
     one = Operation(operations.CAS, b"k", b"1", None, deadline=1e9)
     other = Operation(operations.CAS, b"k", b"2", None, deadline=1e9)

@@ -1,4 +1,4 @@
-"""Storage brings records in parts, and memory has room for few of them."""
+"""Applying entries with partial storage reads and a small cache."""
 
 import random
 from functools import partial
@@ -28,15 +28,15 @@ def stored(keys: list[bytes] = KEYS) -> Cluster:
 
 
 def test_a_node_starts_though_storage_brings_first_what_the_entry_needs_last() -> None:
-    """It put away what had come, and asked for the same again, for ever."""
+    """Evicting those records would make recovery request them again forever."""
     cluster = stored()
-    # In one entry, the last key first; none has that version.
+    # One entry, in reverse key order. Every version condition fails.
     asked = [Operation(operations.PUT, key, b"w", 1, deadline=1e9) for key in reversed(KEYS)]
     cluster.submit(1, *asked)
     cluster.settle(until=lambda: all(cluster.result(put) is not None for put in asked))
     cluster.run(
         1, Operation(operations.PUT, b"x", b"w", deadline=1e9)
-    )  # Its row says that the former one is committed.
+    )  # Journals the commit index of the previous entry.
     disk = cluster.nodes[1].disk
     engine = RaftEngine(1, 2, (1,), random.Random(1), cache_bytes=8 * VALUE)
     for row in [[], *disk.rows]:
@@ -52,7 +52,7 @@ def test_a_node_starts_though_storage_brings_first_what_the_entry_needs_last() -
 
 @pytest.mark.parametrize("late", [0, 1])
 def test_records_leave_memory_though_each_entry_waits_for_some(late: int) -> None:
-    """Where the disk reads a little more slowly than a majority commits, there is always an entry that waits."""
+    """When reads are slightly slower than commits, some entry is always stalled."""
     cluster = stored()
     engine, node = cluster.engine(1), cluster.nodes[1]
     asked: list[list[bytes]] = []
@@ -132,7 +132,7 @@ def test_a_late_part_of_a_snapshot_takes_back_nothing_of_an_entry_that_is_half_a
 
 def test_a_start_with_a_snapshot_in_the_journal_needs_not_all_that_this_replaces() -> None:
     cluster = Cluster(3, cache_bytes=8 * VALUE, log_bytes=0)
-    cluster.scan_records = 256  # As many as storage brings.
+    cluster.scan_records = 256  # The page size of real storage.
     cluster.elect(1)
 
     def run(kind: int, argument: bytes | None, nodes: tuple[int, ...]) -> None:
@@ -175,7 +175,7 @@ def test_values_that_failed_conditions_answer_are_bounded_as_those_of_gets_are()
 
 
 def test_a_turn_copies_no_more_than_so_much() -> None:
-    """Thousands of appends to a megabyte kept a leader from its heartbeats."""
+    """Thousands of appends to a large value must not delay heartbeats."""
     cluster = stored(KEYS[:1])
     engine = cluster.engine(1)
     engine.context.capacity = Capacity(backlog_bytes=5 * VALUE)
@@ -191,12 +191,12 @@ def test_a_turn_copies_no_more_than_so_much() -> None:
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: bool) -> None:
-    """A follower that caught up took 53 times its cache, and as much again at its next start."""
+    """Memory stays bounded both during catch-up and during recovery."""
     build = partial(RaftEngine, capacity=Capacity(backlog_bytes=2 * VALUE, excess_bytes=2 * VALUE))
     cluster = Cluster(1, cache_bytes=8 * VALUE, build=build)
     cluster.settle(until=lambda: cluster.engine(1).machine.applied > 0)
     if restarts:
-        cluster.engine(1).records.cache_bytes = 1 << 30  # Or it would not take the second entry.
+        cluster.engine(1).records.cache_bytes = 1 << 30  # Otherwise the leader would not accept the second entry.
     far = VALUE.to_bytes(operations.OFFSET_BYTES, "big") + b"v"
     cluster.submit(1, *[Operation(operations.SETRANGE, key, far, deadline=1e9) for key in KEYS])
     cluster.commit(1)
@@ -245,7 +245,7 @@ def test_a_replayed_chunk_does_not_take_back_half_an_entry() -> None:
     cluster.settle(1.0, until=lambda: not cached.resident)
     cached.cache_bytes = 4000
 
-    # The next entry is committed, a row says so, and node 3 waits for its records when a copy of the chunk comes.
+    # A duplicate chunk arrives while node 3 is loading records for an entry whose commit is journaled.
     fill = [patient(operations.SWAP, b"f%02d" % number, bytes(8000)) for number in range(12)]
     for entry in ([patient(operations.PUT, b"a", b"new"), *fill], [patient(operations.PUT, b"z", b"")]):
         cluster.submit(1, *entry)
@@ -258,7 +258,7 @@ def test_a_replayed_chunk_does_not_take_back_half_an_entry() -> None:
     cluster.deliver(late, keep=True)
     assert cluster.commit(3)
 
-    # Half a checkpoint has the new value: a replay passes over the put, and the record, being clean, is evicted.
+    # A partial checkpoint holds the new value, so replay skips the put and the clean record is evicted.
     cluster.load(3)
     cluster.step_checkpoint(3)
     cluster.step_checkpoint(3)

@@ -1,4 +1,4 @@
-"""How a leader finds out where a follower's log departs from its own; dissertation, section 3.5."""
+"""Finding where a follower's log diverges from the leader's (dissertation, section 3.5)."""
 
 from harness.raft import Cluster
 
@@ -8,8 +8,7 @@ from paxoskv.raft.messages import Append, Rejected
 
 
 def test_a_rejected_probe_leads_to_an_earlier_one_also_when_it_carried_entries() -> None:
-    """Found by the simulator: `paxoskv simulate --mode raft` was left with a follower that never caught up, since only
-    rejections of what came after the probe's entries were taken for answers to the probe."""
+    """A rejection is matched by the probe's previous index. Otherwise the follower would never catch up."""
     cluster = Cluster()
     cluster.elect(1)
     for _ in range(3):
@@ -32,8 +31,7 @@ def test_a_rejected_probe_leads_to_an_earlier_one_also_when_it_carried_entries()
 
 
 def test_a_probe_whose_place_in_the_log_was_compacted_away_still_leads_somewhere() -> None:
-    """Found by the simulator (seed 73318): a follower did not take the probe, having enough to do, and the log was
-    compacted. What it was asked after that, it did not have either, and that was taken for no answer to the probe."""
+    """A busy follower ignores the probe and the log is compacted. Its next rejection must still count as a reply."""
     cluster = Cluster()
     cluster.elect(1)
     cluster.run(1, Operation(operations.PUT, b"k", b"1", deadline=cluster.now + 10))

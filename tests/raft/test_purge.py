@@ -1,6 +1,6 @@
-"""Tombstones go, when nobody can need them any more, and not before: (T1) of `paxoskv.raft.purge`.
+"""Tombstones are purged only once no node needs them: (T1) in `paxoskv.raft.purge`.
 
-What each rule is there for is shown by an engine without it, in the same test.
+The test of each rule also shows that a mutant without the rule fails.
 """
 
 from collections.abc import Callable
@@ -40,7 +40,7 @@ def get(key: bytes = KEY) -> Operation:
 
 
 def purging(nodes: int = 3, log_bytes: int = 0, timer_wheel_bytes: int = 1 << 20) -> Cluster:
-    """Node 1 leads, and who lags a little needs a snapshot."""
+    """Create a cluster led by node 1 in which any lagging follower needs a snapshot."""
     build = partial(RaftEngine, sweeps=True, capacity=Capacity(timer_wheel_bytes=timer_wheel_bytes))
     cluster = Cluster(nodes, log_bytes=log_bytes, timing=Timing(purge_s=0.1), build=build)
     if nodes > 1:
@@ -51,7 +51,7 @@ def purging(nodes: int = 3, log_bytes: int = 0, timer_wheel_bytes: int = 1 << 20
 
 
 def tend(cluster: Cluster, rounds: int = 6) -> None:
-    """Nobody asks for anything, and nodes get the checkpoints that they want."""
+    """Let the cluster idle and run the checkpoints that nodes request."""
     for _ in range(rounds):
         cluster.settle(0.3)
         for number in cluster.up:
@@ -125,7 +125,7 @@ def test_a_forgotten_key_is_to_every_operation_one_that_never_was() -> None:
 
 
 def test_nothing_is_forgotten_while_a_node_is_away_which_would_bring_it_back() -> None:
-    """The famous one. Node 3 has the key, and gets only what has changed since it left."""
+    """Node 3 still has the key, and its incremental snapshot must include the deletion."""
 
     def scenario() -> None:
         cluster = purging()
@@ -146,7 +146,7 @@ def test_nothing_is_forgotten_while_a_node_is_away_which_would_bring_it_back() -
 
 
 def test_a_node_has_to_have_stored_the_deletion_not_only_applied_it() -> None:
-    """Node 3 has applied it, since the others' disks had it, and starts again without."""
+    """Node 3 applies a deletion that is durable only on other nodes, then restarts without it."""
 
     def scenario() -> None:
         cluster = purging()
@@ -180,8 +180,8 @@ def test_a_node_has_to_have_stored_the_deletion_not_only_applied_it() -> None:
     "rule", ["tombstones go before the own base is past them", "a base counts before it is stored"]
 )
 def test_the_own_base_has_to_be_stored_before_the_tombstone_goes(rule: str) -> None:
-    """Or else a crash in the middle of a checkpoint leaves a base as of which the key was there, and no record of it.
-    When what follows is applied again, what had failed succeeds, and so the deletions fail."""
+    """Otherwise a crash during a checkpoint leaves an old base without the key's record, and replayed conditions have
+    different results."""
 
     def scenario() -> None:
         cluster = purging(log_bytes=1 << 25)
@@ -212,8 +212,8 @@ def test_the_own_base_has_to_be_stored_before_the_tombstone_goes(rule: str) -> N
 
 
 def test_tombstones_that_a_node_had_before_their_entries_go_too() -> None:
-    """A crash in the middle of a checkpoint leaves them, and the old base. What is applied again makes nothing absent
-    then, so the node saw no reason for a checkpoint, and without its base nobody purged any more."""
+    """A crash during a checkpoint leaves new tombstones with the old base. Replay skips the deletions but must still
+    request a checkpoint, or purging stops on every node."""
     cluster = purging(log_bytes=1 << 25)
     cluster.run(1, put(b"v"))
     cluster.settle(0.3)
@@ -233,7 +233,7 @@ def test_tombstones_that_a_node_had_before_their_entries_go_too() -> None:
 
 
 def test_a_page_of_storage_may_be_older_than_the_key() -> None:
-    """It was read before the key was written anew, saved, and left memory."""
+    """The page was read before the key was rewritten, flushed and evicted."""
 
     def scenario() -> None:
         cluster = purging(timer_wheel_bytes=0)
@@ -265,7 +265,7 @@ def test_a_page_of_storage_may_be_older_than_the_key() -> None:
 
 
 def test_a_part_of_a_snapshot_that_the_base_is_past_is_not_taken_again() -> None:
-    """Its row outlives the base by as long as it takes to trim the journal; the tombstone may have gone by then."""
+    """The chunk stays in the journal until it is trimmed, by which time the tombstone may be purged."""
 
     def scenario() -> None:
         cluster = purging()
@@ -312,7 +312,7 @@ def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch, timer
 
 
 def test_storage_is_not_searched_for_what_a_node_has_deleted_itself() -> None:
-    """A deletion now and then had every node go through all of its keys, again and again."""
+    """Occasional deletions must not trigger full storage scans."""
     cluster = purging()
     tend(cluster)
     asked: list[bytes] = []

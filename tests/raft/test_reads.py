@@ -1,4 +1,4 @@
-"""Reads that cost no entry: dissertation, sections 6.4 and 6.4.1."""
+"""ReadIndex and lease reads (dissertation, sections 6.4 and 6.4.1)."""
 
 from harness.raft import Cluster
 
@@ -28,7 +28,7 @@ def led(nodes: int = 3, lease_reads: bool = False) -> tuple[Cluster, Leader]:
 
 
 def beat(cluster: Cluster, leader: int, *others: int) -> None:
-    """A heartbeat, and the answers of some."""
+    """Exchange one heartbeat between the leader and `others`."""
     cluster.tick(0.05, leader)
     cluster.exchange(leader, *others)
 
@@ -59,7 +59,7 @@ def test_one_round_serves_all_reads_that_wait() -> None:
 
 
 def test_an_answer_to_an_earlier_round_proves_nothing() -> None:
-    """Somebody else may have been elected between the two."""
+    """Another leader may have been elected between the rounds."""
     cluster, _ = led()
     cluster.submit(1, get())
     cluster.hand(1, 2)
@@ -73,7 +73,7 @@ def test_an_answer_to_an_earlier_round_proves_nothing() -> None:
 
 
 def test_where_three_vote_a_followers_request_is_proof_enough() -> None:
-    """It was in the leader's term after it was asked, and so was the leader: nobody else was elected by then."""
+    """Follower and leader form a majority, and both were in this term after the read arrived."""
     cluster, leader = led()
     rounds = leader.counters["read_rounds"]
     read = get()
@@ -96,7 +96,7 @@ def test_where_five_vote_it_is_not() -> None:
 
 
 def test_a_deposed_leader_keeps_no_follower_from_answering_the_present_one() -> None:
-    """Both are heard in one turn. Reads that waited for this follower's word waited for the next heartbeat."""
+    """Both leaders' messages arrive in one iteration. Reads must not wait for the next heartbeat."""
     cluster = Cluster()
     cluster.elect(2)
     cluster.elect(1)
@@ -128,7 +128,7 @@ def test_a_follower_waits_until_it_has_applied_what_the_leader_had_committed() -
 
 
 def test_a_new_leader_answers_no_read_before_an_entry_of_its_term_is_committed() -> None:
-    """Section 6.4, step 1: until then it does not know what is."""
+    """Section 6.4, step 1: until then its commit index may be stale."""
     cluster, _ = led(5)
     cluster.submit(1, put(b"y"))
     cluster.exchange(1, 2, 3)
@@ -210,7 +210,7 @@ def test_without_the_option_there_are_no_leases() -> None:
 
 
 def test_who_promised_not_to_vote_keeps_to_it_though_the_connection_breaks_or_it_restarts() -> None:
-    """A lease stands on nobody being elected for an election time-out after a majority answered."""
+    """A lease assumes that no leader is elected for one election timeout after a majority replies."""
     cluster, _ = led(lease_reads=True)
     beat(cluster, 1, 2)
     cluster.crash(2, notice=False)
@@ -232,7 +232,7 @@ def test_who_promised_not_to_vote_keeps_to_it_though_the_connection_breaks_or_it
 
 
 def test_a_handover_ends_the_lease() -> None:
-    """Whoever is told to stand is elected in spite of what the others promised."""
+    """A transfer election overrides the followers' promises."""
     cluster, _ = led(lease_reads=True)
     beat(cluster, 1, 2, 3)
     cluster.engine(1).command("raft-transfer", 2, cluster.now)
@@ -243,13 +243,12 @@ def test_a_handover_ends_the_lease() -> None:
 
 
 def test_an_answer_to_a_former_incarnation_is_no_answer_to_the_new_one() -> None:
-    """Both counted their requests from 1, and a leader that cannot answer yet keeps what it was asked: a read that
-    began after a write was acknowledged missed it."""
+    """If incarnations reused request numbers, a delayed reply could cause a stale read."""
     cluster = Cluster(3)
     cluster.elect(2)
     cluster.run(2, Operation(operations.PUT, b"x", b"old"))
     cluster.settle(0.3)
-    # Node 1 comes to lead, and the others' disks are slow to take its first entry.
+    # Node 1 becomes leader, and the followers are slow to persist its first entry.
     while cluster.engine(1).election.counters["trials"] == 0:
         cluster.tick(0.05, 1)
     for _ in range(50):

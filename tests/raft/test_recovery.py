@@ -1,4 +1,4 @@
-"""Restarts: what a node finds on its disk, whatever had got there; the paper's figure 2, persistent state."""
+"""Crash recovery from every possible disk state (the paper's figure 2, persistent state)."""
 
 import random
 from typing import Any
@@ -39,8 +39,7 @@ def test_term_vote_and_log_are_there_again() -> None:
 
 
 def test_what_a_snapshot_builds_on_is_applied_before_it_is_taken_over() -> None:
-    """Found by the simulator. The node had applied entry 2 when the snapshot came, which therefore brings only what has
-    changed since. That entry 2 was committed stands in no row: a heartbeat had said it."""
+    """The snapshot holds only changes after entry 2, whose commit was announced by a heartbeat and never journaled."""
     engine = RaftEngine(2, 2, (1, 2, 3), random.Random(1), stored=0)
     batch = Batch(1, 1, 1, bytes([operations.INCR]), [b"k"], [5], (), ())
     log = [Entry(1, 1 << 20, 0, ()), Entry(1, 1 << 20, 0, [batch])]
@@ -75,7 +74,7 @@ def test_what_is_known_to_be_committed_is_applied_at_once_and_the_rest_waits_for
 
 @pytest.mark.parametrize("rows", range(6))
 def test_any_number_of_rows_may_be_on_the_disk(rows: int) -> None:
-    """Rows reach the disk in order, so a crash leaves the first so many of them."""
+    """Rows reach the disk in order, so a crash leaves a prefix."""
     cluster = Cluster()
     cluster.elect(1)
     for number in range(5):
@@ -181,7 +180,7 @@ def test_every_node_may_be_killed_at_once_and_again_and_what_was_acknowledged_is
 def test_a_long_journal_that_does_not_fit_into_memory_stays_until_it_is_applied(
     crashes: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Each base took all that was left of it along; one of a gigabyte SQLite refuses, which ended the node."""
+    """Copying all unapplied entries into the base could exceed SQLite's row size limit."""
     monkeypatch.setattr("paxoskv.raft.applier._APPLY_MAX", 4)
     capacity = Capacity(excess_bytes=10_000, unapplied_bytes=20_000)
     cache_bytes = 1 << 28

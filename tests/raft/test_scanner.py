@@ -1,4 +1,4 @@
-"""Scans of a log cluster: through any node, as linearizable as reads (dissertation, section 6.4)."""
+"""Raft scans work through any node and are linearizable per key (dissertation, section 6.4)."""
 
 import random
 
@@ -45,7 +45,7 @@ def test_a_scan_finds_every_key_with_its_prefix_in_order(checkpointed: bool) -> 
 
 
 def test_keys_alone_are_found_by_the_beginnings_of_their_records() -> None:
-    """Which is all that disks are asked for: values may be long."""
+    """Only record headers are read, because values may be large."""
     cluster = Cluster(cache_bytes=1)
     for name in (b"a", b"b", b"c", b"d", b"e"):
         cluster.run(1, put(name, bytes(1000), expiry=5_000 if name == b"b" else None))
@@ -121,7 +121,7 @@ def test_a_scan_whose_disk_hangs_fails_definitely_and_on_time() -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_keys_that_are_there_all_the_while_are_in_every_scan(seed: int) -> None:
-    """While others come and go, are saved, and leave memory."""
+    """Other keys are concurrently written, deleted, flushed and evicted."""
     rng = random.Random(seed)
     cluster = Cluster(seed=seed, cache_bytes=4_000)
     stable = sorted(rng.sample([b"%03d" % number for number in range(300)], 20))

@@ -1,14 +1,14 @@
-"""The log engine under random schedules, watched; and engines broken on purpose, each of which is noticed.
+"""Random schedules pass with the real engine and detect deliberately broken ones.
 
-The five safety properties of the Raft paper (figure 3) are asserted by `harness.raft` at every step. The engines of
-`raft.sabotage` that are not listed here need interleavings that more than a thousand schedules do not come to.
+`harness.raft` asserts Raft's five safety properties at every step. The `raft.sabotage` engines not listed here need
+interleavings that a thousand schedules do not reach.
 """
 
 import pytest
 from harness.raft_schedule import Schedule
 from raft.sabotage import SABOTAGE
 
-# Seeds below these are tried, the highest first: one of the first few notices.
+# Seeds below these are tried in descending order. One of the first few detects the bug.
 SEEDS = {
     "a vote is not on disk": 10,
     "a term is not on disk": 10,
@@ -44,6 +44,6 @@ def test_an_engine_that_is_broken_is_noticed(name: str) -> None:
     for seed in reversed(range(SEEDS[name])):
         try:
             Schedule(seed, build=SABOTAGE[name]).run()
-        except AssertionError:  # Anything else would be a mistake in how it is broken.
+        except AssertionError:  # Any other exception is a bug in the mutant itself.
             return
     pytest.fail(f"{SEEDS[name]} schedules do not notice: {name}")

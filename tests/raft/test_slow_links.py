@@ -1,4 +1,4 @@
-"""What is on its way for long is not lost, and copies of it would fill the link."""
+"""Messages still in flight on a slow link are not retransmitted."""
 
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -35,7 +35,7 @@ def write_without_node_3(cluster: Cluster, count: int) -> None:
 
 
 def test_what_a_follower_forwards_does_not_go_again_and_again() -> None:
-    """Every half second all of it did, and soon the leader heard nothing but copies."""
+    """Duplicates would crowd out new batches."""
     cluster = Cluster()
     cluster.elect(1)
     cluster.submit(3, *[put(number) for number in range(30)])
@@ -71,8 +71,8 @@ def test_nor_do_parts_of_a_snapshot() -> None:
 def through_a_slow_link(
     cluster: Cluster, source: int, target: int, is_done: Callable[[], bool], writes: Sequence[Operation] = ()
 ) -> int:
-    """Go on until it is done, while a value takes five seconds on that link, and all else waits behind it. The source
-    is given one of the `writes` each second. Answers how many values went through."""
+    """Run to completion over a FIFO link that takes five seconds per value, submitting one of `writes` each second.
+    Returns the number of values transmitted."""
     values, busy_s = 0, 0.0
     for step in range(2000):
         if is_done():
@@ -100,7 +100,7 @@ def through_a_slow_link(
 
 
 def test_a_snapshot_goes_once_however_long_each_part_takes() -> None:
-    """Each part that arrived began the two seconds anew, and new parts waited behind ever more copies."""
+    """Otherwise new chunks would queue behind a growing number of duplicates."""
     cluster = Cluster(log_bytes=0, build=partial(RaftEngine, flow=Flow(chunk_bytes=SIZE)))
     cluster.elect(1)
     write_without_node_3(cluster, 6)
@@ -118,7 +118,7 @@ def test_so_does_a_forwarded_batch() -> None:
 
 @pytest.mark.parametrize("was_lost", [False, True])
 def test_and_one_whose_acknowledgement_waits_behind_later_ones(was_lost: bool) -> None:
-    """With node 2 down, the first batch was through and not committed. All went again."""
+    """With node 2 down, the first batch is delivered but cannot commit without that acknowledgement."""
     cluster = Cluster()
     cluster.elect(1)
     cluster.crash(2)
@@ -208,8 +208,7 @@ def test_an_answer_to_what_was_asked_before_a_batch_says_nothing_of_it() -> None
 
 
 def test_one_gap_sends_what_follows_it_again_once() -> None:
-    """Links take 100 ms each way. Each batch behind the one that was lost is answered "I lack that one", for a round
-    trip, and every ten milliseconds the whole pipeline began anew."""
+    """With 100 ms links, the leader reports the same gap for a whole round trip. Only the first report may rewind."""
     cluster = Cluster()
     cluster.elect(1)
     due: dict[Packet, float] = {}
@@ -235,7 +234,7 @@ def test_one_gap_sends_what_follows_it_again_once() -> None:
 
 
 def test_who_fell_behind_unheard_gets_what_it_lacks_and_no_more() -> None:
-    """A snapshot began from where the follower had been at its last rejection, be that a million entries ago."""
+    """A snapshot starts at the follower's current applied index, not the one in an old rejection."""
     cluster = Cluster(log_bytes=4000)
     cluster.elect(1)
     cluster.submit(1, put(0, 1))

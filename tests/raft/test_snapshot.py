@@ -30,7 +30,7 @@ def behind(keys: int = 20, nodes: int = 3, log_bytes: int = 0) -> Cluster:
 
 
 def same(cluster: Cluster) -> bool:
-    """Whether all that are up hold the same."""
+    """Whether all running nodes have the same state."""
     states = []
     for number in cluster.up:
         engine = cluster.engine(number)
@@ -85,7 +85,7 @@ def test_it_goes_on_where_it_was_when_the_follower_crashes_and_comes_back(small_
 
 @pytest.mark.parametrize("lost", [1, 2, 4, 5])
 def test_a_part_that_is_torn_or_lost_is_sent_again(small_chunks: None, lost: int) -> None:
-    """The follower crashes with a part in a row that its disk never gets, or the part never arrives."""
+    """The follower crashes before a chunk is durable, or the chunk is dropped."""
     cluster = behind(10)
     cluster.restart(3)
     for _ in range(400):
@@ -158,7 +158,7 @@ def test_who_is_far_behind_sends_its_clients_to_the_others_at_once(small_chunks:
         cluster.submit(1, put(1, b"v"))
         cluster.exchange(1, 2)
     cluster.restart(3)
-    # Before it has heard how far the others are they wait.
+    # Requests wait until the node learns the commit index.
     write, read = put(2, b"w"), Operation(operations.GET, b"000001", deadline=1e9)
     cluster.submit(3, write, read)
     assert (cluster.result(write), cluster.result(read)) == (None, None)
@@ -207,7 +207,7 @@ def test_deleted_keys_are_gone_for_the_follower_too() -> None:
 
 
 def test_what_expires_is_known_to_whoever_got_it_in_a_snapshot() -> None:
-    """Or else it would not be swept by a leader that never applied its entry."""
+    """Otherwise a leader that never applied the entry would not sweep the key."""
     cluster = behind()
     cluster.submit(1, Operation(operations.PUT, b"expires", b"v", deadline=1e9, expiry=10**15))
     cluster.exchange(1, 2)
@@ -222,11 +222,11 @@ def test_what_expires_is_known_to_whoever_got_it_in_a_snapshot() -> None:
 
 
 def test_the_cluster_works_all_the_while_and_the_follower_needs_no_second_snapshot(small_chunks: None) -> None:
-    """What follows the snapshot's base is kept for it, though more than else is kept of the log."""
+    """Entries after the snapshot's base are retained beyond the usual log size limit."""
     cluster = behind(100, log_bytes=4_000)
     cluster.restart(3)
     for key in range(400):
-        # One step of everything for each write.
+        # Advance the cluster one step per write.
         cluster.submit(1, put(key % 100, b"new %d" % key))
         for packet in list(cluster.packets):
             cluster.deliver(packet)
@@ -241,7 +241,7 @@ def test_the_cluster_works_all_the_while_and_the_follower_needs_no_second_snapsh
 def test_what_follows_the_snapshot_is_kept_until_the_follower_has_it(small_chunks: None) -> None:
     cluster = behind(60, log_bytes=8_000)
     cluster.restart(3)
-    # What it is sent of the log is lost for a while, and the cluster goes on.
+    # Drop the follower's entries while writes continue.
     for key in range(90):
         cluster.submit(1, put(key % 60, b"later"))
         cluster.packets = [
@@ -269,7 +269,7 @@ def test_a_follower_that_never_gets_on_keeps_the_log_from_being_compacted_only_s
         cluster.hand(3, 1)
         cluster.exchange(1, 2)
         cluster.tick(0.001)
-        # It says something, but its disk takes no part.
+        # The follower responds, but stores no chunks.
         cluster.say(3, 1, messages.Appended(cluster.engine(1).election.term, 0, 0))
     assert cluster.engine(1).log.bytes < 6 * 4_000
     cluster.settle(20.0, until=lambda: same(cluster))
@@ -288,7 +288,7 @@ def test_parts_as_of_an_index_that_the_follower_is_past_are_left_out() -> None:
 
 
 def test_a_snapshot_since_an_index_that_was_not_reached_is_not_installed() -> None:
-    """The follower has lost the end of its log in a crash since it said what it has."""
+    """The follower lost its log tail in a crash after reporting its applied index."""
     cluster = Cluster()
     cluster.elect(1)
     engine = cluster.engine(2)
@@ -299,7 +299,7 @@ def test_a_snapshot_since_an_index_that_was_not_reached_is_not_installed() -> No
 
 
 def test_storage_is_asked_for_one_snapshot_at_a_time() -> None:
-    """Found by the simulator: of two that asked in one turn, one waited for ever, and its follower with it."""
+    """With two scans in one iteration, one snapshot would never get its result."""
     cluster = behind(nodes=5)
     engine = cluster.engine(1)
     assert engine.leader is not None
@@ -312,7 +312,6 @@ def test_storage_is_asked_for_one_snapshot_at_a_time() -> None:
 
 
 def test_a_record_that_leaves_memory_before_its_turn_comes_from_storage() -> None:
-    """Found by the simulator: such a record was sent neither from memory nor from storage."""
     cluster = behind(4)
     engine = cluster.engine(1)
     assert engine.leader is not None
@@ -329,7 +328,7 @@ def test_a_record_that_leaves_memory_before_its_turn_comes_from_storage() -> Non
 
 
 def test_what_a_disk_read_before_a_snapshot_came_does_not_replace_it() -> None:
-    """The record came in the snapshot, was saved and left memory, all while the disk's answer was on its way: (S5)."""
+    """(S5): the snapshot's record is received, flushed and evicted while the load is in flight."""
     cluster = Cluster(3, log_bytes=0)
     cluster.elect(1)
     for key in range(30):
@@ -355,7 +354,7 @@ def test_what_a_disk_read_before_a_snapshot_came_does_not_replace_it() -> None:
         cluster.commit(number)
     cluster.hand(2, 1)
     cluster.commit(1)
-    # It is cut off, while more is written than the log keeps.
+    # Partition node 3 until the entries it needs are compacted.
     cluster.packets = [packet for packet in cluster.packets if 3 not in (packet.source, packet.target)]
     for _ in range(5):
         cluster.submit(1, Operation(operations.INCR, b"k00", 10, deadline=1e9))
@@ -390,7 +389,7 @@ def test_what_a_disk_read_before_a_snapshot_came_does_not_replace_it() -> None:
 
 
 def test_an_end_that_comes_twice_in_one_turn_is_acknowledged_when_it_is_on_disk() -> None:
-    """The second found it installed already. A crash then left a follower that no probe could bring back."""
+    """The duplicate Install finds the snapshot installed but not yet durable."""
     cluster = Cluster(3)
     cluster.elect(1)
     for key in range(5):
@@ -410,7 +409,7 @@ def test_an_end_that_comes_twice_in_one_turn_is_acknowledged_when_it_is_on_disk(
 
 
 def test_a_follower_whose_disk_hangs_keeps_no_snapshot_from_the_others() -> None:
-    """It is not silent: it answers heartbeats, which take no disk."""
+    """The follower still answers heartbeats, which need no disk write."""
     cluster = Cluster(5, log_bytes=0)
     cluster.elect(1)
     cluster.crash(4)
@@ -433,7 +432,7 @@ def test_a_follower_whose_disk_hangs_keeps_no_snapshot_from_the_others() -> None
 
 
 def test_a_part_of_a_former_snapshot_that_comes_late_is_left_out() -> None:
-    """Seed 102221: as of the very index that the follower had applied, it took back what the next one had brought."""
+    """A chunk at exactly the follower's applied index must not overwrite a newer snapshot's records."""
     cluster = Cluster(3)
     cluster.elect(1)
     for key in range(5):

@@ -1,4 +1,4 @@
-"""Every transcript causes what it says. REWRITE=1 writes down what it causes now; read the difference."""
+"""Checks each transcript's recorded output. REWRITE=1 records it again; review the diff."""
 
 import os
 from functools import partial
@@ -18,7 +18,7 @@ FILES = sorted(Path(__file__).with_name("transcripts").glob("*.txt"))
 
 
 def options(path: Path) -> dict[str, Any]:
-    """What a file's cluster is like, by its name."""
+    """Choose cluster options by file name."""
     if "tombstone" in path.stem:
         return {"log_bytes": 0, "build": partial(RaftEngine, sweeps=True), "timing": Timing(purge_s=0.1)}
     # So that a follower that was away needs a snapshot.

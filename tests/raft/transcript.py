@@ -1,12 +1,12 @@
-"""Plays transcripts of log engines: interleavings that a reader can review without Python.
+"""Plays transcripts of Raft clusters: interleavings that a reader can review without Python.
 
-A text of blocks, as in `scenarios.runner`. An entry is `index/term`. What a block causes: the messages that leave, and
-the answers that clients get.
+A transcript consists of blocks, as in `scenarios.runner`. Each block's output lists the messages sent and the replies
+to clients. Entries are written as `index/term`.
 
     elect 1                      node 1 stands for election, and everything works until all follow it
-    stand 1                      node 1 has heard of no leader for long enough, and asks the others; `stand 3 beside 1
+    stand 1                      node 1 times out and sends pre-vote requests to the other nodes; `stand 3 beside 1
                                  2` meanwhile everything works among those
-    submit 1 put k x             node 1 is asked by a client; `get k`, `append k x`
+    submit 1 put k x             node 1 receives a client request; `get k`, `append k x`
     deliver 1>2                  the oldest message on that link arrives; `deliver 1>2 Append` the oldest of that kind;
                                  `deliver *` all that is in flight arrives, and what that causes stays in flight
     split 1>2 1                  the oldest Append on that link is two, of which the first has one entry
@@ -15,12 +15,12 @@ the answers that clients get.
     exchange 1 2                 among these nodes everything works, until nothing happens any more; the rest is lost
     crash 1                      with nothing more on its disk; `crash 1 keeping 1` with one more row
     restart 1, checkpoint 1, load 1
-    cut 3, join 3                what comes from node 3 and goes to it is lost; or no more
+    cut 3, join 3                partition node 3, or heal the partition
     transfer 1 2                 node 1, which leads, is told to hand over to node 2
-    pass 0.1                     so many seconds, for everybody; `pass 0.1 1 2` only those nodes notice
+    pass 0.1                     advance time in seconds; `pass 0.1 1 2` ticks only those nodes
     settle                       everything works and time passes until nothing happens any more
-    logs                         what each node is, and holds: its role, term, log and commit index
-    stored                       what the records on each node's disk say
+    logs                         print each node's role, term, log and commit index
+    stored                       print the records on each node's disk
 """
 
 from collections.abc import Callable
@@ -78,7 +78,7 @@ class Transcript(Player):
         }
 
     def run(self, command: str) -> None:
-        """Run one line, and note what it caused."""
+        """Run one command and record its output."""
         name, *words = command.split()
         self._commands[name](*words)
         self._note()
@@ -157,7 +157,7 @@ class Transcript(Player):
             ]
             self.lines.append(f"{number} {', '.join(words) or '-'}")
 
-    # What they caused.
+    # Output.
 
     def _note(self) -> None:
         cluster = self.cluster
