@@ -201,12 +201,13 @@ class PeerLink:
                 reason = str(error)
             except OSError as error:
                 reason = error.strerror or str(error)
+            finally:
+                if connection is not None and connection is not self._connection:
+                    connection.transport.abort()
             self.refusal = refusal
             self.attempted.set()
             was_up = self._connection is not None
             self._connection = None
-            if connection is not None:
-                connection.transport.abort()
             if was_up:
                 self._host.on_unreachable(self.target.id)
             if reason != self.reason:

@@ -143,6 +143,8 @@ class Configuration:
     """Size limit of a scan page."""
     in_flight: int
     """Maximum concurrent operations per node."""
+    crowd: int
+    """Has no effect. Still drawn and accepted, so that recorded seeds and `--set` options keep their meaning."""
     answer_bytes: int
     """Limit on value bytes returned in one engine iteration. Further reads are rejected."""
     backlog_bytes: int
@@ -294,9 +296,7 @@ def draw_swarm(
     else:
         if rng.random() < _SWARM_SHARE:
             configuration = _draw_tombstone_gc(rng, replace(configuration, homes=True))
-        # Two unused draws, so that recorded seeds keep their configurations.
-        rng.randrange(3)
-        rng.random()
+        configuration = perhaps(crowd=rng.choice((0, 1, 2)))
         configuration = perhaps(parked_messages=1)
         configuration = perhaps(repairs=1)
     if rng.random() < _SWARM_SHARE:
@@ -390,9 +390,8 @@ def _draw_capacity(seed: int, mode: str) -> dict[str, int]:
         "repairs": rng.choice((*[usual.repairs] * 5, 1)),
         "unapplied_bytes": rng.choice((*[usual.unapplied_bytes] * 5, 100)),
         "lag": rng.choice((*[usual.lag] * 5, 3)),
+        "crowd": rng.choice((256, 256, 0, 1)) if mode == "paxos" else 256,
     }
-    if mode == "paxos":
-        rng.randrange(4)  # Unused, so that recorded seeds keep their configurations.
     if found["scanners"] and rng.random() < 0.5:
         # Make the cache and the disk change while a scan page is merged from both.
         found |= {"cache_bytes": 1500, "journal_bytes": 2_000}

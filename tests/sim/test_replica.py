@@ -3,6 +3,7 @@
 import random
 from dataclasses import replace
 from typing import Any
+from unittest.mock import Mock
 
 from paxoskv.core.engine import Effects
 from paxoskv.paxos.messages import Message
@@ -49,7 +50,7 @@ def test_a_tick_is_not_for_ever_too_early_by_a_rounding_error() -> None:
     """Virtual time stood still then, and the universe did not end."""
     configuration = replace(draw(0, "raft", 3), turn_s=0.0, drift=1e-4)
     engine: Any = _Sleeper()
-    mode = replace(mode_of("paxos"), build=lambda *_: engine)
+    mode = replace(mode_of("paxos"), build=lambda *_: engine, watch=Mock())
     timeline = Timeline()
     rng = random.Random("clock")
     network = Network(timeline, rng, configuration.wire, lambda *_: None)
