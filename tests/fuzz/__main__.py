@@ -12,7 +12,12 @@ from pathlib import Path
 
 import atheris
 
-with atheris.instrument_imports(include=["paxoskv.check.formats", "paxoskv.redis.parser", "paxoskv.wire"]):
+ROOT = Path(__file__).parents[2]
+PARSERS = ("paxoskv.check.formats", "paxoskv.redis.parser", "paxoskv.wire")
+MODULES = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in (ROOT / "paxoskv").rglob("*.py")]
+
+# `include` selects whole top-level packages, so the other modules are excluded by name.
+with atheris.instrument_imports(["paxoskv"], exclude=[name for name in MODULES if not name.startswith(PARSERS)]):
     from .targets import TARGETS
 
 
