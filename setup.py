@@ -1,6 +1,6 @@
 """The build: plain Python; or, with PAXOSKV_COMPILE=1 in the environment, what is hot compiled by mypyc.
 
-The same sources, compiled from their annotations (docs/design.md, "Compiled"). `make compiled` makes such a build in a
+The same sources, compiled from their annotations. `make compiled` makes such a build in a
 virtual environment of its own, where no binary can outlive the sources that it came from.
 """
 

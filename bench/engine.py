@@ -297,7 +297,7 @@ def memory(quick: bool) -> Figures:
             engine = node.engine
             engine.begin_checkpoint(engine.acceptor.durable)
             while records := engine.checkpoint_slice(256):
-                engine.folded([record[0] for record in records])
+                engine.flushed([record[0] for record in records])
         after_checkpoint = beyond_key_and_value(2 * keys)
     finally:
         tracemalloc.stop()

@@ -194,7 +194,7 @@ async def fold_and_trim(storage: SqliteStorage) -> None:
         for _ in range(FOLDS_TO_TRIM):
             # A prime stride scatters consecutive writes over the table.
             numbers = range(number, number + FOLD_RECORDS)
-            await storage.fold([(b"key%08d" % (n * 7919 % FOLD_KEYS), row) for n in numbers])
+            await storage.write_records([(b"key%08d" % (n * 7919 % FOLD_KEYS), row) for n in numbers])
             number += FOLD_RECORDS
             await asyncio.sleep(FOLD_PAUSE_S)
         await storage.trim(boundary)

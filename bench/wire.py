@@ -84,7 +84,7 @@ def parse_peer_frame(frame: bytes) -> list[Message]:
 def both_ways(
     name: str, message: Any, pack: Callable[[Any], bytes], parse: Callable[[bytes], object], inner: bytes = b""
 ) -> Iterator[Step]:
-    """Packing and parsing of one frame; `inner` is the message's own bytes where the frame only wraps them."""
+    """Packing and parsing of one frame; `internal_reads` is the message's own bytes where the frame only wraps them."""
     frame = pack(message)
     plain = inner or frame[framing.LENGTH_BYTES :]
     unpack = functools.partial(msgpack.unpackb, plain, use_list=False)

@@ -64,7 +64,7 @@ def test_a_leader_hands_over_to_who_has_room(nodes: int, full: tuple[int, ...]) 
     with_little_memory(cluster, *full)
     fill(cluster, nodes)
     for _ in range(4):
-        cluster.engine(1).folded([])
+        cluster.engine(1).flushed([])
         cluster.settle(1.0)
     assert cluster.leader() not in (0, *full)
     assert cluster.run(2, put(30)).status == OK

@@ -1,4 +1,4 @@
-"""The import direction of docs/design.md. Determinism rests on it: engines reach no clock, socket, file or thread."""
+"""The import rules of docs/internals/architecture.md: engines use no clock, socket, file or thread."""
 
 import ast
 import runpy

@@ -50,17 +50,17 @@ class Membership:
         return cls(identity.epoch, identity.nodes, (), founding=True, joining=True)
 
     @classmethod
-    def from_facts(cls, facts: Mapping[str, Any]) -> "Membership":
+    def from_metadata(cls, metadata: Mapping[str, Any]) -> "Membership":
         """Parse stored metadata. Raises ValueError."""
         return cls(
-            facts["epoch"],
-            _ids(facts["nodes"]),
-            _ids(facts["voters"]),
-            bool(facts["founding"]),
-            bool(facts["joining"]),
+            metadata["epoch"],
+            _ids(metadata["nodes"]),
+            _ids(metadata["voters"]),
+            bool(metadata["founding"]),
+            bool(metadata["joining"]),
         )
 
-    def facts(self) -> dict[str, int | str]:
+    def to_metadata(self) -> dict[str, int | str]:
         """Return the metadata to store."""
         return {
             "epoch": self.epoch,
@@ -70,7 +70,7 @@ class Membership:
             "joining": int(self.joining),
         }
 
-    def objection(self, identity: Identity) -> tuple[str, str] | None:
+    def check_change(self, identity: Identity) -> tuple[str, str] | None:
         """Return the reason and remedy if changing to this configuration is unsafe, else None."""
         if identity.epoch < self.epoch:
             return (
@@ -85,7 +85,7 @@ class Membership:
             return (
                 f"{has}, both with epoch {self.epoch}",
                 "If a node was replaced or added, count epoch up in that file and give it to all nodes "
-                "(docs/operating.md); else give this one the nodes that it had.",
+                "(docs/guides/replace-a-node.md); else give this one the nodes that it had.",
             )
         new = set(identity.nodes) - set(self.nodes)
         if new and min(new) < max(self.nodes):
@@ -121,6 +121,6 @@ class Membership:
         """Return the membership after this node has become a voter."""
         return replace(self, founding=founding, joining=False)
 
-    def heard_of(self, voter: int) -> "Membership":
+    def with_voter(self, voter: int) -> "Membership":
         """Return the membership with one more known voter."""
         return replace(self, voters=tuple(sorted({*self.voters, voter})))

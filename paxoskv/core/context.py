@@ -33,7 +33,7 @@ class EngineContext(Generic[MessageT]):
         """Size of the values in unanswered operations."""
         self.output_backlog_bytes = 0
         """Size of the response values that clients have not read yet, including this iteration's."""
-        self.inner = 0
+        self.internal_reads = 0
         """Number of internal reads in flight."""
         self.background = 0
         """Number of internal reads that no client waits for. They do not count against the admission limit."""
@@ -43,7 +43,7 @@ class EngineContext(Generic[MessageT]):
         """Number of responses refused because the output backlog was full."""
         self.up: set[int] = set()
         """Peers that can be reached."""
-        self._alone_since = _UNKNOWN if quorum > 1 else _NEVER
+        self._no_quorum_since = _UNKNOWN if quorum > 1 else _NEVER
         """When the reachable peers became too few for a quorum."""
 
     def send(self, peer: int, message: MessageT) -> None:
@@ -83,18 +83,18 @@ class EngineContext(Generic[MessageT]):
         """Record that a peer is reachable."""
         self.up.add(peer)
         if len(self.up) + 1 >= self.quorum:
-            self._alone_since = _NEVER
+            self._no_quorum_since = _NEVER
 
     def peer_lost(self, peer: int) -> None:
         """Record that a peer is unreachable."""
         self.up.discard(peer)
-        if len(self.up) + 1 < self.quorum and self._alone_since == _NEVER:
-            self._alone_since = self.now
+        if len(self.up) + 1 < self.quorum and self._no_quorum_since == _NEVER:
+            self._no_quorum_since = self.now
 
     @property
     def has_lost_quorum(self) -> bool:
         """Whether no quorum has been reachable for longer than the grace period."""
-        return _UNKNOWN < self._alone_since < self.now - _QUORUM_GRACE_S
+        return _UNKNOWN < self._no_quorum_since < self.now - _QUORUM_GRACE_S
 
     def admit_all(self, operations: Sequence[Operation]) -> Sequence[Operation]:
         """Return the operations that `admit` accepts, checking the batch as a whole when it fits."""
@@ -107,7 +107,7 @@ class EngineContext(Generic[MessageT]):
             if operation.condition is not None:
                 size += value_bytes(None, operation.condition)
         count = self.in_flight + len(operations)
-        if count > self.capacity.operations or size >= self.capacity.operation_bytes or self._alone_since != _NEVER:
+        if count > self.capacity.operations or size >= self.capacity.operation_bytes or self._no_quorum_since != _NEVER:
             return [operation for operation in operations if self.admit(operation)]
         self.in_flight, self.in_flight_bytes = count, size
         return operations
@@ -122,9 +122,9 @@ class EngineContext(Generic[MessageT]):
         if self.in_flight - self.background >= capacity.operations or self.in_flight_bytes >= capacity.operation_bytes:
             self.overloaded += 1
             refusal = _OVERLOADED
-        elif self._alone_since < self.now:
-            if self._alone_since == _UNKNOWN:
-                self._alone_since = self.now
+        elif self._no_quorum_since < self.now:
+            if self._no_quorum_since == _UNKNOWN:
+                self._no_quorum_since = self.now
             elif self.has_lost_quorum:
                 refusal = NO_QUORUM
         if refusal is not None:
@@ -137,13 +137,15 @@ class EngineContext(Generic[MessageT]):
 
     def begin_internal_read(self) -> None:
         """Count a get that the engine itself issues. Its `reply` must be an `InternalReply`."""
-        self.inner += 1
+        self.internal_reads += 1
         self.in_flight += 1
 
     @property
     def has_internal_results(self) -> bool:
         """Whether any pending result belongs to an internal read."""
-        return bool(self.inner) and any([type(operation.reply) is InternalReply for operation, _ in self.answers])
+        return bool(self.internal_reads) and any(
+            [type(operation.reply) is InternalReply for operation, _ in self.answers]
+        )
 
     def deliver_internal_results(self) -> None:
         """Pass the results of internal reads to their callbacks, including results that those callbacks produce."""
@@ -152,7 +154,7 @@ class EngineContext(Generic[MessageT]):
             for operation, result in answers:
                 reply = operation.reply
                 if type(reply) is InternalReply:
-                    self.inner -= 1
+                    self.internal_reads -= 1
                     reply.answered(operation, result)
                 else:
                     self.answers.append((operation, result))

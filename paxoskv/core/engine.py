@@ -203,7 +203,7 @@ class Engine(Protocol[MessageT]):
         A slice ends at `limit` records, or once it has reached `bytes_max`.
         """
 
-    def folded(self, keys: Sequence[bytes]) -> None:
+    def flushed(self, keys: Sequence[bytes]) -> None:
         """Report that a slice is durable. Eviction waits until the iteration ends, so records just loaded stay
         usable."""
 

@@ -54,7 +54,7 @@ from paxoskv.paxos.read.scanner import Scanner
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.recovery import FLOOR_KEY, Recovery
-from paxoskv.records.cache import BLANK_MAX
+from paxoskv.records.cache import NEGATIVE_MAX
 
 _NEVER: Final = float("inf")
 _RENEWAL_S_MAX: Final = 10.0
@@ -400,8 +400,8 @@ class PaxosEngine:
     def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
         return self.recovery.checkpoint_slice(limit, bytes_max)
 
-    def folded(self, keys: Sequence[bytes]) -> None:
-        self.records.folded(keys)
+    def flushed(self, keys: Sequence[bytes]) -> None:
+        self.records.flushed(keys)
         self.pages.tick(self.context.now)  # A node that only votes gets no ticks.
 
     @property
@@ -491,7 +491,7 @@ class PaxosEngine:
             or self.reader.pending
             or self.reader.fetch_items
             or self.write_back.queues
-            or context.inner
+            or context.internal_reads
             or self.pages.ready
         ):
             self._flush_components()
@@ -506,7 +506,7 @@ class PaxosEngine:
             self.durability.seal_row(effects)
         if (
             self.records.bytes > self.records.cache_bytes
-            or self.records.blank > BLANK_MAX
+            or self.records.negative_entries > NEGATIVE_MAX
             or self.durability.is_cache_full
         ):
             self.records.evict()
@@ -530,10 +530,12 @@ class PaxosEngine:
                 context.wake_by(context.now)
         # The local acceptor can answer immediately, which may create more work.
         while True:
-            if context.inner:
+            if context.internal_reads:
                 context.deliver_internal_results()
             self.proposer.advance()
-            if not (self.write_back.queues or self.reader.busy or (context.inner and context.has_internal_results)):
+            if not (
+                self.write_back.queues or self.reader.busy or (context.internal_reads and context.has_internal_results)
+            ):
                 break
             self.write_back.flush()
             self.reader.flush()
@@ -568,7 +570,7 @@ class PaxosEngine:
             },
             "operations_in_flight": self.context.in_flight,
             "own_records": int(self.recovery.floor_saved > 0),
-            "cached_keys": len(self.records.resident) - self.records.blank,
+            "cached_keys": len(self.records.resident) - self.records.negative_entries,
             "cached_bytes": self.records.bytes,
             "dirty_keys": len(self.records.dirty),
             "evictions": self.records.evictions,

@@ -7,7 +7,7 @@ from typing import Any, Final
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import register
-from paxoskv.records.cache import BLANK, CLEAN, RecordCache
+from paxoskv.records.cache import CLEAN, NEGATIVE, RecordCache
 
 _BLOB_HEAD: Final = Struct(">QQ")
 
@@ -50,7 +50,7 @@ class Record:
         self.shadow: Shadow | None = None
         """None if `accepted` and `register` are durable."""
         self.held = False
-        self.state = BLANK
+        self.state = NEGATIVE
         self.used = True
         self.busy = False
         """The proposer is using the record, so it must not be evicted."""

@@ -69,7 +69,7 @@ class Checkpointer:
 
     def flushed(self, keys: Sequence[bytes]) -> None:
         """Record that a slice is durable."""
-        self._machine.records.folded(keys)
+        self._machine.records.flushed(keys)
         self._journal.record_flush()
         if BASE_KEY in keys:
             self._purge.base = self._base_index

@@ -32,7 +32,7 @@ from paxoskv.raft.records import Records
 from paxoskv.raft.recovery import Recovery
 from paxoskv.raft.scanner import Scanner
 from paxoskv.raft.snapshot import Sender
-from paxoskv.records.cache import BLANK_MAX
+from paxoskv.records.cache import NEGATIVE_MAX
 
 # Applied entries are retained for lagging followers. A follower further behind gets an incremental snapshot.
 LOG_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -317,7 +317,7 @@ class RaftEngine:
     def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
         return self.checkpointer.next_slice(limit, bytes_max)
 
-    def folded(self, keys: Sequence[bytes]) -> None:
+    def flushed(self, keys: Sequence[bytes]) -> None:
         self.checkpointer.flushed(keys)
 
     @property
@@ -466,7 +466,7 @@ class RaftEngine:
         self.origin.answer_reads()
         if self.pages.ready:
             self.pages.advance()
-        if context.inner:
+        if context.internal_reads:
             context.deliver_internal_results()
             self.cleanup.scheduler.tick()
         if self.machine.expiring or self.machine.absent:
@@ -478,7 +478,7 @@ class RaftEngine:
         self.journal.end_iteration(self.election.take_state(self.journal.sequence), effects)
         if self.log.bytes > self._log_bytes * 5 // 4:
             self._compact()
-        if (self.records.bytes > self.records.cache_bytes or self.records.blank > BLANK_MAX) and (
+        if (self.records.bytes > self.records.cache_bytes or self.records.negative_entries > NEGATIVE_MAX) and (
             not self.applier.is_stalled or self.machine.applied_operations > before
         ):
             # Eviction is skipped while an entry is stalled, because it may need the records just loaded.
@@ -558,7 +558,7 @@ class RaftEngine:
             },
             "operations_in_flight": self.context.in_flight,
             "own_records": int(self.purge.base > 0),
-            "cached_keys": len(self.records.resident) - self.records.blank,
+            "cached_keys": len(self.records.resident) - self.records.negative_entries,
             "cached_bytes": self.records.bytes,
             "dirty_keys": len(self.records.dirty),
             "evictions": self.records.evictions,

@@ -6,7 +6,7 @@ and snapshots rely on this (see `machine`). For the same reason, a deleted key l
 
 from typing import Final
 
-from paxoskv.records.cache import BLANK, CLEAN, RecordCache
+from paxoskv.records.cache import CLEAN, NEGATIVE, RecordCache
 
 VERSION_BYTES: Final = 8
 EXPIRY_BYTES: Final = 8
@@ -29,7 +29,7 @@ class Record:
         self.value = value
         self.version = version
         self.expires_at = expires_at
-        self.state = BLANK
+        self.state = NEGATIVE
         self.used = True
 
     @property

@@ -15,11 +15,11 @@ from paxoskv.records.bloom import StoredKeys
 from paxoskv.records.sizes import LARGE_RECORD_BYTES, StoredSizes
 
 # Record states. Those above CLEAN cannot be evicted.
-BLANK: Final = 0
+NEGATIVE: Final = 0
 CLEAN: Final = 1
 DIRTY: Final = 2
-FOLDING: Final = 3
-BLANK_MAX: Final = 16_384
+FLUSHING: Final = 3
+NEGATIVE_MAX: Final = 16_384
 """Negative entries beyond this number are evicted once they make up a quarter of the cache."""
 # The Bloom filter has spare room for as many keys as fit into the cache.
 _SMALL_RECORD_BYTES: Final = 360
@@ -75,7 +75,7 @@ class RecordCache(Generic[RecordT]):
             self.stored.listed((), True)
         self.resident: dict[bytes, RecordT] = {}
         self.bytes = 0
-        self.blank = 0
+        self.negative_entries = 0
         """Number of negative entries."""
         self.evictions = 0
         self.loads = 0
@@ -93,7 +93,7 @@ class RecordCache(Generic[RecordT]):
         # The current checkpoint's keys: unsorted, in sorted runs, and merged.
         self._unordered: list[bytes] = []
         self._runs: list[list[bytes]] = []
-        self._folding: Iterator[bytes] = iter(())
+        self._flushing: Iterator[bytes] = iter(())
 
     def decode(self, key: bytes, blob: bytes | None) -> RecordT:
         """Decode a stored record, or make a negative entry for None. Raise ValueError for invalid bytes."""
@@ -149,15 +149,15 @@ class RecordCache(Generic[RecordT]):
         self.resident[record.key] = record
         self._clock.append(record)
         self.bytes += record.cached_bytes
-        if record.state == BLANK:
-            self.blank += 1
+        if record.state == NEGATIVE:
+            self.negative_entries += 1
         return record
 
     def mark_dirty(self, record: RecordT) -> None:
         """Include the record in the next checkpoint."""
         if record.state != DIRTY:
-            if record.state == BLANK:
-                self.blank -= 1
+            if record.state == NEGATIVE:
+                self.negative_entries -= 1
             record.state = DIRTY
             self.dirty[record.key] = record
             if self.order is not None:
@@ -172,7 +172,7 @@ class RecordCache(Generic[RecordT]):
         spares = self.complete and self.bytes * 8 < self.cache_bytes * 9
         for _ in range(min(_HAND_RECORDS + too_many // 2, _HAND_RECORDS_MAX, len(clock))):
             if self.bytes <= self.cache_bytes:
-                if self.blank <= BLANK_MAX or self.blank * 4 <= len(self.resident):
+                if self.negative_entries <= NEGATIVE_MAX or self.negative_entries * 4 <= len(self.resident):
                     return
                 spares = True
             record = clock.popleft()
@@ -180,13 +180,18 @@ class RecordCache(Generic[RecordT]):
                 record.used = False
                 self._off_clock.add(record.key)
                 continue
-            is_blank = record.state == BLANK
-            if record.used or record.busy or record.key in self.awaited or (spares and self.blank and not is_blank):
+            is_negative = record.state == NEGATIVE
+            if (
+                record.used
+                or record.busy
+                or record.key in self.awaited
+                or (spares and self.negative_entries and not is_negative)
+            ):
                 record.used = False
                 clock.append(record)
                 continue
-            if is_blank:
-                self.blank -= 1
+            if is_negative:
+                self.negative_entries -= 1
             else:
                 self.complete = False
             del self.resident[record.key]
@@ -214,7 +219,7 @@ class RecordCache(Generic[RecordT]):
         """Select the dirty records and return their number. Later changes also go into the next checkpoint."""
         if not self.writing:
             self.stored.renew_if_stale()
-        self._unordered, self._runs, self._folding = list(self.dirty), [], iter(())
+        self._unordered, self._runs, self._flushing = list(self.dirty), [], iter(())
         return len(self._unordered)
 
     def order_checkpoint(self) -> bool:
@@ -228,7 +233,7 @@ class RecordCache(Generic[RecordT]):
         if self._unordered:
             return True
         runs, self._runs = self._runs, []
-        self._folding = merge(*runs)
+        self._flushing = merge(*runs)
         return False
 
     def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
@@ -241,10 +246,10 @@ class RecordCache(Generic[RecordT]):
             pass
         blobs: list[tuple[bytes, bytes | None]] = []
         size = 0
-        while len(blobs) < limit and size < bytes_max and (key := next(self._folding, None)) is not None:
+        while len(blobs) < limit and size < bytes_max and (key := next(self._flushing, None)) is not None:
             record = self.dirty.pop(key, None)
             if record is not None:
-                record.state = FOLDING
+                record.state = FLUSHING
                 self.writing.add(key)
                 blob = None if record.is_void else record.to_blob()
                 size += len(blob or b"")
@@ -253,14 +258,14 @@ class RecordCache(Generic[RecordT]):
         self.stored.saving(kept, len(blobs) - len(kept))
         return blobs
 
-    def folded(self, keys: Sequence[bytes]) -> None:
+    def flushed(self, keys: Sequence[bytes]) -> None:
         """Mark the records of a durable slice clean, unless they have changed since."""
         self.writing.difference_update(keys)
         if self.order is not None:
             self.order.save(keys)
         for key in keys:
             record = self.resident.get(key)
-            if record is not None and record.state == FOLDING:
+            if record is not None and record.state == FLUSHING:
                 self._clean(record)
 
     def discard(self, record: RecordT) -> bool:
@@ -281,5 +286,5 @@ class RecordCache(Generic[RecordT]):
             self._off_clock.remove(record.key)
             self._clock.appendleft(record)
         if record.is_void:
-            record.state = BLANK
-            self.blank += 1
+            record.state = NEGATIVE
+            self.negative_entries += 1

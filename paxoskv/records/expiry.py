@@ -47,9 +47,9 @@ class ExpiryScheduler:
         self._records = records
         self._expiry_of = expiry_of
         self._get = get
-        self._agenda = TimerWheel(_SLOT_S * pace, context.capacity.timer_wheel_bytes)
+        self._wheel = TimerWheel(_SLOT_S * pace, context.capacity.timer_wheel_bytes)
         self._inner = InternalReply(self._answered)
-        self._under_way = 0
+        self._in_flight = 0
         self._written = 0
         """Number of expiring writes since the last batch."""
         self._was_short = False
@@ -65,23 +65,23 @@ class ExpiryScheduler:
         if expires_at > self._context.wall_ms:
             self._plan(key, expires_at)
             return False
-        is_new = key not in self._agenda
-        self._agenda.add(key, self._context.now, in_any_case=True)
+        is_new = key not in self._wheel
+        self._wheel.add(key, self._context.now, in_any_case=True)
         return is_new
 
     def _plan(self, key: bytes, expires_at: int) -> None:
         left_s = (expires_at - self._context.wall_ms) / 1000
         if left_s < _SOON_S:
-            self._agenda.add(key, self._context.now + (left_s if left_s > 0 else 0.0))
+            self._wheel.add(key, self._context.now + (left_s if left_s > 0 else 0.0))
 
     def tick(self) -> None:
         """Start the next batch, unless the last one is still in flight."""
-        if self._under_way > _STRAGGLERS:
+        if self._in_flight > _STRAGGLERS:
             return
         context = self._context
         left = min(_BATCH + self._written, _BATCH_MAX) if self._was_short else _BATCH
         loads = max(_LOADS, _LOAD_BYTES // (self._records.stored_bytes or _LOAD_BYTES))
-        while loads > 0 and (keys := self._agenda.take(context.now, min(left, _BATCH))):
+        while loads > 0 and (keys := self._wheel.take(context.now, min(left, _BATCH))):
             left -= len(keys)
             for key in keys:
                 expires_at = self._expiry_of(key)
@@ -90,7 +90,7 @@ class ExpiryScheduler:
                 if expires_at is None or 0 < expires_at <= context.wall_ms:
                     loads -= expires_at is None
                     context.background += 1
-                    self._under_way += 1
+                    self._in_flight += 1
                     self.counters["swept_keys"] += 1
                     self._get(Operation(GET, key, deadline=context.now + _TIMEOUT_S, reply=self._inner))
                 elif expires_at:
@@ -100,13 +100,13 @@ class ExpiryScheduler:
     def _answered(self, operation: Operation, result: Result) -> None:
         """Finish a read. After a failure, the sweep finds the key again."""
         self._context.background -= 1
-        self._under_way -= 1
+        self._in_flight -= 1
 
     @property
     def is_behind(self) -> bool:
         """Whether any key is overdue."""
-        return self._agenda.deadline() <= self._context.now
+        return self._wheel.deadline() <= self._context.now
 
     def deadline(self) -> float:
         """Return when the next tick is due."""
-        return self._agenda.deadline() if self._under_way <= _STRAGGLERS else float("inf")
+        return self._wheel.deadline() if self._in_flight <= _STRAGGLERS else float("inf")

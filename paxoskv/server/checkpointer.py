@@ -68,8 +68,8 @@ class Checkpointer:
             *slice_limits(storage.journal_bytes, context.options.journal_bytes, engine.wants_checkpoint)
         ):
             self.stall.saving(len(records), context.now())
-            await storage.fold(records)
-            engine.folded([key for key, _ in records])
+            await storage.write_records(records)
+            engine.flushed([key for key, _ in records])
             self._wake()  # The engine evicts clean records at the end of an iteration.
         if engine.may_trim:
             await storage.trim(boundary)

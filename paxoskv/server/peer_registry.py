@@ -92,7 +92,7 @@ class PeerRegistry:
         if hello.process_nonce == self._previous_nonces.get(number):
             raise ProtocolError(
                 f"node {number} is started twice: another process has come as incarnation {self.incarnations[number]} "
-                f"while the one of incarnation {hello.incarnation} still runs. See docs/operating.md, 'One disk twice'"
+                f"while the one of incarnation {hello.incarnation} still runs. See docs/guides/troubleshoot.md"
             )
         commits = self.commits.get(number, 0)
         is_another = hello.process_nonce != self._nonces.get(number)
@@ -106,7 +106,7 @@ class PeerRegistry:
             raise ProtocolError(
                 f"node {number} was already here as incarnation {self.incarnations[number]}, and claims "
                 f"{hello.incarnation} now: either it is started twice, or its disk was restored from a copy. See "
-                "docs/operating.md, 'One disk twice'"
+                "docs/guides/troubleshoot.md"
             )
 
     def record_hello(self, hello: peer.PeerHello) -> tuple[bool, bool]:

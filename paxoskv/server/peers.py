@@ -205,7 +205,7 @@ class Peers:
         self.links[node].record_heartbeat(heartbeat.hears_recipient)
         self.clocks.record_peer_clock(node, heartbeat.wall_ms, self._context.wall_ms())
         if self.registry.record_heartbeat(node, heartbeat.commits, heartbeat.votes, heartbeat.founder):
-            self._context.spawn(self._storage.remember(lambda membership: membership.heard_of(node)))
+            self._context.spawn(self._storage.remember(lambda membership: membership.with_voter(node)))
 
     def on_messages(self, node: int, messages: list[Any]) -> None:
         """Queue a peer's messages for the engine."""

@@ -33,7 +33,7 @@ _COLLECT_S: Final = 0.5
 _CALM_S: Final = 20.0
 _CLOSE_S_MAX: Final = 5.0
 # A blocked log must not delay a fatal exit.
-_LAST_WORDS_S_MAX: Final = 0.5
+_EXIT_LOG_TIMEOUT_S: Final = 0.5
 EXIT_FAILED_COMMIT: Final = 70
 
 
@@ -85,7 +85,7 @@ async def _serve_with(log: NodeLog, config: ClusterConfig, number: int, options:
 def _die(log: NodeLog, event: str, **fields: Any) -> NoReturn:
     """Log a fatal error and exit without sending or writing anything more."""
     log.error(event, **fields)
-    log.flush(_LAST_WORDS_S_MAX)
+    log.flush(_EXIT_LOG_TIMEOUT_S)
     os._exit(EXIT_FAILED_COMMIT)
 
 
@@ -228,14 +228,14 @@ async def _listen(address: Address, factory: Callable[[], asyncio.Protocol], wha
                 f"machine, in cluster.toml or with --listen-{what}"
             ) from None
         reason = os.strerror(error.errno) if error.errno else error.strerror or str(error)
-        way_out = {
+        remedy = {
             errno.EADDRINUSE: "stop what uses it, or give another address",
             errno.EADDRNOTAVAIL: "where others reach this machine at an address that it does not have, say what it is "
             f"to bind with listen_{what} in cluster.toml, or --listen-{what}",
         }
         raise ConfigurationError(
             f"the {what} port {address} cannot be listened on: {reason}; "
-            + way_out.get(error.errno or 0, "give another address")
+            + remedy.get(error.errno or 0, "give another address")
         ) from None
 
 

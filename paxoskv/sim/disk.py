@@ -166,10 +166,10 @@ class Disk:
 
         self._slowly(_SLOW_READ_PROBABILITY, read)
 
-    def fold(self, records: Sequence[tuple[bytes, bytes | None]], then: Callable[[], None]) -> None:
+    def write_records(self, records: Sequence[tuple[bytes, bytes | None]], then: Callable[[], None]) -> None:
         """Atomically write one checkpoint slice. A record of None deletes its key."""
 
-        def folded() -> None:
+        def flushed() -> None:
             for key, record in records:
                 if record is None:
                     self.records.pop(key, None)
@@ -177,7 +177,7 @@ class Disk:
                     self.records[key] = record
             then()
 
-        self._slowly(_SLOW_FLUSH_PROBABILITY, folded)
+        self._slowly(_SLOW_FLUSH_PROBABILITY, flushed)
 
     def joined(self, then: Callable[[], None]) -> None:
         """Durably record that the node has caught up."""

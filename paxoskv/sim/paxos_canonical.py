@@ -81,7 +81,7 @@ _IGNORED: Final = frozenset(
         "_dropped",
         "_effects",
         "_accepts_by_key",
-        "_folding",
+        "_flushing",
         "_handlers",
         "_last_sent",
         "_load",

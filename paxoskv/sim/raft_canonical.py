@@ -53,7 +53,7 @@ _IGNORED: Final = frozenset(
         "earliest",
         "_effects",
         "_election",
-        "_folding",
+        "_flushing",
         "_follower",
         "_handlers",
         "_journal",

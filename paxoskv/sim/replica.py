@@ -466,8 +466,8 @@ class Replica:
         assert engine is not None
         records = engine.checkpoint_slice(_SLICE_RECORDS)
 
-        def folded() -> None:
-            engine.folded([key for key, _ in records])
+        def flushed() -> None:
+            engine.flushed([key for key, _ in records])
             self._schedule()
             self._flush_slice(boundary)
 
@@ -476,7 +476,7 @@ class Replica:
             self._coverage["checkpoints"] += 1
 
         if records:
-            self.disk.fold(records, folded)
+            self.disk.write_records(records, flushed)
         elif engine.may_trim:
             self.disk.trim(boundary, trimmed)
         else:

@@ -2,7 +2,7 @@
 
 Storage keeps three things:
 - a journal of opaque rows, appended by group commit and replayed at startup;
-- one opaque record per key, written by checkpoints (`fold`), after which the journal is trimmed;
+- one opaque record per key, written by checkpoints (`write_records`), after which the journal is trimmed;
 - metadata: the node's identity, incarnation, membership and peers, and named values of the server.
 """
 
@@ -95,7 +95,7 @@ class Storage(Protocol):
         """
         ...
 
-    async def fold(self, records: Sequence[Saved]) -> None:
+    async def write_records(self, records: Sequence[Saved]) -> None:
         """Durably write or delete one slice of a checkpoint's records.
 
         Like every asynchronous write below, this waits while the disk is full or hung, and raises StorageError once the

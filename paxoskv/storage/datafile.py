@@ -165,7 +165,7 @@ def _create(path: Path, identity: Identity) -> None:
                         "cluster": identity.cluster,
                         "node": identity.node,
                         "mode": identity.mode,
-                        **Membership.of_new_disk(identity).facts(),
+                        **Membership.of_new_disk(identity).to_metadata(),
                         "uuid": str(uuid.uuid4()),
                         "incarnation": 0,
                         "closed": 0,

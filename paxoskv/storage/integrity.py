@@ -133,7 +133,7 @@ def _check_meta(path: Path, connection: sqlite3.Connection, identity: Identity) 
                 f"Start it with {name} {meta[name]!r}, or use another data directory; "
                 "a node cannot use another node's data.",
             )
-    if objection := Membership.from_facts(meta).objection(identity):
+    if objection := Membership.from_metadata(meta).check_change(identity):
         raise refusal(path, *objection)
     return meta
 

@@ -72,7 +72,7 @@ class MemoryStorage:
             disk.membership = Membership.of_new_disk(identity)
         else:
             former = replace(disk.identity, nodes=identity.nodes, epoch=identity.epoch)
-            objection = disk.membership.objection(identity)
+            objection = disk.membership.check_change(identity)
             if former != identity or objection is not None:
                 raise StorageError(f"the disk in memory belongs to {disk.identity}, not {identity}. Use another.")
             disk.membership = disk.membership.moved(identity)
@@ -175,7 +175,7 @@ class MemoryStorage:
                 size += len(key) + len(record)
         return found, None
 
-    async def fold(self, records: Sequence[Saved]) -> None:
+    async def write_records(self, records: Sequence[Saved]) -> None:
         disk = await self._writable()
         for key, record in records:
             if record is None:

@@ -20,7 +20,7 @@ CACHED_STATEMENTS = 4
 
 
 class RecordWriter:
-    """Implements `Storage.fold` and keeps the number of records."""
+    """Implements `Storage.write_records` and keeps the number of records."""
 
     def __init__(self, reader: RecordReader, changes: WriteQueue, record_count: int) -> None:
         self.record_count = record_count

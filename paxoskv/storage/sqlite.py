@@ -155,9 +155,9 @@ class SqliteStorage:
         await self._checkpoint_wal()
         await self._extend_wal(changes)
         wal_bytes = min(walfile.size(self._wal_path), WAL_BYTES_KEPT)
-        self.membership = Membership.from_facts(meta).moved(self.identity)
-        begun = {"incarnation": before + 1, "wal_bytes": wal_bytes, **self._journal.facts()}
-        await changes.run(*schema.upsert_meta({**self.membership.facts(), **begun}))
+        self.membership = Membership.from_metadata(meta).moved(self.identity)
+        begun = {"incarnation": before + 1, "wal_bytes": wal_bytes, **self._journal.to_metadata()}
+        await changes.run(*schema.upsert_meta({**self.membership.to_metadata(), **begun}))
         self.incarnation = before + 1
         # After this checkpoint, the database file itself records that a WAL of that length must exist.
         await self._checkpoint_wal()
@@ -266,7 +266,7 @@ class SqliteStorage:
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         return await self._reader.scan(start, end, floor, limit, heads)
 
-    async def fold(self, records: Sequence[Saved]) -> None:
+    async def write_records(self, records: Sequence[Saved]) -> None:
         await self._records.write(records)
 
     def boundary(self) -> int:
@@ -307,7 +307,7 @@ class SqliteStorage:
     async def remember(self, change: Callable[[Membership], Membership]) -> None:
         async def step() -> None:
             membership = change(self.membership)
-            await self.queue.write_meta(membership.facts())
+            await self.queue.write_meta(membership.to_metadata())
             self.membership = membership
 
         await self.queue.submit(step)
@@ -361,7 +361,7 @@ class SqliteStorage:
             changes = self._connections[0]
             try:
                 [(last,)] = await changes.run("SELECT value FROM meta WHERE name = 'incarnation'")
-                await changes.run(*schema.upsert_meta({"closed": last, **self._journal.facts()}))
+                await changes.run(*schema.upsert_meta({"closed": last, **self._journal.to_metadata()}))
             except sqlite3.Error:
                 # Treat it as a crash: keep the WAL for the next start to recover.
                 _ABANDONED.extend(self._connections)

@@ -211,7 +211,7 @@ async def _save(data: Path, keys: list[bytes], text: bytes) -> None:
         record = Record(key)
         record.promised, record.accepted = ballot.ballot_of(written.modified), written.modified
         record.register = register.encode(written)
-        await storage.fold([(key, record.to_blob())])
+        await storage.write_records([(key, record.to_blob())])
     await storage.close()
 
 

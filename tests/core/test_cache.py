@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from paxoskv.records.cache import BLANK, CLEAN, DIRTY, ORDER_KEYS, RecordCache
+from paxoskv.records.cache import CLEAN, DIRTY, NEGATIVE, ORDER_KEYS, RecordCache
 
 KEYS = 10 * ORDER_KEYS + 17
 SLICE = 256
@@ -87,22 +87,22 @@ def test_a_checkpoint_writes_its_records_in_the_order_of_their_keys(count: int, 
     while records := cache.checkpoint_slice(SLICE):
         assert len(records) <= SLICE
         written += [key for key, _ in records]
-        cache.folded([key for key, _ in records])
+        cache.flushed([key for key, _ in records])
     assert written == [b"%08d" % number for number in range(count)]
     assert all(key.startswith(b"new ") for key in cache.dirty)
 
 
 def test_blank_records_are_counted_until_they_change_or_leave() -> None:
     cache: RecordCache[OneRecord] = RecordCache(cache_bytes=2)
-    blank = [cache.add(OneRecord(b"%d" % number, BLANK)) for number in range(4)]
+    blank = [cache.add(OneRecord(b"%d" % number, NEGATIVE)) for number in range(4)]
     cache.add(OneRecord(b"clean"))
-    assert cache.blank == 4
+    assert cache.negative_entries == 4
     cache.mark_dirty(blank[0])
     cache.mark_dirty(blank[0])
-    assert cache.blank == 3
+    assert cache.negative_entries == 3
     cache.evict()
     # What is dirty stays.
-    assert (len(cache.resident), cache.blank) == (2, 0)
+    assert (len(cache.resident), cache.negative_entries) == (2, 0)
 
 
 def test_records_that_say_nothing_leave_first_and_leave_no_doubt() -> None:
@@ -111,9 +111,9 @@ def test_records_that_say_nothing_leave_first_and_leave_no_doubt() -> None:
     cache: RecordCache[OneRecord] = RecordCache(20)
     cache.complete = True
     for number in range(22):
-        cache.add(OneRecord(b"%d" % number, BLANK if number % 2 else CLEAN))
+        cache.add(OneRecord(b"%d" % number, NEGATIVE if number % 2 else CLEAN))
     cache.evict()
-    assert (cache.bytes, cache.blank, cache.complete) == (20, 9, True)
+    assert (cache.bytes, cache.negative_entries, cache.complete) == (20, 9, True)
 
 
 def test_but_memory_is_bounded_whatever_they_say() -> None:
@@ -121,7 +121,7 @@ def test_but_memory_is_bounded_whatever_they_say() -> None:
     cache: RecordCache[OneRecord] = RecordCache(100)
     cache.complete = True
     for number in range(2000):
-        cache.add(OneRecord(b"%d" % number, CLEAN if number % 10 else BLANK))
+        cache.add(OneRecord(b"%d" % number, CLEAN if number % 10 else NEGATIVE))
         cache.evict()
         assert cache.bytes <= 120
     assert not cache.complete
@@ -134,7 +134,7 @@ def test_what_has_changed_behind_a_slice_is_not_clean_when_that_is_on_the_disk()
     cache.begin_checkpoint()
     [(key, _)] = cache.checkpoint_slice(SLICE)
     cache.mark_dirty(record)
-    cache.folded([key])
+    cache.flushed([key])
     assert record.state == DIRTY
     cache.cache_bytes = 0
     for _ in range(2):
@@ -162,7 +162,7 @@ def test_changed_records_are_not_in_the_way_of_others_twice_and_leave_once_they_
         cache.evict()
     assert b"clean" not in cache.resident
     cache.begin_checkpoint()
-    cache.folded([key for key, _ in cache.checkpoint_slice(SLICE)])
+    cache.flushed([key for key, _ in cache.checkpoint_slice(SLICE)])
     cache.evict()
     assert not cache.resident
 

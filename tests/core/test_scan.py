@@ -111,7 +111,7 @@ def test_a_page_fetches_more_and_more_small_values_and_keeps_its_size_where_larg
 def save_all(records: Records) -> None:
     records.begin_checkpoint()
     while saved := records.checkpoint_slice(1024):
-        records.folded([key for key, _ in saved])
+        records.flushed([key for key, _ in saved])
 
 
 def test_the_order_does_not_grow_for_ever_where_somebody_always_scans() -> None:

@@ -38,7 +38,7 @@ class Disk:
     committed: int = 0
     """The last committed sequence number of this incarnation."""
 
-    def fold(self, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+    def write_records(self, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         for key, record in records:
             if record is None:
                 self.records.pop(key, None)
@@ -330,10 +330,10 @@ class Cluster:
         engine.begin_checkpoint(disk.committed)
         while records := engine.checkpoint_slice(2):
             yield
-            disk.fold(records)
+            disk.write_records(records)
             if self.watch is not None:
-                self.watch.folded(node.number, records)
-            engine.folded([key for key, _ in records])
+                self.watch.flushed(node.number, records)
+            engine.flushed([key for key, _ in records])
             self.turn(node.number)
         del disk.rows[: boundary - disk.trimmed]
         disk.trimmed = boundary

@@ -98,7 +98,7 @@ class Disk:
             self.view.take(message)
         return sequence
 
-    def fold(self, records: Sequence[tuple[bytes, bytes | None]]) -> None:
+    def write_records(self, records: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Write one checkpoint slice."""
         for key, record in records:
             if record is None:
@@ -367,8 +367,8 @@ class Cluster:
         self.trace("{} begins a checkpoint", node.number)
         yield
         while records := engine.checkpoint_slice(2):
-            disk.fold(records)
-            engine.folded([key for key, _ in records])
+            disk.write_records(records)
+            engine.flushed([key for key, _ in records])
             self.turn(node.number)
             yield
         if engine.may_trim:

@@ -80,8 +80,8 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
     async def tidy() -> None:
         boundary, number = storage.boundary(), committed
         keys = rng.sample(KEYS, 3)
-        await storage.fold([(key, b"%d " % number + rng.randbytes(rng.choice((10, 5000)))) for key in keys])
-        await storage.fold([(FOLDED, b"%d" % number)])
+        await storage.write_records([(key, b"%d " % number + rng.randbytes(rng.choice((10, 5000)))) for key in keys])
+        await storage.write_records([(FOLDED, b"%d" % number)])
         tell(**{key.decode(): number for key in (*keys, FOLDED)})
         await storage.trim(boundary)
 

@@ -96,7 +96,7 @@ class Watch:
             self._check_registers(message)
         self._disks[number].replay(row)
 
-    def folded(self, number: int, records: Iterable[tuple[bytes, bytes]]) -> None:
+    def flushed(self, number: int, records: Iterable[tuple[bytes, bytes]]) -> None:
         """Record a written checkpoint slice."""
         self._disks[number].take(records)
 

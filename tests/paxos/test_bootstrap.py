@@ -217,7 +217,7 @@ def test_pages_include_promises_and_evicted_records() -> None:
     member.begin_checkpoint(effects.sequence)
     while blobs := member.checkpoint_slice(10):
         saved.update(blobs)
-        member.folded([key for key, _ in blobs])
+        member.flushed([key for key, _ in blobs])
     member.take_effects()
     member.receive(4, [Copies(1, b"")], 0.0)
     [scan] = member.take_effects().scans

@@ -120,7 +120,7 @@ def test_a_change_behind_a_checkpoints_slice_is_written_by_the_next_one(is_prepa
     engine.begin_checkpoint(0)
     [(_, blob)] = engine.checkpoint_slice(10)
     change(3, later)
-    engine.folded([b"k"])
+    engine.flushed([b"k"])
     assert blob is not None
     assert Record.from_blob(b"k", blob).promised == earlier
     assert engine.begin_checkpoint(0) == 1

@@ -176,7 +176,7 @@ def test_a_sweep_without_a_quorum_has_at_most_one_page_of_gets_in_flight() -> No
         cluster.commit(1)
         cluster.load(1)
         cluster.packets.clear()
-        most = max(most, cluster.engine(1).context.inner)
+        most = max(most, cluster.engine(1).context.internal_reads)
     assert 0 < most <= 256
 
 

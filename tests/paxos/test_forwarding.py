@@ -136,7 +136,7 @@ def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engin
     answered_relay(engine, KEY)
     engine.committed(1, 0.0)
     engine.begin_checkpoint(0)
-    engine.folded([key for key, _ in engine.checkpoint_slice(10)])
+    engine.flushed([key for key, _ in engine.checkpoint_slice(10)])
     engine.records.cache_bytes = 0
     engine.take_effects()
     engine.take_effects()

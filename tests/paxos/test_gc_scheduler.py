@@ -59,7 +59,7 @@ def test_a_tombstone_unknown_to_its_home_is_collected_after_its_writer_is_replac
         cluster.crash(number)
         record = Record(key)
         record.promised, record.accepted, record.register = ballot, ballot << ballots.STEP_BITS | 1, beginning(0)
-        cluster.nodes[number].disk.fold([(key, record.to_blob())])
+        cluster.nodes[number].disk.write_records([(key, record.to_blob())])
         cluster.restart(number)
     cluster.settle(200)
     assert counted(cluster, "forgotten_tombstones") == [1, 1, 1]
@@ -152,7 +152,7 @@ def started_with_promises(
     promise.promised = ballots.make_ballot(1, 1)
     for number in promisers:
         cluster.crash(number)
-        cluster.nodes[number].disk.fold([(b"%05d" % key, promise.to_blob()) for key in range(count)])
+        cluster.nodes[number].disk.write_records([(b"%05d" % key, promise.to_blob()) for key in range(count)])
         cluster.restart(number)
     return cluster
 
@@ -259,7 +259,7 @@ def test_a_stalled_node_does_not_clean_up_promises(monkeypatch: pytest.MonkeyPat
 
 def test_collected_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("records.cache", "paxos.engine"):
-        monkeypatch.setattr(f"paxoskv.{module}.BLANK_MAX", 10)
+        monkeypatch.setattr(f"paxoskv.{module}.NEGATIVE_MAX", 10)
     cluster = begun()
     write(cluster, range(5))
     cluster.checkpoint(1)

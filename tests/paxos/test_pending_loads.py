@@ -141,7 +141,7 @@ def test_a_reads_record_stays_resident_until_the_iteration_ends() -> None:
     assert node.engine.records.bytes > node.engine.records.cache_bytes
     node.engine.submit([Operation(operations.GET, KEYS[0], deadline=60.0)], 0.0)
     for _ in range(3):
-        node.engine.folded([])
+        node.engine.flushed([])
     assert [type(message) for message in node.run()] == [Reads]
 
 
@@ -168,7 +168,7 @@ def test_checkpointed_keys_are_loaded_from_storage() -> None:
     engine = node.engine
     engine.begin_checkpoint(engine.acceptor.durable)
     while written := engine.checkpoint_slice(5):
-        engine.folded([key for key, _ in written])
+        engine.flushed([key for key, _ in written])
     for _ in range(3):
         engine.take_effects()
     gone = [key for key in keys if key not in engine.records.resident]

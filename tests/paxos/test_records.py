@@ -80,9 +80,9 @@ def test_a_checkpoint_writes_dirty_records_once_and_later_changes_again() -> Non
     again = records.resident[b"key000000"]
     again.state = DIRTY
     records.dirty[again.key] = again
-    records.folded([key for key, _ in first])
+    records.flushed([key for key, _ in first])
     rest = records.checkpoint_slice(10)
-    records.folded([key for key, _ in rest])
+    records.flushed([key for key, _ in rest])
     assert len(rest) == 3
     assert list(records.dirty) == [b"key000000"]
 

@@ -239,10 +239,10 @@ class _BasesTooLate(RaftEngine):
     def checkpoint_slice(self, limit: int) -> list[tuple[bytes, bytes | None]]:
         if self.checkpointer._base_blob is not None:
             records = self.records
-            chosen = records._unordered, records._runs, records._folding
+            chosen = records._unordered, records._runs, records._flushing
             dirty = dict(records.dirty)
             self.begin_checkpoint(0)
-            records._unordered, records._runs, records._folding = chosen
+            records._unordered, records._runs, records._flushing = chosen
             records.dirty = dirty
         return super().checkpoint_slice(limit)
 

@@ -1,4 +1,4 @@
-"""Nodes whose disks are lost, and those that take their places, while clients write; docs/operating.md."""
+"""Nodes whose disks are lost, and those that take their places, while clients write; docs/guides/replace-a-node.md."""
 
 import asyncio
 import shutil

@@ -91,13 +91,13 @@ async def test_a_bulk_load_goes_no_faster_than_checkpoints(
     path.write_text(config.render("c", mode, [(1, "127.0.0.1:1", "127.0.0.1:2", "node-1")]))
     cluster, options = config.load(path), config.Options(cache_bytes=1 << 20)
     storage = await SqliteStorage.open(tmp_path / "node-1", Identity("c", 1, mode, (1,)))
-    may_fold, fold = asyncio.Event(), storage.fold
+    may_fold, fold = asyncio.Event(), storage.write_records
 
     async def late(records: Sequence[Saved]) -> None:
         await may_fold.wait()
         await fold(records)
 
-    monkeypatch.setattr(storage, "fold", late)
+    monkeypatch.setattr(storage, "write_records", late)
     engine = MODES[mode].build(cluster, 1, options, storage)
     node = Node(cluster, 1, options, storage, engine, MODES[mode].codec, NodeLog(92, "error"))
     caller = Caller()

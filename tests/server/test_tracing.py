@@ -171,7 +171,7 @@ import paxoskv.cli, paxoskv.server.run
 
 class Seen(paxoskv.server.run.Node):
     def start(self):
-        print(type(self._engine).__name__)
+        print(type(self.driver.engine).__name__)
         super().start()
         asyncio.get_running_loop().call_soon(os.kill, os.getpid(), signal.SIGTERM)
 

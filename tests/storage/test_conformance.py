@@ -80,7 +80,7 @@ async def test_a_disk_keeps_the_nodes_of_its_highest_epoch(kit: Any) -> None:
     storage = await kit.open()
     assert (storage.membership.founding, storage.membership.joining) == (True, True)
     await storage.remember(lambda membership: membership.joined(founding=True))
-    await asyncio.gather(*[storage.remember(lambda m, voter=voter: m.heard_of(voter)) for voter in (2, 3)])
+    await asyncio.gather(*[storage.remember(lambda m, voter=voter: m.with_voter(voter)) for voter in (2, 3)])
     await storage.close()
     later = Identity("cluster-1", 1, "paxos", (1, 2, 4), epoch=2)
     storage = await kit.open(later)
@@ -301,7 +301,7 @@ async def test_load_gives_what_was_folded_and_none_for_the_rest(kit: Any) -> Non
     records = {b"\x00,:\xff%d" % n: bytes([n % 256]) * n for n in range(1200)}
     records[b"empty"] = b""
     records[b"long"] = b"\x00\xff" * 40_000
-    await storage.fold(list(records.items()))
+    await storage.write_records(list(records.items()))
     assert storage.record_count == len(records)
     wanted = [*records, b"unknown", b"long", b"also unknown"]
     loaded = await storage.load(wanted)
@@ -312,17 +312,17 @@ async def test_all_keys_are_listed_in_their_order(kit: Any) -> None:
     storage = await kit.open()
     assert [key async for keys in storage.list_keys() for key in keys] == []
     records = [(b"\x00,:\xff%d" % n, b"v") for n in range(3000)]
-    await storage.fold(records)
-    await storage.fold([(records[5][0], None), (b"long", bytes(40_000))])
+    await storage.write_records(records)
+    await storage.write_records([(records[5][0], None), (b"long", bytes(40_000))])
     expected = sorted({key for key, _ in records} - {records[5][0]} | {b"long"})
     assert [key async for keys in storage.list_keys() for key in keys] == expected
 
 
 async def test_a_fold_replaces_and_survives_a_crash(kit: Any) -> None:
     storage = await kit.open()
-    await storage.fold([(b"a", b"1"), (b"b", b"1")])
-    await storage.fold([(b"b", b"2"), (b"c", b"1"), (b"c", b"2")])
-    await storage.fold([])
+    await storage.write_records([(b"a", b"1"), (b"b", b"1")])
+    await storage.write_records([(b"b", b"2"), (b"c", b"1"), (b"c", b"2")])
+    await storage.write_records([])
     assert storage.record_count == 3
     await kit.crash(storage)
     storage = await kit.open()
@@ -332,7 +332,7 @@ async def test_a_fold_replaces_and_survives_a_crash(kit: Any) -> None:
 
 async def test_concurrent_folds_count_a_new_key_once(kit: Any) -> None:
     storage = await kit.open()
-    await asyncio.gather(*[storage.fold([(b"k", b"%d" % number)]) for number in range(3)])
+    await asyncio.gather(*[storage.write_records([(b"k", b"%d" % number)]) for number in range(3)])
     assert storage.record_count == 1
 
 
@@ -340,7 +340,7 @@ async def test_folds_and_commits_do_not_starve_each_other(kit: Any, told: Any) -
     storage = await kit.open()
     heard = told(storage)
     appended = 0
-    folding = asyncio.create_task(storage.fold([(b"%d" % n, b"x" * 100) for n in range(6000)]))
+    folding = asyncio.create_task(storage.write_records([(b"%d" % n, b"x" * 100) for n in range(6000)]))
     while not folding.done():
         appended += 1
         storage.append(appended, b"row")
@@ -356,11 +356,11 @@ async def test_folds_and_commits_do_not_starve_each_other(kit: Any, told: Any) -
 async def test_a_hung_disk_acknowledges_nothing_until_it_resumes(kit: Any, told: Any, let_turn: Any) -> None:
     storage = await kit.open()
     heard = told(storage)
-    await storage.fold([(b"k", b"v")])
+    await storage.write_records([(b"k", b"v")])
     storage.stall(True)
     storage.append(1, b"row")
     waiting = [
-        asyncio.create_task(storage.fold([(b"k", b"w")])),
+        asyncio.create_task(storage.write_records([(b"k", b"w")])),
         asyncio.create_task(storage.load([b"k"])),
     ]
     await let_turn()
@@ -396,7 +396,7 @@ async def test_a_full_disk_keeps_rows_queued_until_there_is_space(
     heard = told(storage)
     storage.append(1, b"before")
     await heard.until_committed(1)
-    await storage.fold([(b"k", b"v")])
+    await storage.write_records([(b"k", b"v")])
     await kit.fill(storage, True)
     storage.stall(True)
     storage.append(2, BIG)
@@ -420,7 +420,7 @@ async def test_a_fold_waits_out_a_full_disk_and_is_not_lost(kit: Any, let_turn: 
     storage = await kit.open()
     await kit.fill(storage, True)
     records = [(b"%d" % n, BIG) for n in range(3)]
-    folding = asyncio.create_task(storage.fold(records))
+    folding = asyncio.create_task(storage.write_records(records))
     await until_full(storage)
     await let_turn()
     assert not folding.done()
@@ -444,7 +444,7 @@ async def test_a_failed_commit_is_reported_once_and_nothing_is_written_after_it(
     storage.append(2, b"bad")
     await heard.until_failed()
     storage.append(3, b"late")
-    for write in (storage.fold([(b"k", b"v")]), storage.remember_peer(2, "uuid")):
+    for write in (storage.write_records([(b"k", b"v")]), storage.remember_peer(2, "uuid")):
         with pytest.raises(StorageError):
             await write
     await let_turn()
@@ -461,11 +461,11 @@ async def test_a_failed_fold_fails_the_disk(kit: Any, told: Any) -> None:
     heard = told(storage)
     await kit.break_it(storage)
     with pytest.raises(StorageError):
-        await storage.fold([(b"k", b"v")])
+        await storage.write_records([(b"k", b"v")])
     await heard.until_failed()
     storage.append(1, b"late")
     with pytest.raises(StorageError):
-        await storage.trim(storage.boundary()) if storage.boundary() else await storage.fold([(b"k", b"v")])
+        await storage.trim(storage.boundary()) if storage.boundary() else await storage.write_records([(b"k", b"v")])
     assert heard.committed == []
     assert len(heard.failures) == 1
 
@@ -517,7 +517,7 @@ async def test_random_operations_match_the_model(kit: Any, told: Any, read_journ
                     (b"key %d" % chance.randrange(50), chance.randbytes(chance.choice([0, 20, 9000])))
                     for _ in range(chance.randint(1, 300))
                 ]
-                await storage.fold(pairs)
+                await storage.write_records(pairs)
                 records.update(pairs)
             case "trim":
                 if journal:
@@ -553,7 +553,7 @@ async def test_a_scan_has_every_record_of_its_range_once_and_in_order(kit: Any) 
     records = {b"": b"base", b"\0": b"least", b"\xff\xff": b"last"}
     records |= {rng.randbytes(rng.randint(1, 4)): rng.randbytes(rng.choice([3, 300, 40_000])) for _ in range(700)}
     for begin in range(0, len(records), 100):
-        await storage.fold(list(records.items())[begin : begin + 100])
+        await storage.write_records(list(records.items())[begin : begin + 100])
     bounds = [
         (b"", None),
         (b"\x40", b"\x80"),
@@ -579,9 +579,9 @@ async def test_a_scan_has_every_record_of_its_range_once_and_in_order(kit: Any) 
 
 async def test_a_fold_removes_records_and_that_survives_a_crash(kit: Any) -> None:
     storage = await kit.open()
-    await storage.fold([(b"%d" % n, b"x") for n in range(2000)])
-    await storage.fold([(b"%d" % n, None if n % 2 else b"y") for n in range(2000)])
-    await storage.fold([(b"1", None), (b"unknown", None), (b"3", b"again"), (b"0", b"z"), (b"0", None)])
+    await storage.write_records([(b"%d" % n, b"x") for n in range(2000)])
+    await storage.write_records([(b"%d" % n, None if n % 2 else b"y") for n in range(2000)])
+    await storage.write_records([(b"1", None), (b"unknown", None), (b"3", b"again"), (b"0", b"z"), (b"0", None)])
     await kit.crash(storage)
     storage = await kit.open()
     assert storage.record_count == 1000
@@ -590,18 +590,18 @@ async def test_a_fold_removes_records_and_that_survives_a_crash(kit: Any) -> Non
 
 async def test_a_delete_during_a_scan_is_not_corruption(kit: Any) -> None:
     storage = await kit.open()
-    await storage.fold([(b"%04d" % n, bytes(20)) for n in range(200)])
+    await storage.write_records([(b"%04d" % n, bytes(20)) for n in range(200)])
 
     for n in range(200):
         scanning = asyncio.create_task(storage.scan(b"", None, b""))
-        await storage.fold([(b"%04d" % n, None)])
+        await storage.write_records([(b"%04d" % n, None)])
         await scanning
 
 
 async def test_long_keys_count_for_the_size_of_a_page(kit: Any) -> None:
     """Rows beyond the limit would be read again for the next page."""
     storage = await kit.open()
-    await storage.fold([((b"%03d" % number).ljust(16_384, b"k"), b"v") for number in range(100)])
+    await storage.write_records([((b"%03d" % number).ljust(16_384, b"k"), b"v") for number in range(100)])
     records, last = await storage.scan(b"", None, b"")
     assert 8 <= len(records) <= 32
     assert last == max(records)[0]
@@ -610,7 +610,7 @@ async def test_long_keys_count_for_the_size_of_a_page(kit: Any) -> None:
 
 async def test_a_scan_leaves_out_what_is_below_its_floor(kit: Any) -> None:
     storage = await kit.open()
-    await storage.fold([(b"a", b"1"), (b"b", b"3"), (b"c", b"2x")])
+    await storage.write_records([(b"a", b"1"), (b"b", b"3"), (b"c", b"2x")])
     assert await storage.scan(b"", None, b"2") == ([(b"b", b"3"), (b"c", b"2x")], None)
 
 
@@ -618,7 +618,7 @@ async def test_a_scan_can_return_only_record_heads(kit: Any) -> None:
     storage = await kit.open()
     rng = random.Random(6)
     records = {b"%03d" % number: rng.randbytes(rng.choice([3, 300, 1024, 1025, 40_000])) for number in range(100)}
-    await storage.fold(list(records.items()))
+    await storage.write_records(list(records.items()))
     heads, last = await storage.scan(b"", None, b"", None, True)
     if last is not None:
         heads += (await storage.scan(last + b"\0", None, b"", None, True))[0]
@@ -630,7 +630,7 @@ async def test_a_scan_can_return_only_record_heads(kit: Any) -> None:
 
 async def test_a_scan_respects_its_limit(kit: Any) -> None:
     storage = await kit.open()
-    await storage.fold([(b"a", b"1"), (b"b", b"3"), (b"c", b"2x")])
+    await storage.write_records([(b"a", b"1"), (b"b", b"3"), (b"c", b"2x")])
     assert await storage.scan(b"", None, b"", 1) == ([(b"a", b"1")], b"a")
     assert await storage.scan(b"", None, b"2", 2) == ([(b"b", b"3")], b"b"), "what is below the floor counts"
     assert await storage.scan(b"b", b"c", b"", 2) == ([(b"b", b"3")], None)

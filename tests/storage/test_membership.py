@@ -15,10 +15,10 @@ def after(*steps: Identity) -> Membership:
     """Return the membership after these changes, with all nodes voting before each one."""
     membership = Membership.of_new_disk(steps[0]).joined(founding=True)
     for step in steps:
-        assert membership.objection(step) is None
+        assert membership.check_change(step) is None
         membership = membership.moved(step)
         for node in set(step.nodes) - {step.node}:
-            membership = membership.heard_of(node)
+            membership = membership.with_voter(node)
     return membership
 
 
@@ -39,12 +39,12 @@ BEGUN = after(identity(1, 1, 2, 3))
     ids=str,
 )
 def test_changes_that_keep_a_voting_majority_are_accepted(membership: Membership, wanted: Identity) -> None:
-    assert membership.objection(wanted) is None
+    assert membership.check_change(wanted) is None
     moved = membership.moved(wanted)
     assert (moved.epoch, moved.nodes) == (wanted.epoch, wanted.nodes)
     assert moved.founding == (wanted.nodes == membership.nodes)
-    assert moved.objection(wanted) is None
-    assert Membership.from_facts(moved.facts()) == moved
+    assert moved.check_change(wanted) is None
+    assert Membership.from_metadata(moved.to_metadata()) == moved
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_changes_that_keep_a_voting_majority_are_accepted(membership: Membership
     ids=str,
 )
 def test_unsafe_changes_are_refused(membership: Membership, wanted: Identity, what: str) -> None:
-    objection = membership.objection(wanted)
+    objection = membership.check_change(wanted)
     assert objection is not None
     assert re.search(what, objection[0])
     assert objection[1].endswith(".")

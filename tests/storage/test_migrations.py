@@ -32,7 +32,7 @@ async def test_journal_rows_are_converted_by_exactly_the_steps_that_follow_them(
 
 async def test_a_step_that_fails_halfway_leaves_the_previous_format_intact(sqlite_kit, monkeypatch):
     storage = await sqlite_kit.open()
-    await storage.fold([(b"key", b"record")])
+    await storage.write_records([(b"key", b"record")])
     await sqlite_kit.crash(storage)
     failing = Migration(NEXT, ("DELETE FROM records", "DELETE FROM missing"))
     monkeypatch.setattr(formats, "MIGRATIONS", (*MIGRATIONS, failing))

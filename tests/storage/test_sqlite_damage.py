@@ -37,7 +37,7 @@ Content = dict[str, Any]
 async def fill(storage: SqliteStorage) -> None:
     committed = asyncio.Event()
     storage.on_committed = lambda _: committed.set()
-    await storage.fold(list(RECORDS.items()))
+    await storage.write_records(list(RECORDS.items()))
     await storage.remember_peer(2, "uuid-2")
     await storage.remember_peer(3, "uuid-3")
     for sequence, row in enumerate(ROWS, 1):
@@ -401,7 +401,7 @@ async def test_a_torn_frame_header_is_not_a_lost_commit(killed: Path, tmp_path: 
     """A torn frame header can pair the current salt with an old commit marker, and must not count as a commit."""
     storage = await SqliteStorage.open(killed, NODE)
     # This restarts the WAL. Every 64th header spans two sectors.
-    await storage.fold([(b"large", bytes(70 * PAGE))])
+    await storage.write_records([(b"large", bytes(70 * PAGE))])
     headers = [32 + frame * (24 + PAGE) for frame in range(end_of_frames(killed))]
     folder = copied(killed, tmp_path / "power cut", without="paxoskv.db-shm")
     await storage.close()
@@ -429,7 +429,7 @@ async def test_an_older_wal_is_refused(killed: Path, tmp_path: Path, monkeypatch
 async def test_an_older_index_is_no_reason_to_refuse(killed: Path, tmp_path: Path) -> None:
     """The index is never synced, so a power cut can leave a stale one with a higher frame count."""
     storage = await SqliteStorage.open(killed, NODE)
-    await storage.fold([(b"large", bytes(70 * PAGE))])
+    await storage.write_records([(b"large", bytes(70 * PAGE))])
     older = (killed / "paxoskv.db-shm").read_bytes()
     await storage.queue.submit(storage._maintenance._checkpoint, first=True)
     await storage.remember_peer(4, "uuid")
@@ -480,7 +480,7 @@ async def test_a_damaged_page_does_not_hide_keys(tmp_path: Path, monkeypatch: py
     keys = [b"key-%05d" % number for number in range(6000)]
     storage = await SqliteStorage.open(tmp_path, NODE)
     for start in range(0, len(keys), 1000):
-        await storage.fold([(key, bytes(100)) for key in keys[start : start + 1000]])
+        await storage.write_records([(key, bytes(100)) for key in keys[start : start + 1000]])
     await storage.close()
     path = tmp_path / datafile.FILE
     whole = path.read_bytes()

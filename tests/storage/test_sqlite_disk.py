@@ -224,7 +224,7 @@ async def test_many_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
     """Many small records must not exhaust memory either."""
     storage = await sqlite_kit.open()
     records = {b"%05d" % number: bytes(4000) for number in range(4000)}
-    await storage.fold(list(records.items()))
+    await storage.write_records(list(records.items()))
     left, parts = list(records), 0
     while left:
         found = await storage.load(left)
@@ -241,7 +241,7 @@ async def test_a_fold_of_many_records_takes_several_statements(sqlite_kit: Any) 
     for connection in (storage.queue.connection, storage._reader.connection):
         connection.raw.setlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER, 32_766)
     records = {b"%05d" % number: b"record" for number in range(9000)}
-    await storage.fold(list(records.items()))
+    await storage.write_records(list(records.items()))
     assert storage.record_count == len(records)
 
 
@@ -268,7 +268,7 @@ async def test_the_wal_starts_over_under_a_constant_load(sqlite_kit: Any, monkey
     reader = asyncio.create_task(read())
     written = 0
     while storage.status()["checkpoints"] < 40 or written < 12_000_000:
-        await storage.fold([(b"%d" % n, b"x" * 800) for n in range(100)])
+        await storage.write_records([(b"%d" % n, b"x" * 800) for n in range(100)])
         written += 80_000
         assert written < 100_000_000, "the WAL never started over"
     reading = False
@@ -280,17 +280,17 @@ async def test_rows_that_share_pages_share_checkpoints(sqlite_kit: Any) -> None:
     """A checkpoint after every slice would slow bulk loads."""
     storage = await sqlite_kit.open()
     for part in range(30):
-        await storage.fold([(b"%02d/%04d" % (part, n), b"x" * 50) for n in range(1000)])
+        await storage.write_records([(b"%02d/%04d" % (part, n), b"x" * 50) for n in range(1000)])
     assert 1 <= storage.status()["checkpoints"] < 10
     for number in range(100):
-        await storage.fold([(b"long %d" % number, bytes(250_000))])
+        await storage.write_records([(b"long %d" % number, bytes(250_000))])
     assert storage._wal_path.stat().st_size < 16 << 20, "long ones share none"
 
 
 async def test_long_records_below_a_floor_are_not_read(sqlite_kit: Any) -> None:
     """Catching up a follower must not read the leader's whole store."""
     storage = await sqlite_kit.open()
-    await storage.fold([*[(b"%02d" % n, b"\1" * 300_000) for n in range(20)], (b"new", b"\2" * 300_000)])
+    await storage.write_records([*[(b"%02d" % n, b"\1" * 300_000) for n in range(20)], (b"new", b"\2" * 300_000)])
     assert await storage.scan(b"", None, b"\2") == ([(b"new", b"\2" * 300_000)], None)
 
 
@@ -314,7 +314,7 @@ async def test_no_write_runs_during_a_wal_checkpoint(sqlite_kit: Any, monkeypatc
     number = 0
     while passes < 40:
         number += 1
-        folds = [storage.fold([(b"%d-%d" % (number, n), bytes(5000))]) for n in range(10)]
+        folds = [storage.write_records([(b"%d-%d" % (number, n), bytes(5000))]) for n in range(10)]
         await asyncio.gather(*folds, storage.remember_peer(number, "uuid"))
     assert storage.queue.connection.run == change
 
@@ -323,7 +323,7 @@ async def test_a_checkpoint_overtakes_writes_that_wait_for_space(sqlite_kit: Any
     """The checkpoint may free space."""
     storage = await sqlite_kit.open()
     storage.queue._is_blocked = True
-    folding = asyncio.create_task(storage.fold([(b"k", b"record")]))
+    folding = asyncio.create_task(storage.write_records([(b"k", b"record")]))
     async with asyncio.timeout(60):
         while not storage.queue._jobs:  # noqa: ASYNC110 (nobody tells)
             await asyncio.sleep(0)
@@ -586,7 +586,7 @@ async def test_a_scan_of_large_records_reads_each_a_few_times_at_the_most(sqlite
     storage = await sqlite_kit.open()
     records = [(b"%03d" % number, bytes(1_000_000)) for number in range(40)]
     for record in records:
-        await storage.fold([record])
+        await storage.write_records([record])
     before = read_bytes()
     at: bytes | None = b""
     found = []
@@ -608,7 +608,7 @@ async def test_a_page_of_a_scan_has_many_small_records_and_none_is_left_out_wher
     """Each page costs a round trip."""
     storage = await sqlite_kit.open()
     records = [(b"%04d" % number, bytes(20 if number % 2000 < 1900 else 3000)) for number in range(4000)]
-    await storage.fold(records)
+    await storage.write_records(records)
     pages = []
     at: bytes | None = b""
     while at is not None:
@@ -625,12 +625,12 @@ async def test_large_records_are_not_read_to_find_other_keys(sqlite_kit: Any) ->
     """Key comparisons must not read overflow pages."""
     storage = await sqlite_kit.open()
     for number in range(0, 40, 2):
-        await storage.fold([(b"%03d" % number, bytes(1_000_000))])
+        await storage.write_records([(b"%03d" % number, bytes(1_000_000))])
     before = read_bytes()
     others = [b"%03d" % number for number in range(1, 40, 2)]
     for key in others:
         assert await storage.load([key]) == {key: None}
-        await storage.fold([(key, b"small")])
+        await storage.write_records([(key, b"small")])
     assert await storage.load(others) == dict.fromkeys(others, b"small")
     assert read_bytes() - before < 20_000_000
 
@@ -640,7 +640,7 @@ async def test_large_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
     storage = await sqlite_kit.open()
     records = {b"%03d" % number: bytes(1_000_000) for number in range(40)} | {b"small": b"v", b"absent": None}
     for key, record in records.items():
-        await storage.fold([(key, record)])
+        await storage.write_records([(key, record)])
     left, parts = list(records), 0
     while left:
         found = await storage.load(left)
@@ -674,7 +674,7 @@ async def test_a_really_full_disk_keeps_everything_and_recovers(
         await asyncio.sleep(0.001)
     reported = heard.committed[-1]
     assert reported < sequence
-    fold = asyncio.create_task(storage.fold([(b"%d" % n, bytes(100_000)) for n in range(100)]))
+    fold = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(100_000)) for n in range(100)]))
     trim = asyncio.create_task(storage.trim(10))
     async with asyncio.timeout(20):
         while not storage.queue.is_full:  # noqa: ASYNC110
@@ -745,7 +745,7 @@ async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
     monkeypatch.setattr(storage._health, "is_retryable", note)
     # A checkpoint would start the WAL over, and so not need more of the index.
     monkeypatch.setattr(storage.queue, "_request_checkpoint", lambda: None)
-    fold = asyncio.create_task(storage.fold([(b"%d" % n, bytes(400_000)) for n in range(50)]))
+    fold = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(400_000)) for n in range(50)]))
     async with asyncio.timeout(5):
         while not errors:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
@@ -784,7 +784,7 @@ async def test_reads_go_on_while_a_change_hangs_and_a_checkpoint_waits_for_its_t
     sqlite_kit: Any, let_turn: Any
 ) -> None:
     storage = await sqlite_kit.open()
-    await storage.fold([(b"k", b"record")])
+    await storage.write_records([(b"k", b"record")])
     may_end = asyncio.Event()
 
     async def hang() -> None:

@@ -55,7 +55,7 @@ async def main():
     async def fold_and_trim():
         while True:
             boundary = storage.boundary()
-            await storage.fold([(b"key %d" % n, os.urandom(700)) for n in range(40)])
+            await storage.write_records([(b"key %d" % n, os.urandom(700)) for n in range(40)])
             say(f"trimming {boundary}")
             await storage.trim(max(0, boundary - 20))
     tidy = asyncio.ensure_future(fold_and_trim())
@@ -274,7 +274,7 @@ FSYNC = (
     os.unlink(os.environ["BROKEN"])  # the next fsync would claim success, as Linux does
     storage.append(4, b"late")
     try:
-        await storage.fold([(b"k", b"v")])
+        await storage.write_records([(b"k", b"v")])
     except Exception as error:
         say(type(error).__name__)
     await asyncio.sleep(0)
@@ -474,7 +474,7 @@ async def test_a_file_removed_or_replaced_under_the_running_node_is_a_failure(
         assert str(folder / name) in str(error)
         assert ("replaced" if replace else "vanished") in str(error)
         with pytest.raises(StorageError):
-            await storage.fold([(b"k", b"v")])
+            await storage.write_records([(b"k", b"v")])
         # Closing touches nothing, since the paths may now belong to another process.
         files = sorted(os.listdir(folder))
         await storage.close()

@@ -52,11 +52,11 @@ async def test_a_page_has_all_of_its_keys_though_their_records_grow_meanwhile(
     """Records that no longer fit into one load must not be treated as deleted."""
     storage = await sqlite_kit.open()
     growing = [b"a%02d" % number for number in range(12)]
-    await storage.fold([(key, bytes(17_000)) for key in [*growing, b"untouched"]])
+    await storage.write_records([(key, bytes(17_000)) for key in [*growing, b"untouched"]])
     changes = [(key, bytes(1 << 20)) for key in growing]
 
     async def grow() -> None:
-        await storage.fold(changes)
+        await storage.write_records(changes)
         changes.clear()
 
     between_statements(storage, monkeypatch, grow)
@@ -81,7 +81,7 @@ async def test_reads_are_correct_during_checkpoints(
             size = rng.choice((0, 50, 2000, 2000, 17_000, 80_000) if key < b"04" else (50, 2000, 17_000, 80_000))
             stored[key] = rng.randbytes(size) or None
             had[key].add(stored[key])
-        await storage.fold([(key, stored[key]) for key in changed])
+        await storage.write_records([(key, stored[key]) for key in changed])
 
     await change(len(keys))
     between_statements(storage, monkeypatch, change)

@@ -25,7 +25,7 @@ async def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     storage = await SqliteStorage.open(tmp_path / "data", NODE)
     for sequence in range(50):
         storage.append(sequence, bytes(2000))
-        await storage.fold([(b"%d-%d" % (sequence, n), bytes(500)) for n in range(4)])
+        await storage.write_records([(b"%d-%d" % (sequence, n), bytes(500)) for n in range(4)])
     await storage.close()
     return tmp_path / "data"
 
