@@ -91,7 +91,7 @@ class Journal:
         """The number of extents in the file."""
         return len(self._newest)
 
-    def facts(self) -> dict[str, int]:
+    def to_metadata(self) -> dict[str, int]:
         """Return the `meta` rows with which the next start detects a truncated or stale journal."""
         return {"journal_bytes": self.extents * EXTENT_BYTES, "journaled": self.last_id}
 
