@@ -299,6 +299,8 @@ def test_data_is_expanded_unless_it_exists_literally(
         assert node.data.absolute() == tmp_path / "home/kv"
         assert not node.data_setting.expand().warning
     (tmp_path / data).mkdir(parents=True)
+    assert from_file.data.absolute() == tmp_path / "home/kv", "an empty directory does not hide moved data"
+    (tmp_path / data / "paxoskv.db").touch()
     for node in nodes:
         assert node.data.absolute() == tmp_path / data
         assert "literal name" in node.data_setting.expand().warning
@@ -306,6 +308,7 @@ def test_data_is_expanded_unless_it_exists_literally(
 
 def test_an_unset_variable_stops_only_the_node_that_uses_it(tmp_path: Path) -> None:
     found = config.load(written(tmp_path, GOOD.replace("/var/lib", "$NO_SUCH_VOLUME")))
+    (tmp_path / "$NO_SUCH_VOLUME/emptied").mkdir(parents=True)
     assert found.node(7).data == tmp_path / "node-7"
     assert config.override(found.node(1), {"data": "/kv"}).data == Path("/kv")
     with pytest.raises(ConfigurationError, match=r"'data' of node 1 .* \$NO_SUCH_VOLUME is unset"):
@@ -314,4 +317,5 @@ def test_an_unset_variable_stops_only_the_node_that_uses_it(tmp_path: Path) -> N
 
 def test_a_dollar_sign_in_an_existing_parent_is_not_a_variable(tmp_path: Path) -> None:
     (tmp_path / "a$share").mkdir()
+    (tmp_path / "a$share/other").touch()
     assert config.load(written(tmp_path, TEXT + 'data = "a$share/kv"')).node(1).data == tmp_path / "a$share/kv"
