@@ -2,15 +2,29 @@
 
 import subprocess
 
+import click
 import pytest
 
 from compat.release import DATA, command
+from paxoskv.cli import main
+
+
+def is_accepted_value(line):
+    """Return whether an option still parses a released choice, even if it no longer lists its choices."""
+    match line.split():
+        case ["paxoskv", name, flag, "accepts", value]:
+            subcommand = main.get_command(click.Context(main), name)
+            [option] = [each for each in subcommand.params if flag in each.opts]
+            option.process_value(click.Context(subcommand), value)  # Raises BadParameter otherwise.
+            return True
+    return False
 
 
 @pytest.mark.interpreted
 def test_the_released_interface_is_kept():
     current = set(subprocess.check_output(command("list_interface"), text=True).splitlines())
-    assert [line for line in (DATA / "interface.txt").read_text().splitlines() if line not in current] == []
+    released = (DATA / "interface.txt").read_text().splitlines()
+    assert [line for line in released if line not in current and not is_accepted_value(line)] == []
 
 
 def test_the_recorded_interface_is_that_of_the_release(release):

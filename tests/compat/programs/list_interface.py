@@ -36,7 +36,9 @@ def describe(name, value):
 
 def describe_command(name, command):
     yield name
-    yield f"{name} requires ({', '.join(each.opts[0] for each in command.params if each.required)})"
+    # Users never type the name of a positional argument.
+    required = [each.opts[0] if isinstance(each, click.Option) else "ARG" for each in command.params if each.required]
+    yield f"{name} requires ({', '.join(required)})"
     for option in command.params:
         if isinstance(option, click.Option):
             for flag in option.opts + option.secondary_opts:
