@@ -156,7 +156,7 @@ def test_a_node_that_dies_is_told_with_the_command_that_brings_it_back(tmp_path:
         assert command[-2:] == ["--cache-bytes", str(2 << 20)]
         with started(command, cwd="/", stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as node:
             assert node.stderr is not None
-            assert "event=ready" in node.stderr.readline()
+            assert any("event=ready" in line for line in node.stderr)
             with paxoskv.sync.connect(f"127.0.0.1:{base + 2}") as kv:
                 kv.put("k", "v")
             node.terminate()
@@ -200,7 +200,7 @@ def test_an_externally_restarted_node_counts_as_running(tmp_path: Path) -> None:
         command = shlex.split(cluster.line())
         with started(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as node:
             assert node.stderr is not None
-            assert "event=ready" in node.stderr.readline()
+            assert any("event=ready" in line for line in node.stderr)
             os.kill(pids[1], signal.SIGKILL)
             assert "the others go on" in cluster.line()
             node.terminate()

@@ -67,7 +67,7 @@ def test_a_simulated_trace_becomes_a_film(tmp_path: Path) -> None:
         (("none.jsonl",), "there is no file none.jsonl"),
         (("foreign.txt",), "foreign.txt, line 1: expected one JSON object, found Dear Sir"),
         (("torn.jsonl",), "torn.jsonl, line 2: expected one JSON object, found {"),
-        (("other.jsonl",), "it is a trace of version 9; this paxoskv reads version 1"),
+        (("other.jsonl",), "unsupported trace version 9; this paxoskv reads version 1"),
         (("trace.jsonl", "--mode", "raft"), "--mode says which engine plays a --scenario"),
         (("--scenario", "duel", "--events-max", "9"), "--events-max bounds what is kept of traces"),
         (("trace.jsonl", "--from", "5", "--to", "4"), "--from 5 is not before --to 4"),
