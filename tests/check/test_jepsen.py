@@ -51,6 +51,10 @@ def test_a_named_process_is_a_client(process: str) -> None:
         (call("cas", "nil", "[nil 2]"), 2, "nil"),
         (call("append", 1, 2), "[2]", "[1]"),
         (call("append", "nil", '"a"'), '"a"', '""'),
+        (call("write", 1, ":ok"), 1, ":ok"),
+        (call("write", "nil", 4) + call("write", "nil", 5).replace(":ok", ":info"), 5, "nil"),
+        (call("write", 1) + call("cas").replace(":ok", ":fail"), 1, "nil"),
+        (call("append", '"a"') + call("append", '"b"', '"ab"'), '"ab"', '"aab"'),
         (call("add", "nil", 5), 5, 1),
     ],
 )
@@ -98,6 +102,7 @@ def test_ignored_entries_are_counted_by_reason() -> None:
         (call("acquire"), "--model mutex"),
         (call("enqueue", 1), "--model queue"),
         (call("add", 1) + call("read", result="[1]"), "--model set"),
+        (call("drain"), "no built-in model"),
         (call("poll"), "Kafka"),
     ],
     ids=lambda value: value[:20],
@@ -121,6 +126,31 @@ def test_a_whole_log_is_read(prefix: str, separator: str) -> None:
 
 def test_operations_quoted_in_another_log_message_do_not_end_the_history() -> None:
     assert len(load(log(LOGGER) + "WARN  so far:\n" + log("") + log(LOGGER))) == 4
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (call("read", "[1 nil]", "[2 2]") + call("read").replace(":ok", ":fail"), "on key 2"),
+        (call("read", "[1 nil]") + call("read"), "reads are invoked with"),
+        (call("write", 1).replace(":value", ":val"), "no operation has a :value"),
+        (log("") + "c1\t:okk\t:read\t2\n", "line 5: found"),
+    ],
+)
+def test_malformed_histories_are_refused(text: str, message: str) -> None:
+    with pytest.raises(Unreadable, match=message):
+        load(text)
+
+
+@pytest.mark.parametrize(("value", "expected"), [("nil", "ok"), (1, "illegal")])
+def test_only_a_key_with_nil_names_a_lock(value: object, expected: str) -> None:
+    text = call("acquire", f"[1 {value}]") + call("acquire", f"[2 {value}]", process=1)
+    assert check(read_for_model(io.BytesIO(text.encode()), load_model("mutex"))).verdict.value == expected
+
+
+def test_unchecked_results_are_counted() -> None:
+    assert sum(load(call("delete", result="true")).ignored.values()) == 1
+    assert sum(read_for_model(io.BytesIO(call("add", 1, "true").encode()), load_model("set")).ignored.values()) == 1
 
 
 def test_a_log_of_two_runs_is_refused() -> None:

@@ -41,11 +41,15 @@ class Call(msgspec.Struct, gc=False):
 
     def written_value(self) -> Any:
         """The completion's value if it has one, as in Knossos; otherwise the invocation's."""
+        if self.argument is None and self.outcome == UNKNOWN and not isinstance(self.result, edn.Keyword | edn.Symbol):
+            return self.result  # A keyword such as :timed-out would be an error, not a value.
         return self.result if self.outcome == OK and self.result is not None else self.argument
 
-    def added_element(self) -> Any:
-        """Like `written_value`, but a completion of another type, such as the whole list, is not the element."""
+    def operand(self) -> Any:
+        """Like `written_value`, but ignores a completion of another type or with the whole appended string."""
         value = self.written_value()
+        if self.function == "append" and type(value) is type(self.argument) is str and value.endswith(self.argument):
+            return self.argument
         return value if self.argument is None or type(value) is type(self.argument) else self.argument
 
 
@@ -74,6 +78,8 @@ class Recording:
                 key, call.result = call.result
                 if key != call.key:
                     raise _key_mismatch(call, key, self.lines)
+            else:
+                call.result = call.result[1] if is_pair(call.result) else None
 
 
 def is_pair(value: Any) -> bool:

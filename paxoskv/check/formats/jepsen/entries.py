@@ -21,7 +21,9 @@ _LOGGER: Final = re.compile(r"jepsen\.(?:util|print)\b\s*+(?:[-:]\s|:(?=[\d:]))?
 _OPERATION: Final = re.compile(
     r"\s*+([^\s{\[(]\S*+|[^\t]++(?=\t))\s++:(invoke|ok|fail|info)\s++:?(\S++)\s*+(.*)", re.DOTALL
 )
-_DAMAGED: Final = re.compile(r"\s*+(?:-?\d++|:[\w-]++)(?:\t| ++:(?:inv|ok|fai|inf))")
+_DAMAGED: Final = re.compile(
+    r"\s*+(?:-?\d++|:[\w-]++)(?:\t| ++:(?:inv|ok|fai|inf))|\s*+\S++(?:\t:| ++:(?:inv|ok|fai|inf)\S*+ ++:)"
+)
 _PROCESS_NUMBER: Final = re.compile(r"-?[0-9]{1,20}")
 _RUN_START: Final = re.compile(r"jepsen\.core\b\W*+(?:Running test|Worker \d++ starting)")
 _RUN_END: Final = re.compile(r"jepsen\.core\b\W*+(?:Analyzing|Analysis complete)")

@@ -2,11 +2,11 @@
 
 from typing import Any
 
-from paxoskv.check.formats.jepsen.calls import Recording
+from paxoskv.check.formats.jepsen.calls import Call, Recording
 from paxoskv.check.formats.jepsen.key_value import key_encoder
 from paxoskv.check.history import OK, OUTCOMES, UNKNOWN
 from paxoskv.check.model import Model, ModelHistory, ModelOperation
-from paxoskv.check.models import BUILT_IN
+from paxoskv.check.models import BUILT_IN, Mutex
 
 
 def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
@@ -14,15 +14,15 @@ def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
     calls, times = recording.calls, recording.times
     # A user's model gets values as recorded, because only it knows what a pair or a completion means.
     built_in = type(model) in BUILT_IN.values()
-    if built_in and all(
-        call.key is None and call.has_pairs() and type(call.argument[0]) is not tuple for call in calls
-    ):
+    if built_in and all(_has_wrapped_key(call, model) for call in calls):
         recording.split_keys(calls)
     encode_key = key_encoder(calls)
     history = ModelHistory(model, faults=recording.faults)
     history.time_unit, history.ignored = recording.time_unit, recording.ignored
     for call in calls:
         takes_element = built_in and call.function in ("add", "remove", "enqueue")
+        if takes_element and call.outcome == OK and call.result is not None and call.operand() is not call.result:
+            history.ignored[f":{call.function} results that are not the element"] += 1
         try:
             operation = ModelOperation(
                 number=recording.numbers[call.invoked],
@@ -31,7 +31,7 @@ def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
                 start=times[call.invoked],
                 finish=None if call.outcome == UNKNOWN else times[call.completed],
                 outcome=OUTCOMES[call.outcome],
-                argument=_to_plain(call.added_element() if takes_element else call.argument),
+                argument=_to_plain(call.operand() if takes_element else call.argument),
                 result=_to_plain(call.result) if call.outcome == OK else None,
                 key=encode_key(call.key) or b"",
             )
@@ -39,6 +39,13 @@ def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
         except ValueError as error:
             raise recording.error(call.invoked, str(error)) from None
     return history
+
+
+def _has_wrapped_key(call: Call, model: Model[Any]) -> bool:
+    if call.key is not None or not call.has_pairs() or type(call.argument[0]) is tuple:
+        return False
+    # Lock operations take no argument, so only [key nil] names a lock.
+    return not isinstance(model, Mutex) or call.argument[1] is None
 
 
 def _to_plain(value: Any) -> Any:

@@ -107,7 +107,10 @@ class _Converter:
         if kind == GET:
             result = self._encode_state(call.result) if outcome == OK else None
         elif kind in (PUT, DELETE):
-            argument = self._encode_state(call.written_value() if kind == PUT else None)
+            value = call.operand() if kind == PUT else None
+            if outcome == OK and call.result not in (None, value, call.argument):
+                self._recording.ignored[f":{call.function} results that are not the written value"] += 1
+            argument = self._encode_state(value)
             kind = DELETE if argument is None else PUT
         elif kind == CAS:
             condition, argument = self._convert_cas(call)
@@ -151,8 +154,8 @@ class _Converter:
         return -amount if call.function in DECREMENTS else amount, total
 
     def _convert_append(self, call: Call) -> bytes:
-        value = call.added_element()
-        if call.outcome == OK and call.result is not None and value is not call.result:
+        value = call.operand()
+        if call.outcome == OK and call.result is not None and value != call.result:
             self._recording.ignored[":append results that are not the appended value"] += 1
         text: str = value if self.notation == "edn-string" else edn.show(value) + " "
         return text.encode()
@@ -171,7 +174,7 @@ def _returns_total(call: Call) -> bool:
 
 def _appends_strings(calls: list[Call]) -> bool:
     """Whether appends extend a string rather than add elements to a list."""
-    return all(type(call.added_element()) is str for call in calls if call.function == "append") and not any(
+    return all(type(call.operand()) is str for call in calls if call.function == "append") and not any(
         isinstance(call.result, tuple) for call in calls if call.outcome == OK
     )
 

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.calls import Call, Recording, is_pair
-from paxoskv.check.history import APPEND, CAS, DELETE, GET, INCR, OK, PUT, SWAP
+from paxoskv.check.history import APPEND, CAS, DELETE, FAILED, GET, INCR, OK, PUT, SWAP
 
 DECREMENTS: Final = ("dec", "decr", "decrement")
 KIND_BY_FUNCTION: Final = {
@@ -25,7 +25,8 @@ KINDS_BY_MODEL: Final = {
 _NO_MODEL: Final = "which no built-in model checks; define one and pass --model module:Class"
 _OTHER_WORKLOADS: Final = {
     **dict.fromkeys(("acquire", "release"), "a mutex workload; use --model mutex"),
-    **dict.fromkeys(("enqueue", "dequeue", "drain"), "a queue workload; use --model queue"),
+    **dict.fromkeys(("enqueue", "dequeue"), "a queue workload; use --model queue"),
+    "drain": f"a total-queue workload, {_NO_MODEL}",
     "remove": "a set workload; use --model set",
     **dict.fromkeys(("send", "poll", "assign", "subscribe"), f"a Kafka workload, {_NO_MODEL}"),
     "transfer": f"a bank workload, {_NO_MODEL}",
@@ -37,6 +38,11 @@ _OTHER_WORKLOADS: Final = {
 def unwrap(recording: Recording) -> None:
     """Move keys and versions out of values, so that every call is one plain operation on one key."""
     calls = recording.calls
+    keyed = any(map(_is_keyed_read, calls))
+    kept = [call for call in calls if not _is_blank(call, keyed)]
+    if len(kept) < len(calls):
+        recording.ignored["unsuccessful operations without a value"] += len(calls) - len(kept)
+        calls[:] = kept
     for call in calls:
         if call.function == "txn":
             _unwrap_transaction(recording, call)
@@ -49,6 +55,9 @@ def unwrap(recording: Recording) -> None:
         keyless = [call for call in calls if call.key is None]
         if all(map(_has_wrapped_values, keyless)):
             recording.split_keys(keyless)
+        elif keyed:
+            call = next(call for call in keyless if not _has_wrapped_values(call))
+            raise recording.error(call.invoked, "expected [key value], because reads are invoked with [key nil]")
         _split_versions(recording)
 
 
@@ -71,6 +80,8 @@ def find_kinds(recording: Recording, model: str, has_initial: bool) -> set[int]:
         if model != "auto" and kind not in KINDS_BY_MODEL[model]:
             raise recording.error(call.invoked, f"the {model} model has no :{call.function} operation")
         kinds.add(kind)
+    if PUT in kinds and all(call.argument is None and call.result is None for call in calls):
+        raise recording.error(calls[0].invoked, "no operation has a :value; check the spelling of the field")
     if INCR in kinds:
         for call in calls:
             if call.outcome == OK and isinstance(call.result, frozenset | tuple):
@@ -87,6 +98,20 @@ def find_kinds(recording: Recording, model: str, has_initial: bool) -> set[int]:
                     "or pass --model register if the maps are register values",
                 )
     return kinds
+
+
+def _is_keyed_read(call: Call) -> bool:
+    is_read = KIND_BY_FUNCTION.get(call.function) == GET
+    return is_read and call.key is None and is_pair(call.argument) and call.argument[1] is None
+
+
+def _is_blank(call: Call, keyed: bool) -> bool:
+    """Whether a call had no effect and lacks the value that converting it would need."""
+    if call.argument is not None or call.outcome == OK:
+        return False
+    if call.outcome == FAILED:
+        return keyed or call.function in ("cas", "swap", "get-and-set", "txn")
+    return keyed and KIND_BY_FUNCTION.get(call.function) == GET
 
 
 def _unwrap_transaction(recording: Recording, call: Call) -> None:
@@ -158,4 +183,6 @@ def _split_versions(recording: Recording) -> bool:
         call.version, call.result = call.result
     for call in calls:
         call.argument = call.argument[1]
+        if call.outcome != OK:
+            call.result = call.result[1] if is_pair(call.result) else None
     return True
