@@ -38,7 +38,9 @@ class PeerListener:
         """Track a new connection, which is pending until its handshake."""
         self._connections.add(connection)
         self._pending.append(connection)
-        if len(self._pending) > _PENDING_MAX:
+        if self._context.stopped:
+            connection.abort()  # Accepted just before the port was closed.
+        elif len(self._pending) > _PENDING_MAX:
             self._pending.pop(0).abort()
 
     def clear_pending(self, connection: "PeerConnection") -> None:

@@ -20,6 +20,15 @@ from paxoskv.wire import client as wire
 from paxoskv.wire import framing, peer
 
 
+async def close_server(server):
+    """Let accepted sockets get their transports first; asyncio leaks them if the server closes in between."""
+    for listening in server.sockets:
+        server.get_loop().remove_reader(listening.fileno())
+    for _ in range(3):
+        await asyncio.sleep(0)
+    server.close()
+
+
 class Cluster:
     def __init__(self, folder: Path, mode: str) -> None:
         self.config = prepare(folder, 3, free_base_port(3), mode)
@@ -48,7 +57,7 @@ class Cluster:
         stack.push_async_callback(node.stop)
         await node.recover()
         for accept, address in ((node.clients.accept, own.client), (node.peers.listener.accept, own.peer)):
-            stack.callback((await asyncio.get_running_loop().create_server(accept, *address)).close)
+            stack.push_async_callback(close_server, await asyncio.get_running_loop().create_server(accept, *address))
         node.start()
         return node
 
