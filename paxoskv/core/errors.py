@@ -128,13 +128,14 @@ class StorageError(PaxosKVError):
 
 
 def all_errors() -> list[type[PaxosKVError]]:
-    """Every concrete error class, in a stable order."""
+    """Every public error class, in a stable order. Subclasses in other modules are internal."""
     found: list[type[PaxosKVError]] = []
 
     def walk(cls: type[PaxosKVError]) -> None:
         for subclass in cls.__subclasses__():
-            found.append(subclass)
-            walk(subclass)
+            if subclass.__module__ == __name__:
+                found.append(subclass)
+                walk(subclass)
 
     walk(PaxosKVError)
     return found

@@ -24,7 +24,7 @@ UNMENDED = {
     Mutant(
         "a read is retried after its record has been evicted",
         "section 4",
-        "paxoskv.paxos.read.reader:Reader.again",
+        "paxoskv.paxos.read.reader:Reader.retry",
         "self._acceptor.records.has((key_read.key,))",
         "True",
     ): (8,),
