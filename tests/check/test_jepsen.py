@@ -227,3 +227,13 @@ def test_a_long_string_takes_memory_in_proportion_to_its_length() -> None:
     finally:
         tracemalloc.stop()
     assert peak < 4 * len(value)
+
+
+def test_an_operation_map_between_log_lines_is_not_skipped() -> None:
+    with pytest.raises(Unreadable, match="expected a process"):
+        load(log("") + call("read", result=2))
+
+
+def test_an_unquoted_value_keeps_its_spaces() -> None:
+    assert verdict(log("", 8).replace("7", "hello a").replace("8", "hello b")) == verdict(log("", 8))
+    assert verdict(log("").replace("7", "hello a")) == verdict(log(""))

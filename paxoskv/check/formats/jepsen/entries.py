@@ -23,6 +23,7 @@ _OPERATION: Final = re.compile(
 )
 _DAMAGED: Final = re.compile(
     r"\s*+(?:-?\d++|:[\w-]++)(?:\t| ++:(?:inv|ok|fai|inf))|\s*+\S++(?:\t:| ++:(?:inv|ok|fai|inf)\S*+ ++:)"
+    r"|\s*+\{(?=.*:process\s).*:type\s++:(?:invoke|ok|fail|info)\b"
 )
 _PROCESS_NUMBER: Final = re.compile(r"-?[0-9]{1,20}")
 _RUN_START: Final = re.compile(r"jepsen\.core\b\W*+(?:Running test|Worker \d++ starting)")
@@ -138,5 +139,6 @@ def _split_lines(blocks: Iterable[str]) -> Iterator[tuple[str, bool]]:
 def _parse_value_column(text: str) -> Any:
     """Parse the first value only. The error column that may follow is free text."""
     for value in edn.parse(text):
-        return value
+        # An unquoted string can contain spaces, and ends only at the tab before the error column.
+        return edn.Symbol(text.partition("\t")[0].strip()) if type(value) is edn.Symbol else value
     raise Unreadable(0, "the operation has no value; the line may be cut off")
