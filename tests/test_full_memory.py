@@ -31,6 +31,7 @@ def three(mode: str) -> Any:
 
 
 @pytest.mark.parametrize(("mode", "through"), [("paxos", 1), ("paxos", 3), ("raft", 1)])
+@pytest.mark.slow
 def test_it_takes_nothing_more_and_votes_again_after_a_checkpoint(mode: str, through: int) -> None:
     cluster = three(mode)
     with_little_memory(cluster, 3)

@@ -47,6 +47,7 @@ def run(*arguments: str) -> str:
 
 
 @pytest.mark.parametrize("name", list(ROWS))
+@pytest.mark.slow
 def test_a_quick_run_measures_every_row_at_every_size_of_batch(name: str, tmp_path: Path) -> None:
     """The engine's run fails by itself when an operation goes another way than its row says."""
     path = tmp_path / "figures.json"
@@ -86,6 +87,7 @@ def test_a_saved_run_can_be_compared_with(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(not (REPOSITORY / ".git").exists(), reason="this is no clone: there are no commits")
+@pytest.mark.slow
 def test_an_earlier_commit_is_measured_in_turns_with_this_one() -> None:
     printed = run("bench.run", "--only", "wire", "--quick", "--rounds", "2", "--against", "HEAD")
     [line] = [line for line in printed.splitlines() if "parse Accepted" in line]
@@ -109,6 +111,7 @@ def test_the_profile_names_the_functions_of_the_engine() -> None:
     not (shutil.which("redis-server") and shutil.which("redis-benchmark")),
     reason="redis-server or redis-benchmark is not installed; on Debian: apt-get install redis-server redis-tools",
 )
+@pytest.mark.slow
 def test_the_redis_door_is_measured_beside_a_real_redis(tmp_path: Path) -> None:
     path = tmp_path / "figures.json"
     printed = run("bench.redis_door", "--quick", "--clients", "32", "--own-keys", "--json", str(path))

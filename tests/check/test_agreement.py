@@ -60,6 +60,7 @@ def judged_otherwise(history: History, seed: int) -> tuple[str, str]:
     return way, ""
 
 
+@pytest.mark.slow
 def test_verdicts_match_brute_force() -> None:
     ways: collections.Counter[str] = collections.Counter()
     for seed in range(SEEDS):
@@ -457,6 +458,7 @@ def peak_of(history: History, budget: int) -> tuple[KeyVerdict, int]:
         tracemalloc.stop()
 
 
+@pytest.mark.slow
 def test_untried_moves_allocate_no_nodes() -> None:
     """A right history, at each step of which any of many lost increments could come next."""
     calls = [("put", b"1000", None), ("get", None, b"1000"), ("delete", None, True)] * 200

@@ -140,6 +140,7 @@ def test_verdict_and_longest_order_match_brute_force(name: str) -> None:
         ("only the first next state counts", "_step", "list(dict.fromkeys(states))", "list(states)[:1]"),
     ],
 )
+@pytest.mark.slow
 def test_brute_force_catches_a_broken_search(name: str, method: str, old: str, new: str) -> None:
     mutant = Mutant(name, "model search", f"paxoskv.check.model_search:_Search.{method}", old, new)
     with planted(mutant), pytest.raises(AssertionError):

@@ -156,6 +156,7 @@ def test_no_node_that_answers_is_a_definite_error() -> None:
     assert "no node answers: 127.0.0.1:1: Connection refused" in call.stderr
 
 
+@pytest.mark.slow
 def test_the_demo_kills_the_leader_and_loses_nothing(tmp_path: Path) -> None:
     arguments = [
         "demo",

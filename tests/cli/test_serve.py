@@ -215,6 +215,7 @@ async def _save(data: Path, keys: list[bytes], text: bytes) -> None:
     await storage.close()
 
 
+@pytest.mark.slow
 def test_corruption_found_at_run_time_stops_the_node_with_an_error(tmp_path: Path, file: Path, base: int) -> None:
     """Corruption is reported as a storage error, and corrupt data is never served."""
     data = tmp_path / "node-1"
@@ -266,6 +267,7 @@ def _catches(pid: int, number: int) -> bool:
 
 @pytest.mark.parametrize("when", ["loading", "recovering"])
 @pytest.mark.parametrize("signal_number", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP])
+@pytest.mark.slow
 def test_a_starting_node_shuts_down_cleanly(
     tmp_path: Path, file: Path, signal_number: signal.Signals, when: str
 ) -> None:

@@ -243,6 +243,7 @@ async def test_a_cursor_of_another_scan_is_a_bad_request(cluster: LocalCluster, 
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.slow
 async def test_a_scan_is_whole_while_other_keys_come_and_go_and_nodes_die(tmp_path: Path, mode: str) -> None:
     with running_cluster(tmp_path, mode=mode) as cluster:
         stays = [b"k/%05d" % number for number in range(0, 4000, 2)]

@@ -166,10 +166,12 @@ def test_callers_wait_less_where_a_batch_is_dear() -> None:
     assert gain(callers_for(1.0), ONE_MACHINE) > 1.5
 
 
+@pytest.mark.slow
 def test_callers_lose_next_to_nothing_where_lingering_is_waiting_for_the_slowest_node() -> None:
     assert gain(callers_for(2.0), THREE_MACHINES) > 0.95
 
 
+@pytest.mark.slow
 def test_trials_that_are_lost_become_rare() -> None:
     async def play(model: Model) -> None:
         model.work(8)
@@ -186,6 +188,7 @@ def test_far_nodes_are_not_waited_for() -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), [(ONE_MACHINE, THREE_MACHINES), (THREE_MACHINES, ONE_MACHINE)])
+@pytest.mark.slow
 def test_the_winning_policy_is_retested(before: Cluster, after: Cluster) -> None:
     async def play(model: Model) -> None:
         model.work(16)
@@ -265,6 +268,7 @@ def test_trials_that_jobs_end_in_become_rare_too() -> None:
     assert run(play, THREE_MACHINES).lingering_share < 0.03
 
 
+@pytest.mark.slow
 def test_the_losing_policy_is_retried_across_short_workloads() -> None:
     async def play(model: Model) -> None:
         await jobs(model, 1, 700)

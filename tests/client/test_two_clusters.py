@@ -48,6 +48,7 @@ def test_mixed_endpoints_are_refused_before_any_write(tmp_path: Path, monkeypatc
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.slow
 def test_a_client_survives_a_restart_but_refuses_a_rebuilt_cluster(tmp_path: Path, mode: str) -> None:
     with orders_cluster(tmp_path, 3, mode) as cluster, paxoskv.sync.connect(cluster.endpoints, timeout=30) as old:
         version = old.put("lock", "first holder", if_version=0)

@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 SCANS = """
 from typing import assert_type
 import paxoskv.sync
@@ -22,6 +24,7 @@ def scan_blocking(kv: paxoskv.sync.BlockingClient, keys_only: bool) -> None:
 """
 
 
+@pytest.mark.slow
 def test_what_a_scan_finds_has_a_value_unless_keys_alone_were_asked_for(tmp_path: Path) -> None:
     """It might always have been None, so that nobody could decode it without an assert."""
     (tmp_path / "scans.py").write_text(SCANS)

@@ -52,6 +52,7 @@ def test_a_ring_gives_every_node_its_share() -> None:
     assert ring.replicas(b"a") is ring.replicas(b"a")
 
 
+@pytest.mark.slow
 def test_calibration_finds_what_the_points_were_made_with() -> None:
     points = []
     for nodes, clients in ((3, 1), (3, 8), (3, 32), (3, 128), (5, 64)):

@@ -128,6 +128,7 @@ def test_every_system_has_a_colour_and_a_marker_of_its_own() -> None:
         assert len(set(table.values())) == len(table)
 
 
+@pytest.mark.slow
 def test_every_plot_can_be_drawn(results: Results, tmp_path: Path) -> None:
     names = []
     for section in report.sections(results).values():

@@ -368,6 +368,7 @@ def command(tmp_path: Path, *more: str) -> list[str]:
     return [sys.executable, "-m", "comparison", "--dir", str(tmp_path / "data"), "--out", out, *more]
 
 
+@pytest.mark.slow
 def test_the_real_leaderless_system_is_measured_and_told(tmp_path: Path) -> None:
     done = subprocess.run(
         command(tmp_path, "--only", "leaderless", "--scenario", "offered-load", "--quick", "--seconds", "0.2"),
@@ -388,6 +389,7 @@ def test_the_real_leaderless_system_is_measured_and_told(tmp_path: Path) -> None
     assert list((tmp_path / "data").iterdir()) == []
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_it_with_what_was_measured(tmp_path: Path) -> None:
     """Sent when the nodes run; they are in groups of their own, so it reaches them only through us."""
     process = subprocess.Popen(

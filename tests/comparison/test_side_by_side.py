@@ -2,6 +2,7 @@
 
 import sys
 
+import pytest
 from click.testing import CliRunner
 from rich.console import Console
 
@@ -17,6 +18,7 @@ def test_a_ratio_is_the_median_of_the_rounds_own() -> None:
     assert "900 (2.00)" in capture.get()
 
 
+@pytest.mark.slow
 def test_both_modes_and_another_build_are_measured_in_turns() -> None:
     arguments = ["--only", "leaderless,other:raft", "--build", f"other={sys.executable}"]
     result = CliRunner().invoke(

@@ -2,9 +2,12 @@
 
 import pickle
 
+import pytest
+
 from paxoskv.records.bloom import BloomFilter, StoredKeys
 
 
+@pytest.mark.slow
 def test_what_it_was_given_it_knows_however_much_that_is() -> None:
     known = BloomFilter()
     keys = [b"key %d" % number for number in range(300_000)]
@@ -14,6 +17,7 @@ def test_what_it_was_given_it_knows_however_much_that_is() -> None:
     assert all(map(known.__contains__, keys))
 
 
+@pytest.mark.slow
 def test_it_does_not_grow_with_keys_that_it_knows() -> None:
     """Each checkpoint writes what has changed again."""
     known = BloomFilter()

@@ -27,6 +27,7 @@ def held(cluster: Cluster, number: int) -> dict[bytes, int]:
 
 @pytest.mark.parametrize("away", [1, 2, 3])
 @pytest.mark.parametrize("are_saved", [False, True])
+@pytest.mark.slow
 def test_a_returning_node_receives_every_missed_write(away: int, are_saved: bool) -> None:
     """Hints are bounded, and are lost when the coordinator restarts."""
     cluster = Cluster(sweeps=True, capacity=Capacity(repairs=1))

@@ -515,6 +515,7 @@ async def test_a_client_that_does_not_read_is_throttled_then_disconnected(
 
 
 @pytest.mark.parametrize("half_closes", [False, True])
+@pytest.mark.slow
 async def test_a_pipeline_can_be_sent_whole_before_anything_is_read(server: Server, half_closes: bool) -> None:
     """redis-py does this. Pausing reads too early would deadlock until it resends."""
     reader, writer = await server.connect()

@@ -21,6 +21,7 @@ def logged(cluster: LocalCluster, number: int) -> str:
 
 
 @MODES
+@pytest.mark.slow
 async def test_a_disk_that_was_restored_from_a_copy_is_refused(tmp_path: Path, mode: str) -> None:
     """It has forgotten what it voted for: puts were acknowledged and gone, though all nodes were up."""
     with running_cluster(tmp_path / "data", mode=mode) as cluster:
@@ -52,6 +53,7 @@ async def test_a_disk_that_was_restored_from_a_copy_is_refused(tmp_path: Path, m
 
 
 @MODES
+@pytest.mark.slow
 async def test_two_empty_disks_of_three_are_no_new_cluster(tmp_path: Path, mode: str) -> None:
     """As after a power cut, when volumes were not mounted: they took writes, and knew of no key."""
     with running_cluster(tmp_path / "data", mode=mode) as cluster:
@@ -73,6 +75,7 @@ async def test_two_empty_disks_of_three_are_no_new_cluster(tmp_path: Path, mode:
 
 
 @MODES
+@pytest.mark.slow
 def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_path: Path, mode: str) -> None:
     def status() -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-m", "paxoskv", "status", "--endpoints", ",".join(cluster.endpoints)]

@@ -79,6 +79,7 @@ async def test_what_is_no_number_is_left_alone(cluster: LocalCluster) -> None:
         assert (await kv.get("big")).value == str(2**63 - 1).encode()
 
 
+@pytest.mark.slow
 async def test_who_asks_for_many_large_values_at_once_gets_them_all(cluster: LocalCluster) -> None:
     """More than the client can have taken by the time that all are on their way: its connection was closed."""
     async with only(cluster, 1) as kv:
@@ -235,6 +236,7 @@ async def test_sigterm_finishes_what_is_in_flight_and_all_data_is_there_again(tm
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.slow
 async def test_a_store_ten_times_the_cache_works_and_memory_stays_bounded(tmp_path: Path, mode: str) -> None:
     cache_bytes = 1024 * 1024
     options = ("--cache-bytes", str(cache_bytes), "--journal-bytes", "1m")

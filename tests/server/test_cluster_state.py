@@ -106,6 +106,7 @@ async def test_a_majority_of_an_existing_cluster_chooses_the_id_for_all(cluster:
     assert one.cluster.id == two.cluster.id == three.cluster.id
 
 
+@pytest.mark.slow
 async def test_a_replacement_node_cannot_overturn_an_id_that_its_predecessor_accepted(cluster: Cluster) -> None:
     await cluster.create_voter(1, cluster_id_vote='[257, 257, "chosen"]')
     await cluster.create_voter(2)

@@ -221,6 +221,7 @@ async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) ->
             assert (await kv.get("k")).value == b"v"
 
 
+@pytest.mark.slow
 async def test_a_follower_that_was_away_for_longer_than_the_log_catches_up_while_clients_write(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--journal-bytes", "8m", mode="raft") as cluster:
         leader = await leader_of(cluster)
@@ -279,6 +280,7 @@ async def test_with_leases_a_leader_reads_without_asking(tmp_path: Path) -> None
             await until(leased)
 
 
+@pytest.mark.slow
 async def test_a_leader_whose_disk_is_full_steps_down_and_comes_back_when_there_is_room(tmp_path: Path) -> None:
     with small_disk(tmp_path / "small") as disk, running_cluster(tmp_path / "cluster", 3, mode="raft") as cluster:
         cluster.stop_all()

@@ -45,6 +45,7 @@ async def replace(cluster: LocalCluster, number: int) -> int:
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.slow
 async def test_nothing_is_lost_when_every_disk_is(tmp_path: Path, mode: str) -> None:
     with running_cluster(tmp_path / "data", mode=mode) as cluster:
         stopping = False

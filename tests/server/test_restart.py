@@ -10,6 +10,7 @@ import paxoskv
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.slow
 async def test_nothing_is_in_doubt_when_nodes_are_stopped_in_order(tmp_path: Path, mode: str) -> None:
     """What clients had sent lay unread when the node closed their connections, and nobody could tell its outcome."""
     done = 0

@@ -16,6 +16,7 @@ from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.slow
 def test_a_node_whose_peers_are_silent_says_so_and_refuses_until_it_hears_them(tmp_path: Path, mode: str) -> None:
     """It called them up, and had each call wait for its time-out, many of them to end in doubt."""
     log = tmp_path / "node-1.log"

@@ -19,6 +19,7 @@ from paxoskv.trace import merging, reading
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.slow
 def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
     traces = tmp_path / "traces"
     traces.mkdir()

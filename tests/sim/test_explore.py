@@ -54,6 +54,7 @@ READER_AND_CRASH = Bounds(((1, INCR_OF_1), (2, GET_OF_1)), crashes=1, slow_disks
         "crowded: a crash",
     ],
 )
+@pytest.mark.slow
 def test_no_state_within_the_bounds_violates_anything(bounds: Bounds) -> None:
     found = explore(bounds)
     assert found.violation == ""
@@ -145,6 +146,7 @@ def test_neither_calls_nor_returns_have_an_order_among_themselves_but_one_to_eac
     ],
     ids=["a duplicate", "a loss", "a crash", "slow disks", "crowded"],
 )
+@pytest.mark.slow
 def test_what_is_left_out_of_an_identity_hides_no_outcome(bounds: Bounds) -> None:
     """Fewer states, and from them the same histories as from states that are told apart by every byte."""
     every, ends = _visit(bounds, _bytes)
@@ -203,6 +205,7 @@ def _bytes(world: World) -> bytes:
     ],
     ids=["paxos", "raft"],
 )
+@pytest.mark.slow
 def test_a_step_that_is_remembered_does_what_it_would_do_if_it_were_run(bounds: Bounds) -> None:
     first = begin(bounds)
     first.seal()
@@ -252,6 +255,7 @@ def test_the_bound_on_states_ends_the_search_and_says_so() -> None:
     ],
     ids=["a duplicate", "a loss", "raft: a duplicate", "raft: an election", "raft: an earlier term"],
 )
+@pytest.mark.slow
 def test_not_going_on_from_deliveries_that_change_nothing_hides_no_outcome(bounds: Bounds) -> None:
     reduced, every = explore(bounds), explore(dataclasses.replace(bounds, reduced=False))
     assert reduced.complete
@@ -274,6 +278,7 @@ def test_not_going_on_from_deliveries_that_change_nothing_hides_no_outcome(bound
     ],
     ids=["paxos", "paxos: four nodes", "paxos: crowded", "raft: elections", "raft: an operation", "raft: five nodes"],
 )
+@pytest.mark.slow
 def test_who_is_called_what_makes_no_difference(bounds: Bounds) -> None:
     """Whatever happens to one cluster, and the same to another whose nodes have other names: they are alike."""
     for seed in range(30):
@@ -325,6 +330,7 @@ def _renamed(text: str, names: Naming) -> str:
     ],
     ids=["a duplicate", "a loss", "a crash", "slow disks", "raft: an election", "raft: an increment and a read"],
 )
+@pytest.mark.slow
 def test_not_telling_nodes_apart_that_nobody_asks_hides_no_outcome(bounds: Bounds) -> None:
     symmetric, every = explore(bounds), explore(dataclasses.replace(bounds, symmetric=False))
     assert symmetric.complete
@@ -342,6 +348,7 @@ def test_not_telling_nodes_apart_that_nobody_asks_hides_no_outcome(bounds: Bound
         ("acceptance acknowledged before its commit", Bounds(((1, INCR),), crashes=1, slow_disks=True)),
     ],
 )
+@pytest.mark.slow
 def test_search_finds_it_whether_or_not_it_tells_nodes_apart_that_nobody_asks(
     name: str, bounds: Bounds, symmetric: bool
 ) -> None:
@@ -370,6 +377,7 @@ def test_search_finds_it_whether_or_not_it_tells_nodes_apart_that_nobody_asks(
         ),
     ],
 )
+@pytest.mark.slow
 def test_search_alone_finds_a_broken_log_cluster_and_the_way_there(name: str, bounds: Bounds, reduced: bool) -> None:
     with planted(next(mutant for mutant in (*RAFT, *RAFT_RARE) if mutant.name == name)):
         found = explore(dataclasses.replace(bounds, reduced=reduced))

@@ -48,11 +48,13 @@ TOO_RARE = {
     ],
     ids=str,
 )
+@pytest.mark.slow
 def test_the_simulator_finds_a_broken_cluster(mutant: Mutant) -> None:
     _find(mutant, "paxos")
 
 
 @pytest.mark.parametrize("mutant", RAFT, ids=str)
+@pytest.mark.slow
 def test_the_simulator_finds_a_broken_log_cluster(mutant: Mutant) -> None:
     _find(mutant, "raft")
 
@@ -80,6 +82,7 @@ def _find(mutant: Mutant, mode: str) -> None:
         SEEDS.write_text(json.dumps(recorded, indent=2, sort_keys=True) + "\n")
 
 
+@pytest.mark.slow
 def test_a_ballot_whose_steps_run_out_in_good_order_harms_nobody() -> None:
     """What is found without the rule is found because of that."""
     with planted(LEAP):

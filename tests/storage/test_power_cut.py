@@ -64,6 +64,7 @@ async def what_is_wrong(data: Path, told: Mapping[str, int]) -> str:
     return ", ".join(f"{name} is {found[name]}, was {told[name]}" for name in told if found[name] < told[name])
 
 
+@pytest.mark.slow
 async def test_nothing_is_lost_by_a_power_cut(shim: Path, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "disk")
     for seed, end in enumerate(("killed", "closed", "killed", "closed")):
@@ -72,6 +73,7 @@ async def test_nothing_is_lost_by_a_power_cut(shim: Path, tmp_path: Path) -> Non
     assert [wrong async for wrong in complaints(disk, cuts, tmp_path / "after")] == []
 
 
+@pytest.mark.slow
 async def test_nothing_is_lost_by_a_second_cut_during_the_start_after_the_first(shim: Path, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "disk")
     for seed in range(2):
@@ -98,6 +100,7 @@ def test_the_wal_of_a_killed_process_is_synced_before_an_index_is_made_of_it(shi
 
 
 @pytest.mark.parametrize("unsynced", ["changes", "commits"])
+@pytest.mark.slow
 async def test_a_missing_sync_is_detected(shim: Path, tmp_path: Path, unsynced: str) -> None:
     """The mutants: `synchronous = NORMAL`, and no O_DSYNC."""
     disk = Disk(tmp_path / "disk")

@@ -651,6 +651,7 @@ async def test_large_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
     assert parts > 3
 
 
+@pytest.mark.slow
 async def test_a_really_full_disk_keeps_everything_and_recovers(
     small_disk: Path, told: Any, read_journal: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

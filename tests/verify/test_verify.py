@@ -27,6 +27,7 @@ def verify(*options: str) -> "subprocess.CompletedProcess[str]":
     )
 
 
+@pytest.mark.slow
 def test_what_clients_saw_under_all_faults_is_linearizable(tmp_path: Path) -> None:
     done = verify("--duration", "5", "--seed", "3", "--out", str(tmp_path / "out"), "--trace", "--json")
     assert done.returncode == 0, done.stderr
@@ -129,6 +130,7 @@ def signalled(out: Path, number: int, when: str) -> str:
         (signal.SIGINT, "signal_in(LocalCluster, 'stop_all')"),
     ],
 )
+@pytest.mark.slow
 def test_one_signal_after_the_load_ends_it_and_the_check_can_be_taken_up(
     tmp_path: Path, number: int, when: str
 ) -> None:
@@ -152,6 +154,7 @@ def test_a_folder_with_a_former_verification_is_left_alone(tmp_path: Path, left:
     assert "former verification" in done.stderr
 
 
+@pytest.mark.slow
 def test_where_nothing_is_begun_no_folder_is_left(tmp_path: Path) -> None:
     """It kept the next verification from having the name that the documentation gives it."""
     out = tmp_path / "verify"
@@ -190,6 +193,7 @@ def test_faults_that_a_cluster_does_not_take_are_refused(tmp_path: Path) -> None
         assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_a_cluster_that_runs_already_can_be_verified_twice_and_its_keys_are_left_alone(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", 3, "--fault-injection") as cluster:
         with paxoskv.sync.connect(cluster.endpoints) as kv:

@@ -45,6 +45,7 @@ RAFT_REGRESSIONS = (17, 122, 500, 1134, 1915, 2630, 73318, 102221, 109331, 11840
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("seed", [0, 1, 2, 7])
+@pytest.mark.slow
 def test_the_same_seed_is_the_same_universe_in_another_process_too(seed: int, mode: str) -> None:
     """Byte for byte, whatever order another process's hashes give its sets."""
     code = f"import sys; sys.path[:0] = {sys.path!r}\nfrom harness.digests import digest\n"
@@ -84,12 +85,14 @@ def test_where_nothing_fails_every_outcome_is_known_however_many_fight_for_a_key
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("first", range(0, 100, 20))
+@pytest.mark.slow
 def test_nothing_goes_wrong_in_any_universe(first: int, mode: str) -> None:
     for report in run.simulate_all(run.Simulations(mode, None, 200), range(first, first + 20)):
         assert report.failure is None, f"paxoskv simulate --mode {mode} --seeds {report.seed} --ops 200"
 
 
 @pytest.mark.parametrize("mode", MODES)
+@pytest.mark.slow
 def test_nor_in_a_swarm(mode: str) -> None:
     parts = 0
     for report in run.simulate_all(run.Simulations(mode, None, 120, swarm=True), range(30)):
@@ -139,6 +142,7 @@ MARKS_OF_BOTH = ("crashes", "stale_frames", "checkpoints", "torn_rows", "frames 
 
 
 @pytest.mark.parametrize("mode", MODES)
+@pytest.mark.slow
 def test_branches_that_matter_are_reached_and_named_when_they_are_not(mode: str) -> None:
     reports = [run.simulate(draw(seed, mode, operations=100)) for seed in range(40)]
     for mark in MARKS[mode] + MARKS_OF_BOTH:
