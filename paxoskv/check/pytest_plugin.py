@@ -37,7 +37,7 @@ def model_history_fixture() -> "type[ModelRecorder]":
 
 @pytest.fixture(name="assert_linearizable")
 def assert_linearizable_fixture(tmp_path: Path) -> AssertLinearizable:
-    """`assert_linearizable(history)` fails with a sentence, and with the path of a report in the test's `tmp_path`."""
+    """`assert_linearizable(history)` fails with an explanation and the path of a report in the test's `tmp_path`."""
     from paxoskv.check import BUDGET, NotLinearizable, assert_linearizable
 
     def check(history: "Checkable", *, budget: int = BUDGET, timeout: float | None = None, jobs: int = 1) -> None:

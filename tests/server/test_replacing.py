@@ -71,7 +71,9 @@ async def test_nothing_is_lost_when_every_disk_is(tmp_path: Path, mode: str) -> 
             stopping = True
             await asyncio.gather(*writers)
             assert set(cluster.nodes) == {4, 5, 6}
-            assert [node["cluster_id"] for node in await kv.status()] == [cluster_id] * 3
+            # `kv` may still be waiting to reconnect to the newest node, and would report it as down.
+            async with paxoskv.connect(cluster.endpoints) as fresh:
+                assert [node["cluster_id"] for node in await fresh.status()] == [cluster_id] * 3
             found = [key async for key, _, _ in kv.scan(b"key-")]
             assert sorted(found) == sorted(b"key-%d" % n for n in range(1000) if n % 3)
             for writer, acknowledged in added.items():
