@@ -159,7 +159,7 @@ def test_a_history_in_which_nothing_was_recorded_is_no_pass(tmp_path: Path) -> N
 def test_the_fixtures_have_help_texts(tmp_path: Path) -> None:
     done = run_pytest(tmp_path, "--fixtures")
     assert "A recorder of calls" in done.stdout
-    assert "fails with a sentence" in done.stdout
+    assert "fails with an explanation" in done.stdout
 
 
 def test_the_recorder_accepts_initial_values() -> None:
