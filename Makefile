@@ -119,7 +119,7 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 	@rm -rf build
 	@$(COMPILED_PYTHON) $(call MAKE_VENV,$(COMPILED_VENV))
 	@echo "compiling into $(COMPILED_VENV), a minute or two ..."
-	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite
+	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite aiohttp cryptography prometheus-client
 	@rm -rf dist
 	@PAXOSKV_COMPILE=1 MYPY_CACHE_DIR=build/mypy $(COMPILED_VENV)/bin/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .
 	@rm -rf build

@@ -57,6 +57,8 @@ GROUPS = {
 # which reads their annotations.
 INTERPRETED = {
     "paxoskv/cluster/id_agreement.py",
+    "paxoskv/cluster/layout.py",
+    "paxoskv/cluster/map.py",
     "paxoskv/cluster/membership.py",
     "paxoskv/core/numbers.py",
     "paxoskv/core/errors.py",

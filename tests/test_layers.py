@@ -39,6 +39,7 @@ PURE = ("core", "cluster", "records", "paxos", "raft")
 HARMLESS = {
     *(
         "array",
+        "binascii",
         "bisect",
         "collections",
         "dataclasses",
@@ -112,7 +113,7 @@ def reached(source: str) -> set[str]:
     for node in nodes:
         if isinstance(node, ast.Call) and not node.args and ast.unparse(node.func).endswith("Random"):
             found.add("a generator without a seed")
-        elif isinstance(node, ast.Name) and node.id in WORLDLY:
+        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load) and node.id in WORLDLY:
             found.add(node.id)
         elif isinstance(node, ast.Name) and node.id in partly:
             # Alone it is the module itself, which can be given to somebody as a generator.

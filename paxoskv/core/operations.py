@@ -102,6 +102,7 @@ class Operation:
         "kind",
         "number",
         "reply",
+        "retry",
     )
 
     def __init__(
@@ -113,6 +114,7 @@ class Operation:
         deadline: float = float("inf"),
         reply: object = None,
         expiry: Expiry = None,
+        retry: bytes = b"",
     ) -> None:
         self.kind = kind
         self.key = key
@@ -121,6 +123,8 @@ class Operation:
         self.expiry = expiry
         self.deadline = deadline
         self.reply = reply
+        self.retry = retry
+        """The encoded operation id of a retryable write, or empty."""
         # From here on: the engine's. `number` orders the operations of one origin and is 0 until the
         # operation is first exposed; `exposed` is the first ballot at which it was.
         self.number = 0

@@ -1,0 +1,11 @@
+"""Names of the features that a cluster enables once all its members support them."""
+
+from typing import Final
+
+CLUSTER_MAP: Final = "cluster-map"
+RETRYABLE_WRITES: Final = "retryable-writes"
+SCRIPTS: Final = "scripts"
+USERS: Final = "users"
+WATCH: Final = "watch"
+
+ALL: Final = (CLUSTER_MAP, RETRYABLE_WRITES, SCRIPTS, USERS, WATCH)
