@@ -15,7 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from bench import measuring
 from bench.measuring import BATCHES, Figures
-from paxoskv.cluster.placement import FullReplication, home_index
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement, home_index
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.engine import PaxosEngine
@@ -40,9 +41,9 @@ class Node:
     """One engine, with its pending input and the time it has used."""
 
     def __init__(self, number: int, packed: bool) -> None:
-        placement = FullReplication(tuple(range(1, NODES + 1)))
+        placement = Placement(ClusterMap.of(tuple(range(1, NODES + 1))))
         self.number = number
-        self.engine = PaxosEngine(number, 1, placement, random.Random(number), stored=0)
+        self.engine = PaxosEngine(number, 1, placement.map, random.Random(number), stored=0)
         self.packed = packed
         self.operations: list[Operation] = []
         self.received: list[tuple[int, Any]] = []

@@ -16,7 +16,8 @@ from typing import Any, Final
 
 import msgpack
 
-from paxoskv.cluster.placement import FullReplication, ReplicaSet, home_index
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.engine import Engine
 from paxoskv.core.operations import Operation
@@ -90,22 +91,6 @@ class Counts:
         return tuple(part / self.operations for part in parts)
 
 
-class Ring:
-    """A placement: each key on so many nodes that follow each other, the first one chosen by its hash."""
-
-    def __init__(self, nodes: int, copies: int) -> None:
-        self._sets = [
-            ReplicaSet(tuple(sorted((first + step) % nodes + 1 for step in range(copies))), copies // 2 + 1)
-            for first in range(nodes)
-        ]
-
-    def replicas(self, key: bytes) -> ReplicaSet:
-        return self._sets[home_index(key, len(self._sets))]
-
-    def home(self, key: bytes) -> int:
-        return home_index(key, len(self._sets)) + 1
-
-
 class _Processors:
     """Jobs take a processor in the order in which they ask; None: nobody ever waits for one."""
 
@@ -168,6 +153,7 @@ class Model:
         self._shared = _Processors(self.timeline, setting.processors or None)
         self._codec = _CODECS[setting.mode]
         voters = setting.nodes if setting.mode == "leaderless" else setting.copies or setting.nodes
+        self._placement = Placement(ClusterMap.of(range(1, voters + 1), setting.copies))
         self._nodes = {number: _Node(self._engine(number, voters)) for number in range(1, voters + 1)}
         self._keys = [b"bench/%d" % number for number in range(setting.keys)]
         self._untouched = iter(self._keys)
@@ -181,8 +167,7 @@ class Model:
         rng, every = random.Random(f"{number}"), tuple(range(1, voters + 1))
         if self.setting.mode == "raft":
             return RaftEngine(number, 1, every, rng, stored=0)
-        copies = self.setting.copies
-        return PaxosEngine(number, 1, Ring(voters, copies) if copies else FullReplication(every), rng, stored=0)
+        return PaxosEngine(number, 1, self._placement.map, rng, stored=0)
 
     def measure(self, operations_min: int) -> Counts:
         """Write every key once, let the clients fill the queues, and count so many operations."""
@@ -351,7 +336,7 @@ class Model:
     def _home(self, key: bytes) -> int:
         if self.setting.mode == "raft":
             return self._nodes[1].engine.leader_hint or 1
-        return home_index(key, len(self._nodes)) + 1
+        return self._placement.home(key)
 
     def _ask(self, number: int, batch: list[Operation]) -> None:
         node = self._nodes[number]

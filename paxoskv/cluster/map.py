@@ -90,6 +90,11 @@ class ClusterMap(Struct, frozen=True, array_like=True):
         return cls(0, ordered, replicas, tuple(ranges), ordered[-1].id, config_epoch=config_epoch)
 
     @classmethod
+    def of(cls, ids: Iterable[int], replicas: int = 0) -> "ClusterMap":
+        """Return the initial map of nodes that have no addresses, as in a simulation."""
+        return cls.initial(map(Member, ids), replicas)
+
+    @classmethod
     def decode(cls, encoded: bytes) -> "ClusterMap":
         """Parse and validate an encoded map. Raises ValueError."""
         try:

@@ -1,24 +1,21 @@
-"""Placement: each key's replicas, quorum size and preferred coordinator."""
+"""Placement: each key's replicas and preferred coordinator under one cluster map."""
 
 import zlib
-from typing import NamedTuple, Protocol
+
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.slots import key_slot
 
 
-class ReplicaSet(NamedTuple):
-    """The nodes that replicate a group of keys, ascending, and their quorum size."""
+class ReplicaSet:
+    """The replicas of a group of keys. During a move it is joint: a quorum is a majority of `old` and one of `new`."""
 
-    nodes: tuple[int, ...]
-    quorum: int
+    __slots__ = ("is_joint", "new", "nodes", "old")
 
-
-class Placement(Protocol):
-    """Maps keys to replicas. Equal replica sets are the same object, so callers may group by identity."""
-
-    def replicas(self, key: bytes) -> ReplicaSet: ...
-
-    def home(self, key: bytes) -> int:
-        """Return the key's preferred coordinator. All nodes compute the same one."""
-        ...
+    def __init__(self, old: tuple[int, ...], new: tuple[int, ...] = ()) -> None:
+        self.old = old
+        self.new = new or old
+        self.nodes = tuple(sorted({*old, *new}))
+        self.is_joint = self.new != old
 
 
 def home_index(key: bytes, nodes: int) -> int:
@@ -26,15 +23,24 @@ def home_index(key: bytes, nodes: int) -> int:
     return zlib.crc32(key) % nodes
 
 
-class FullReplication:
-    """All nodes vote on every key; a majority is a quorum."""
+class Placement:
+    """An index of a map by slot. Equal replica sets are the same object, so callers may group keys by identity."""
 
-    def __init__(self, nodes: tuple[int, ...]) -> None:
-        self._all = ReplicaSet(tuple(sorted(nodes)), len(nodes) // 2 + 1)
+    def __init__(self, cluster_map: ClusterMap) -> None:
+        self.map = cluster_map
+        groups = {(each.old, each.new): ReplicaSet(each.old, each.new) for each in cluster_map.ranges}
+        self.groups = list(groups.values())
+        self._by_slot: list[ReplicaSet] = []
+        """Empty if all slots have the same replicas."""
+        if len(groups) > 1:
+            for each, end in cluster_map.spans():
+                self._by_slot += [groups[each.old, each.new]] * (end - each.start)
 
     def replicas(self, key: bytes) -> ReplicaSet:
-        return self._all
+        """Return the nodes that vote on the key."""
+        return self._by_slot[key_slot(key)] if self._by_slot else self.groups[0]
 
     def home(self, key: bytes) -> int:
-        nodes = self._all.nodes
+        """Return the key's preferred coordinator. All nodes compute the same one."""
+        nodes = self.replicas(key).new
         return nodes[home_index(key, len(nodes))]

@@ -5,21 +5,32 @@ from collections.abc import Container
 from paxoskv.cluster.placement import ReplicaSet
 
 
+def majority(members: tuple[int, ...]) -> int:
+    """Return the size of a majority of `members`."""
+    return len(members) // 2 + 1
+
+
+def is_majority(members: tuple[int, ...], nodes: Container[int]) -> bool:
+    """Whether `nodes` include a majority of `members`."""
+    return len([node for node in members if node in nodes]) >= majority(members)
+
+
 def is_quorum(group: ReplicaSet, nodes: Container[int]) -> bool:
     """Whether `nodes` include a quorum of `group`."""
-    return len([node for node in group.nodes if node in nodes]) >= group.quorum
+    return is_majority(group.old, nodes) and (not group.is_joint or is_majority(group.new, nodes))
 
 
 class Tally:
-    """The votes received so far for one request."""
+    """The votes received so far for one request. During a move it needs a majority of both replica sets."""
 
-    __slots__ = ("count", "group", "voters")
+    __slots__ = ("_is_complete", "count", "group", "voters")
 
     def __init__(self, group: ReplicaSet) -> None:
         self.group = group
         self.voters = 0
         """Bit set, indexed by node id."""
         self.count = 0
+        self._is_complete = False
 
     def add(self, node: int) -> bool:
         """Record a vote. Returns True only for the one vote that completes the quorum."""
@@ -27,11 +38,16 @@ class Tally:
             return False
         self.voters |= 1 << node
         self.count += 1
-        return self.count == self.group.quorum
+        if self._is_complete:
+            return False
+        group = self.group
+        self._is_complete = is_quorum(group, self.nodes()) if group.is_joint else self.count >= majority(group.old)
+        return self._is_complete
 
     def clear(self) -> None:
         """Discard all votes."""
         self.voters = self.count = 0
+        self._is_complete = False
 
     def has_vote(self, node: int) -> bool:
         """Whether `node` has voted."""
@@ -39,7 +55,7 @@ class Tally:
 
     def has_quorum(self) -> bool:
         """Whether a quorum has voted."""
-        return self.count >= self.group.quorum
+        return self._is_complete
 
     def is_unanimous(self) -> bool:
         """Whether every replica has voted."""

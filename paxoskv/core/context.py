@@ -82,13 +82,22 @@ class EngineContext(Generic[MessageT]):
     def peer_up(self, peer: int) -> None:
         """Record that a peer is reachable."""
         self.up.add(peer)
-        if len(self.up) + 1 >= self.quorum:
-            self._no_quorum_since = _NEVER
+        self.update_reachability()
 
     def peer_lost(self, peer: int) -> None:
         """Record that a peer is unreachable."""
         self.up.discard(peer)
-        if len(self.up) + 1 < self.quorum and self._no_quorum_since == _NEVER:
+        self.update_reachability()
+
+    def reaches_quorum(self) -> bool:
+        """Whether this node and its reachable peers can serve any request."""
+        return len(self.up) + 1 >= self.quorum
+
+    def update_reachability(self) -> None:
+        """Start or end the grace period for a lost quorum. Call this when the members change, too."""
+        if self.reaches_quorum():
+            self._no_quorum_since = _NEVER
+        elif self._no_quorum_since == _NEVER:
             self._no_quorum_since = self.now
 
     @property

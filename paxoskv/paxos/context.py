@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.cluster.placement import Placement
+from paxoskv.cluster.quorum import majority
 from paxoskv.core.context import EngineContext
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos.messages import Message
@@ -67,7 +68,7 @@ class Context(EngineContext[Message]):
         value_bytes_max: int,
         capacity: Capacity,
     ) -> None:
-        super().__init__(node, rng, capacity, placement.replicas(b"").quorum)
+        super().__init__(node, rng, capacity, majority(placement.groups[0].old))
         self.placement = placement
         self.timing = timing
         self.value_bytes_max = value_bytes_max

@@ -4,6 +4,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.engine import Effects, EngineHealth, Scan
@@ -67,7 +68,7 @@ class PaxosEngine:
         self,
         node: int,
         incarnation: int,
-        placement: Placement,
+        cluster_map: ClusterMap,
         rng: random.Random,
         *,
         timing: Timing | None = None,
@@ -88,6 +89,7 @@ class PaxosEngine:
         """
         self.node = node
         capacity = capacity or Capacity()
+        placement = Placement(cluster_map)
         self.context = Context(node, incarnation, placement, rng, timing or Timing(), value_bytes_max, capacity)
         self.context.founding, self.context.joining = founding, joining
         self.detector = FailureDetector(self.context)

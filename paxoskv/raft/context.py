@@ -106,7 +106,7 @@ class Context(EngineContext[Message]):
     ) -> None:
         super().__init__(node, rng, capacity, len(nodes) // 2 + 1)
         self.peers = tuple(sorted(set(nodes) - {node}))
-        self.replicas = ReplicaSet(tuple(sorted(nodes)), self.quorum)
+        self.replicas = ReplicaSet(tuple(sorted(nodes)))
         self.timing = timing
         self.flow = flow
         self.leader = 0

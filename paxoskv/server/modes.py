@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft.engine import RaftEngine
@@ -32,7 +32,7 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
     return PaxosEngine(
         number,
         storage.incarnation,
-        FullReplication(tuple(config.nodes)),
+        ClusterMap.of(tuple(config.nodes)),
         random.Random(),
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,

@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import describe
@@ -38,7 +38,7 @@ def _build(
     return PaxosEngine(
         node,
         disk.incarnation,
-        FullReplication(nodes),
+        ClusterMap.of(nodes),
         rng,
         cache_bytes=configuration.cache_bytes,
         timing=Timing(forget_s=configuration.sweep_pace, checkpoint_s=10 * configuration.sweep_pace),

@@ -15,7 +15,7 @@ import msgpack
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.quorum import Tally
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
@@ -216,7 +216,7 @@ def _named(world: "World", names: Naming, shapes: list["_Shape"], ranks: dict[in
 @lru_cache(maxsize=100_000)
 def _recovered(rows: tuple[bytes, ...]) -> tuple[Any, ...]:
     """Return the state that recovery produces from these journal rows."""
-    engine = PaxosEngine(1, 1, FullReplication((1,)), cast(random.Random, None), stored=0)
+    engine = PaxosEngine(1, 1, ClusterMap.of((1,)), cast(random.Random, None), stored=0)
     for row in rows:
         engine.recover([paxos.CODEC.decode(encoded) for encoded in msgpack.unpackb(row, use_list=False)])
     resident = engine.records.resident

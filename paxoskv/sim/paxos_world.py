@@ -3,7 +3,8 @@
 from collections.abc import Collection, Iterator
 from typing import Any, ClassVar, Final
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos import describe
@@ -31,11 +32,11 @@ class PaxosWorld(World):
                 self.drain()
 
     def build(self, number: int) -> PaxosEngine:
-        placement = FullReplication(tuple(self.nodes))
+        placement = Placement(ClusterMap.of(tuple(self.nodes)))
         engine = PaxosEngine(
             number,
             self.nodes[number].incarnation,
-            placement,
+            placement.map,
             FIRST,
             timing=Timing(forget_s=0.0),
             capacity=Capacity(tombstones=1),

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from comparison import model, prediction
-from comparison.model import MODES, Ring, ServiceTimes, Setting
+from comparison.model import MODES, ServiceTimes, Setting
 from comparison.prediction import Measured
 from comparison.results import Results
 
@@ -41,15 +41,6 @@ def test_without_a_leader_machines_add_up_and_with_one_log_they_do_not() -> None
 def test_shared_processors_are_never_more_than_there_are() -> None:
     counts, _ = model.measure(Setting("leaderless", 5, 64, processors=2, keys=200), TIMES, 2000)
     assert prediction.cpu_us(counts, TIMES) * counts.ops_per_s < 2e6
-
-
-def test_a_ring_gives_every_node_its_share() -> None:
-    ring = Ring(7, 3)
-    found = {ring.replicas(b"%d" % number) for number in range(1000)}
-    assert {len(replicas.nodes) for replicas in found} == {3}
-    assert {replicas.quorum for replicas in found} == {2}
-    assert sorted(node for replicas in found for node in replicas.nodes) == sorted(3 * list(range(1, 8)))
-    assert ring.replicas(b"a") is ring.replicas(b"a")
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from harness.watch import Watch
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.engine import Scan
 from paxoskv.core.limits import HEAD_BYTES, Capacity
 from paxoskv.core.operations import Operation
@@ -128,7 +128,7 @@ class Cluster:
         engine = PaxosEngine(
             number,
             disk.incarnation,
-            FullReplication(tuple(self.nodes)),
+            ClusterMap.of(tuple(self.nodes)),
             random.Random(self.rng.getrandbits(64)),
             timing=self.timing,
             cache_bytes=self.cache_bytes,

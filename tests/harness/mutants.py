@@ -107,8 +107,8 @@ PAXOS = (
     Mutant(
         "quorum of one",
         "section 1",
-        "paxoskv.cluster.placement:FullReplication.__init__",
-        "len(nodes) // 2 + 1",
+        "paxoskv.cluster.quorum:majority",
+        "len(members) // 2 + 1",
         "1",
     ),
     Mutant(
@@ -431,7 +431,7 @@ PAXOS_FORGETTING = (
         "section 6",
         _FORGETTING + "on_forgotten",
         "elif not current.missing:",
-        "elif len(current.missing) <= len(current.group.nodes) - current.group.quorum:",
+        "elif len(current.missing) <= (len(current.group.nodes) - 1) // 2:",
     ),
     Mutant(
         "tombstones leave no floor",

@@ -5,7 +5,8 @@ from collections.abc import Iterable
 
 import pytest
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
@@ -28,7 +29,7 @@ from paxoskv.paxos.messages import (
     Versions,
 )
 
-MEMBERS = FullReplication((1, 2, 4))
+MEMBERS = Placement(ClusterMap.of((1, 2, 4)))
 
 
 def version(round_: int, node: int, step: int = 1) -> int:
@@ -46,7 +47,7 @@ class Newcomer:
 
     def __init__(self) -> None:
         self.rows: list[list[Message]] = []
-        self.engine = PaxosEngine(4, 1, MEMBERS, random.Random(0), stored=0, joining=True)
+        self.engine = PaxosEngine(4, 1, MEMBERS.map, random.Random(0), stored=0, joining=True)
         self.begin()
 
     def begin(self) -> None:
@@ -58,7 +59,7 @@ class Newcomer:
         self.asked = self.turn()
 
     def restart(self, joining: bool) -> None:
-        self.engine = PaxosEngine(4, 2, MEMBERS, random.Random(0), stored=0, joining=joining)
+        self.engine = PaxosEngine(4, 2, MEMBERS.map, random.Random(0), stored=0, joining=joining)
         self.begin()
 
     def turn(self, commits: bool = True) -> dict[int, list[Message]]:
@@ -205,7 +206,7 @@ def test_a_joining_node_serves_clients_through_its_peers(newcomer: Newcomer) -> 
 
 def test_pages_include_promises_and_evicted_records() -> None:
     """One key is in memory, one was saved and has left it, and of one only a promise is known."""
-    member = PaxosEngine(1, 1, MEMBERS, random.Random(0), stored=0, cache_bytes=0)
+    member = PaxosEngine(1, 1, MEMBERS.map, random.Random(0), stored=0, cache_bytes=0)
     member.recover([])
     member.peer_up(2, 1, 0.0)
     member.peer_up(4, 1, 0.0)
@@ -230,7 +231,7 @@ def test_pages_include_promises_and_evicted_records() -> None:
 
 def test_pages_exclude_uncommitted_votes() -> None:
     """After a crash, the home could propose a different register under the copied version."""
-    member = PaxosEngine(1, 1, MEMBERS, random.Random(0), stored=0)
+    member = PaxosEngine(1, 1, MEMBERS.map, random.Random(0), stored=0)
     member.recover([])
     member.peer_up(4, 1, 0.0)
     at = version(5, 2)

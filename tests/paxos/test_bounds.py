@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -207,7 +207,7 @@ def accept(number: int, key: bytes, value: bytes) -> Proposals:
 
 def alone(**more: Any) -> PaxosEngine:
     """Node 1 of three, connected to node 2."""
-    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0), **more)
+    engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0), **more)
     engine.recover([])
     engine.take_effects()
     engine.peer_up(2, 1, 1.0)
@@ -287,7 +287,7 @@ def test_outstanding_loads_are_bounded() -> None:
 
 
 def test_replayed_entries_do_not_count_as_backlog() -> None:
-    engine = PaxosEngine(1, 2, FullReplication((1, 2, 3)), random.Random(0), stored=0)
+    engine = PaxosEngine(1, 2, ClusterMap.of((1, 2, 3)), random.Random(0), stored=0)
     for number in range(1, 41):
         engine.recover([accept(number, b"k", b"v" * MEGABYTE)])
     engine.take_effects()

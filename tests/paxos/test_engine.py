@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -84,7 +84,7 @@ def test_a_local_vote_skipped_during_a_stall_is_cast_afterwards() -> None:
 
 def test_resident_records_are_never_loaded() -> None:
     """The stale copy could arrive after a newer one was saved and evicted."""
-    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0))
     loads = []
     for key in (b"a", b"b"):
         engine.submit([get(key)], 0.0)
@@ -104,7 +104,7 @@ def test_resident_records_are_never_loaded() -> None:
 @pytest.mark.parametrize("is_prepare", [True, False])
 def test_a_change_behind_a_checkpoints_slice_is_written_by_the_next_one(is_prepare: bool) -> None:
     """A slice can be taken between two changes to a record in one iteration."""
-    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0), stored=0)
+    engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0), stored=0)
     earlier, later = ballots.make_ballot(1, 2), ballots.make_ballot(2, 3)
 
     def change(sender: int, ballot: int) -> None:

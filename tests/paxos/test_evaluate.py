@@ -14,7 +14,7 @@ def test_an_oversized_write_is_not_reported_as_applied_by_a_node_with_a_higher_l
     """Evaluating it again there would give a result that differs from the real one."""
     tail = Register()
     tail.value = b"1234"
-    state = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
+    state = KeyState(b"k", ReplicaSet((1, 2, 3)), None)
     state.ballot, state.tail = ballots.make_ballot(1, 1), tail
     append = Operation(operations.APPEND, b"k", b"5")
     append.number, append.exposed = 1, state.ballot

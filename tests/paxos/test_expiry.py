@@ -2,7 +2,8 @@
 
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -77,7 +78,7 @@ def test_an_overwritten_put_still_reports_the_expiry_it_kept() -> None:
     """Its acknowledgement is lost, and node 2 writes over it."""
     cluster = Cluster()
     # A key whose home is the coordinator.
-    key = next(b"%d" % number for number in range(99) if FullReplication((1, 2, 3)).home(b"%d" % number) == 1)
+    key = next(b"%d" % number for number in range(99) if Placement(ClusterMap.of((1, 2, 3))).home(b"%d" % number) == 1)
     cluster.run(1, Operation(operations.PUT, key, b"v", expiry=9_000))
     keeps = Operation(operations.PUT, key, b"w", expiry=operations.KEEP)
     cluster.submit(1, keeps)

@@ -8,7 +8,8 @@ import random
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication, ReplicaSet
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement, ReplicaSet
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -36,7 +37,7 @@ from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import Register
 
-PLACEMENT = FullReplication((1, 2, 3))
+PLACEMENT = Placement(ClusterMap.of((1, 2, 3)))
 UNKNOWN = errors.OutcomeUnknown.status
 # One key that node 1 must prepare, and one whose initial ballot it has.
 KEY = next(key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) == 2)
@@ -123,7 +124,7 @@ def test_the_floor_does_not_apply_to_a_key_with_a_record(acceptor: Acceptor) -> 
 @pytest.fixture
 def engine() -> PaxosEngine:
     """Node 1 of three, which can reach the others."""
-    engine = PaxosEngine(1, 1, PLACEMENT, random.Random(0), stored=0)
+    engine = PaxosEngine(1, 1, PLACEMENT.map, random.Random(0), stored=0)
     engine.peer_up(2, 1, 0.0)
     engine.peer_up(3, 1, 0.0)
     engine.take_effects()
@@ -293,7 +294,7 @@ def test_promises_of_another_ballot_say_nothing_of_the_horizon(engine: PaxosEngi
 
 
 def chain_at(ballot: int, tail: Register) -> KeyState:
-    state = KeyState(KEY, ReplicaSet((1, 2, 3), 2), None)
+    state = KeyState(KEY, ReplicaSet((1, 2, 3)), None)
     state.ballot, state.tail = ballot, tail
     return state
 
@@ -448,7 +449,7 @@ def test_a_read_whose_write_back_is_refused_by_a_floor_uses_the_proposer() -> No
 
 def test_a_read_respects_the_local_floor_when_the_local_disk_answers_last() -> None:
     """A tombstone may have been written and collected since the peer replied."""
-    engine = PaxosEngine(1, 1, PLACEMENT, random.Random(0))
+    engine = PaxosEngine(1, 1, PLACEMENT.map, random.Random(0))
     for peer in (2, 3):
         engine.peer_up(peer, 1, 0.0)
     engine.submit([Operation(operations.GET, KEY, deadline=9.0)], 0.0)

@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -15,7 +16,7 @@ from paxoskv.paxos.forward import sender as relaying
 from paxoskv.paxos.messages import Message, Proposals, Reads, Refusal, Refused, RelayAnswer, RelayAnswers, Relays
 from paxoskv.paxos.register import Register, encode
 
-PLACEMENT = FullReplication((1, 2, 3))
+PLACEMENT = Placement(ClusterMap.of((1, 2, 3)))
 HELD = ballots.make_ballot(3, 2)
 # Keys with other homes, so that node 1 prepares them.
 KEYS = [key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) != 1]
@@ -46,7 +47,7 @@ def answered_relay(engine: PaxosEngine, *keys: bytes, now: float = 0.0) -> None:
 
 @pytest.fixture
 def engine() -> PaxosEngine:
-    engine = PaxosEngine(1, 1, PLACEMENT, random.Random(0), stored=0)
+    engine = PaxosEngine(1, 1, PLACEMENT.map, random.Random(0), stored=0)
     engine.peer_up(2, 1, 0.0)
     engine.peer_up(3, 1, 0.0)
     engine.take_effects()
@@ -123,7 +124,7 @@ def test_a_silent_peer_is_pinged_before_it_is_suspected(engine: PaxosEngine) -> 
         engine.context.advance(now)
         assert not engine.detector.is_unresponsive(2, False)
         [question] = engine.take_effects().sends[2]
-        other = PaxosEngine(2, 1, PLACEMENT, random.Random(0), stored=0, joining=True)
+        other = PaxosEngine(2, 1, PLACEMENT.map, random.Random(0), stored=0, joining=True)
         other.peer_up(1, 1, now)
         other.receive(1, [question], now)
         engine.receive(2, other.take_effects().sends[1], now)

@@ -6,7 +6,8 @@ from dataclasses import dataclass, field
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -129,7 +130,7 @@ class Waiter:
 
 @pytest.fixture
 def write_back() -> WriteBack:
-    context = Context(1, 1, FullReplication((1, 2, 3)), random.Random(0), TIMING, 1000, Capacity())
+    context = Context(1, 1, Placement(ClusterMap.of((1, 2, 3))), random.Random(0), TIMING, 1000, Capacity())
     return WriteBack(context, FailureDetector(context), lambda message: None)
 
 

@@ -5,7 +5,8 @@ import random
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.errors import StorageError, Unavailable
 from paxoskv.core.limits import Capacity
@@ -15,7 +16,7 @@ from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.records import Record
 
-PLACEMENT = FullReplication((1, 2, 3))
+PLACEMENT = Placement(ClusterMap.of((1, 2, 3)))
 GROUP = PLACEMENT.replicas(b"")
 TIMING = Timing()
 
@@ -46,7 +47,7 @@ def fresh(key: bytes) -> KeyState:
 
 
 def test_all_nodes_agree_on_homes_and_each_has_some_keys() -> None:
-    others = FullReplication((3, 1, 2))
+    others = Placement(ClusterMap.of((3, 1, 2)))
     assert all(len(names(node)) > 20 for node in (1, 2, 3))
     assert all(others.home(key) == PLACEMENT.home(key) for key in names(2))
 
@@ -116,7 +117,7 @@ def test_without_a_quorum_the_initial_ballot_is_not_used(nodes: int) -> None:
     key = next(
         key
         for key in (b"k%d" % number for number in range(100))
-        if FullReplication(tuple(cluster.nodes)).home(key) == 1
+        if Placement(ClusterMap.of(tuple(cluster.nodes))).home(key) == 1
     )
     for other in range(2, nodes + 1):
         cluster.crash(other)

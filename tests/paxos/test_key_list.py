@@ -2,14 +2,17 @@
 
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.messages import Copied, Copies
 
-KEY = next(key for key in (b"k%d" % number for number in range(50)) if FullReplication((1, 2, 3)).home(key) == 1)
+KEY = next(
+    key for key in (b"k%d" % number for number in range(50)) if Placement(ClusterMap.of((1, 2, 3))).home(key) == 1
+)
 
 
 def test_a_load_started_before_the_filter_was_built_loses_no_vote() -> None:

@@ -11,7 +11,7 @@ from paxoskv.paxos.register import EMPTY
 @pytest.fixture
 def state() -> KeyState:
     """A key in phase 1 with one of the two promises that it needs."""
-    state = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
+    state = KeyState(b"k", ReplicaSet((1, 2, 3)), None)
     state.start_prepare(make_ballot(1, 1), EMPTY)
     state.add_promise(1, 0, None, 0)
     return state

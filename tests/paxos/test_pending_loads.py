@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
@@ -38,7 +38,7 @@ class Node:
 
     def __init__(self) -> None:
         room = 3 * (RECORD_BYTES + VALUE_BYTES + 50)
-        self.engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0), cache_bytes=room)
+        self.engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0), cache_bytes=room)
         self.engine.recover([])
         self.engine.loaded({FLOOR_KEY: None}, 0.0)
         self.engine.peer_up(2, 1, 0.0)

@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -27,7 +28,7 @@ from paxoskv.paxos.register import Register, encode
 
 def test_a_request_for_an_unknown_ballot_is_rejected() -> None:
     """The promise can be lost in a crash, and a reply with ballot 0 would mean success."""
-    engine = PaxosEngine(2, 2, FullReplication((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(2, 2, ClusterMap.of((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(1, 1, 0.0)
     ballot = ballots.make_ballot(3, 2)
@@ -39,7 +40,7 @@ def test_a_request_for_an_unknown_ballot_is_rejected() -> None:
 
 
 def test_a_forwarded_result_of_the_wrong_type_is_ignored() -> None:
-    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)
     operation = Operation(operations.INCR, b"k", 1, deadline=9.0)
@@ -67,7 +68,7 @@ def test_a_forwarded_result_of_the_wrong_type_is_ignored() -> None:
 
 def test_a_timeout_does_not_shift_the_other_forwarded_results() -> None:
     """Results are matched by position."""
-    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)
     hasty, patient = (Operation(operations.INCR, b"k", 1, deadline=deadline) for deadline in (0.005, 9.0))
@@ -90,9 +91,9 @@ class Owner:
     """Node 1 prepares a key for a local operation, and node 2 forwards it another."""
 
     def __init__(self, deadline: float) -> None:
-        placement = FullReplication((1, 2, 3))
+        placement = Placement(ClusterMap.of((1, 2, 3)))
         key = next(key for key in (b"%d" % number for number in range(20)) if placement.home(key) != 1)
-        self.engine = PaxosEngine(1, 1, placement, random.Random(0), stored=0)
+        self.engine = PaxosEngine(1, 1, placement.map, random.Random(0), stored=0)
         for peer in (2, 3):
             self.engine.peer_up(peer, 1, 0.0)
         self.own = Operation(operations.INCR, key, 1, deadline=deadline)
@@ -145,7 +146,7 @@ def test_a_forwarded_request_is_answered_after_the_local_operation_times_out() -
 
 def test_a_prepare_is_sent_again_as_it_was_until_its_promise_is_known_to_be_lost() -> None:
     """Only the known version is cleared, since the local record may have changed."""
-    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0))
+    engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)
     version = ballots.make_ballot(3, 2) << ballots.STEP_BITS | 1

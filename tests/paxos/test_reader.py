@@ -5,7 +5,7 @@ import random
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
@@ -67,7 +67,7 @@ SEEN = version(3, 2)
 @pytest.fixture
 def engine() -> PaxosEngine:
     """Node 1 reads a key that it does not have."""
-    engine = PaxosEngine(1, 1, FullReplication((1, 2, 3)), random.Random(0), stored=0)
+    engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0), stored=0)
     for peer in (2, 3):
         engine.peer_up(peer, 1, 0.0)
     engine.submit([Operation(operations.GET, b"k", deadline=9.0)], 0.0)

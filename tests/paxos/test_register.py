@@ -65,7 +65,7 @@ def plain(draw: st.DrawFn) -> Register:
 def test_the_put_shortcut_matches_general_evaluation(
     before: Register, number: int, ballot: int, step: int, value: bytes, late_ms: int, expires: bool
 ) -> None:
-    state = KeyState(b"k", ReplicaSet((1, 2, 3), 2), None)
+    state = KeyState(b"k", ReplicaSet((1, 2, 3)), None)
     state.ballot, state.step, state.tail = ballot, step, before
     wall_ms = min(max(before.expires_at + late_ms, 0), 2**62)
     operation = Operation(operations.PUT, b"k", value, expiry=wall_ms + 1 if expires else None)

@@ -2,7 +2,8 @@
 
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -17,7 +18,7 @@ def told(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:
     for number, operation in enumerate(job.operations):
         operation.number = number
     job.results = [Result(operations.OK, value, 1) for value in values]
-    state = KeyState(b"k", FullReplication((1, 2, 3)).replicas(b"k"), None)
+    state = KeyState(b"k", Placement(ClusterMap.of((1, 2, 3))).replicas(b"k"), None)
     return [item.numbers for item in result_cache.evaluated(state, [job])]
 
 

@@ -3,13 +3,14 @@
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 
 # The home abandons its initial ballot after 15 ms. The rest allows for the test's time step.
 _SOME_S = 0.05
-PLACEMENT = FullReplication((1, 2, 3))
+PLACEMENT = Placement(ClusterMap.of((1, 2, 3)))
 KEY = next(key for key in (b"k%d" % number for number in range(100)) if PLACEMENT.home(key) == 1)
 
 

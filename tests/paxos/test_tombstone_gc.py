@@ -5,7 +5,8 @@ from collections.abc import Callable
 import pytest
 from harness.cluster import Cluster, Packet
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -19,7 +20,7 @@ from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.recovery import FLOOR_KEY
 from paxoskv.paxos.register import Register
 
-PLACEMENT = FullReplication((1, 2, 3))
+PLACEMENT = Placement(ClusterMap.of((1, 2, 3)))
 KEY, OTHER = [key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.home(key) == 1][:2]
 
 

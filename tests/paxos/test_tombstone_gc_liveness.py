@@ -3,7 +3,8 @@
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.placement import FullReplication
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -14,7 +15,7 @@ from paxoskv.paxos.messages import Forgets
 
 def homes(node: int, nodes: int = 3) -> list[bytes]:
     """Return keys whose home is the node."""
-    placement = FullReplication(tuple(range(1, nodes + 1)))
+    placement = Placement(ClusterMap.of(tuple(range(1, nodes + 1))))
     return [key for key in (b"k%d" % number for number in range(60)) if placement.home(key) == node]
 
 
