@@ -103,7 +103,7 @@ class EngineContext(Generic[MessageT]):
     @property
     def has_lost_quorum(self) -> bool:
         """Whether no quorum has been reachable for longer than the grace period."""
-        return _UNKNOWN < self._no_quorum_since < self.now - _QUORUM_GRACE_S
+        return _UNKNOWN < self._no_quorum_since < self.now - QUORUM_GRACE_S
 
     def admit_all(self, operations: Sequence[Operation]) -> Sequence[Operation]:
         """Return the operations that `admit` accepts, checking the batch as a whole when it fits."""
@@ -183,7 +183,7 @@ def _may_ask_again(operation: Operation, result: Result) -> bool:
 
 _UNKNOWN: Final = float("-inf")
 _NEVER: Final = float("inf")
-_QUORUM_GRACE_S: Final = 1.0
+QUORUM_GRACE_S: Final = 1.0
 # The output backlog has a reserve of half its limit, and one value may use 1/_RESERVE_SHARES of what remains. Clients
 # that fill the backlog thus leave room for smaller values (dynamic thresholds; Choudhury and Hahne, IEEE/ACM
 # Transactions on Networking 6(2), 1998).

@@ -300,10 +300,12 @@ class LocalPages:
 class InternalReply:
     """The `reply` of a read that the engine itself issued: a callback for the result."""
 
-    __slots__ = ("answered",)
+    __slots__ = ("answered", "needs_accept")
 
-    def __init__(self, answered: Callable[[Operation, Result], None]) -> None:
+    def __init__(self, answered: Callable[[Operation, Result], None], needs_accept: bool = False) -> None:
         self.answered = answered
+        self.needs_accept = needs_accept
+        """Paxos: the read is an identity write, and fails rather than fall back to a quorum read."""
 
 
 class PageBuilder:

@@ -225,6 +225,12 @@ class Acceptor:
                     record.promised = promised
         self.raise_floor(max(versions))
 
+    def purge(self, keys: Sequence[bytes]) -> None:
+        """Delete the records of keys whose slots have moved away. The floor stays."""
+        for key in keys:
+            self._drop(self.records.resident[key])
+        self.dropped += len(keys)
+
     def _drop(self, record: Record) -> None:
         self._touch(record)
         self.records.bytes -= len(record.register)

@@ -55,6 +55,7 @@ class AcceptorService:
 
     def on_proposals(self, sender: int, message: Proposals) -> None:
         """Vote on a batch of Prepares and Accepts."""
+        self._context.requests += 1
         if self._durability.is_stalled:
             self.counters["ignored_while_disk_hangs"] += 1
             return
@@ -93,6 +94,7 @@ class AcceptorService:
 
     def on_reads(self, sender: int, message: Reads) -> None:
         """Reply with the durable version of each key."""
+        self._context.requests += 1
         if not message.keys:
             # An empty read is a ping.
             self._context.send(sender, Versions(message.number, (), 0))
@@ -104,7 +106,11 @@ class AcceptorService:
         here: Sequence[Fetch] = message.items
         if not self._records.complete:
             # Load each key separately: together they may not fit in memory.
-            here = [fetch for fetch in here if self._pending_loads.has(sender, Fetches((fetch,)), (fetch.key,))]
+            here = [
+                fetch
+                for fetch in here
+                if self._pending_loads.has(sender, Fetches((fetch,), message.epoch), (fetch.key,))
+            ]
         versions, registers = self._acceptor.read([fetch.key for fetch in here])
         items: list[Fetched] = []
         size = 0
@@ -144,7 +150,7 @@ class AcceptorService:
             self._durability.reply_now(sender, [answer])
             return
         keys, versions = [message.keys[i] for i in dropped], [message.versions[i] for i in dropped]
-        self._durability.journal(Forgets(message.number, True, tuple(keys), tuple(versions)))
+        self._durability.journal(Forgets(message.number, True, tuple(keys), tuple(versions), message.epoch))
         self.counters["forgotten_tombstones"] += len(keys)
         self._durability.reply_when_durable(acceptor.sequence, sender, [answer])
 

@@ -4,10 +4,14 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.cluster.placement import Placement
-from paxoskv.cluster.quorum import majority
-from paxoskv.core.context import EngineContext
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement, ReplicaSet
+from paxoskv.cluster.quorum import is_quorum, majority
+from paxoskv.core import errors
+from paxoskv.core.context import QUORUM_GRACE_S, EngineContext
 from paxoskv.core.limits import Capacity
+from paxoskv.core.results import Result
+from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.messages import Message
 
 _NEVER: Final = float("-inf")
@@ -15,6 +19,11 @@ _NEVER: Final = float("-inf")
 _PAUSE_S: Final = 0.1
 NUMBERS: Final = 2**40
 """Operation numbers per incarnation, so that none repeats (B13). Enough for four months at 100,000 per second."""
+SLOT_UNREACHABLE: Final = Result(
+    errors.Unavailable.status,
+    b"no majority of a slot's replicas is reachable from this node; nothing was changed, see `paxoskv health`",
+    0,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +60,10 @@ class Timing:
     """Grace period before agreed tombstones are dropped, so that operations in flight end with a known outcome."""
     checkpoint_s: float = 10.000
     """Minimum interval between checkpoints requested by tombstone collection."""
+    map_status_s: float = 0.100
+    """Interval at which nodes report their progress during a move."""
+    sync_grace_s: float = 10.000
+    """How long a move waits for a new replica that makes no progress, if a majority is ready without it."""
     timeout_s_max: float = 1.000
     """Cap on exponential timeouts, unless round trips are longer."""
 
@@ -69,7 +82,11 @@ class Context(EngineContext[Message]):
         capacity: Capacity,
     ) -> None:
         super().__init__(node, rng, capacity, majority(placement.groups[0].old))
-        self.placement = placement
+        self._set_placement(placement)
+        self.serving = True
+        """The map is durable and no record of this node's slots awaits a purge, so the acceptor may answer."""
+        self.requests = 0
+        """Number of read and write batches seen. Moves slow down while it grows."""
         self.timing = timing
         self.value_bytes_max = value_bytes_max
         self.now = 0.0
@@ -90,6 +107,39 @@ class Context(EngineContext[Message]):
         """When a quorum last became reachable."""
         self._batch_number = 0
         self._operation_number = self._number_before = incarnation * NUMBERS
+
+    def _set_placement(self, placement: Placement) -> None:
+        self.placement = placement
+        self.epoch = placement.map.epoch
+        self.is_partial = not all([self.node in group.nodes for group in placement.groups])
+        """Some keys have no replica on this node."""
+        self.round_floor = ballots.round_of(ballots.ballot_of(placement.map.version_floor))
+        """New ballots must have a higher round."""
+        self.unreachable: dict[ReplicaSet, float] = {}
+        """The replica sets without a reachable quorum, and since when."""
+
+    def set_map(self, cluster_map: ClusterMap) -> None:
+        """Use another cluster map."""
+        self._set_placement(Placement(cluster_map))
+        super().update_reachability()
+
+    def is_local(self, key: bytes) -> bool:
+        """Whether this node replicates the key. Its record of any other key is stale and must not be used."""
+        return not self.is_partial or self.node in self.placement.replicas(key).nodes
+
+    def reaches_quorum(self) -> bool:
+        reachable = self.up | {self.node}
+        return any([is_quorum(group, reachable) for group in self.placement.groups])
+
+    def update_reachability(self) -> None:
+        super().update_reachability()
+        reachable = self.up | {self.node}
+        lost = [group for group in self.placement.groups if not is_quorum(group, reachable)]
+        self.unreachable = {group: self.unreachable.get(group, self.now) for group in lost}
+
+    def is_unreachable(self, group: ReplicaSet) -> bool:
+        """Whether the replica set has had no reachable quorum for longer than the grace period."""
+        return self.unreachable.get(group, self.now) < self.now - QUORUM_GRACE_S
 
     def advance(self, now: float) -> None:
         """Set the time and detect process pauses."""
@@ -124,7 +174,7 @@ class Context(EngineContext[Message]):
 
     def peer_up(self, peer: int) -> None:
         """Mark the peer as reachable."""
-        if peer not in self.up and len(self.up) + 1 < self.quorum:
+        if peer not in self.up and (self.unreachable or not self.reaches_quorum()):
             self._majority_at = self.now
         super().peer_up(peer)
 

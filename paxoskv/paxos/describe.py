@@ -101,6 +101,12 @@ def message(said: Message) -> list[Description]:
             {"kind": kind, "batch": said.number, "key": text(key), "version": show_version(version)}
             for key, version in zip(said.keys, said.versions, strict=True)
         ]
+    if isinstance(said, messages.FindOwners):
+        return [{"kind": "FindOwner", "batch": said.number, "key": text(key)} for key in said.keys]
+    if isinstance(said, messages.Owners):
+        return [{"kind": "Owner", "batch": said.number, "ballot": show_ballot(ballot)} for ballot in said.ballots]
+    if isinstance(said, messages.MapStatus | messages.MapState | messages.Purged):
+        return [{"kind": type(said).__name__, "epoch": said.epoch}]
     if isinstance(said, messages.Listening):
         return [{"kind": "Listening"}]
     if isinstance(said, messages.Missed):

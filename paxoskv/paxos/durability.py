@@ -12,10 +12,8 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.pending_loads import changes_bytes
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import (
-    Copied,
-    Forgets,
+    JournalEntry,
     Message,
-    Proposals,
 )
 
 
@@ -47,7 +45,7 @@ class Durability:
         """When the oldest uncommitted row was written; infinity if there is none."""
         return self._backlog[0][2] if self._backlog else inf
 
-    def journal(self, message: Proposals | Forgets | Copied) -> None:
+    def journal(self, message: JournalEntry) -> None:
         """Add a message that changed the acceptor to this iteration's row."""
         self.entries.append(message)
         self._iteration_bytes += changes_bytes(message)

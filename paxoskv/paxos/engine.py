@@ -6,12 +6,14 @@ from typing import Any, Final
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.placement import Placement
-from paxoskv.core import operations
+from paxoskv.cluster.reconfiguration import MoveProgress
+from paxoskv.core import errors, operations
 from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, LocalPages, ScanOperation
+from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.acceptor_service import AcceptorService
@@ -20,6 +22,7 @@ from paxoskv.paxos.admission.pending_loads import PendingLoads
 from paxoskv.paxos.context import Context, Timing
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.failure_detector import FailureDetector
+from paxoskv.paxos.forward.owner_service import OwnerService
 from paxoskv.paxos.maintain.anti_entropy import AntiEntropy
 from paxoskv.paxos.maintain.bootstrap import Bootstrap
 from paxoskv.paxos.maintain.gc_scheduler import GcScheduler
@@ -27,20 +30,26 @@ from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.messages import (
+    FENCED,
     Accepted,
     Copied,
     Copies,
     Evaluations,
     Fetches,
+    FindOwners,
     Forgets,
     Forgotten,
     Listening,
+    MapState,
+    MapStatus,
     Message,
     Missed,
+    Owners,
     Page,
     Pages,
     Promised,
     Proposals,
+    Purged,
     Reads,
     Refused,
     Registers,
@@ -48,6 +57,12 @@ from paxoskv.paxos.messages import (
     Relays,
     Versions,
 )
+from paxoskv.paxos.move.coordinator import MoveCoordinator
+from paxoskv.paxos.move.fence import Fence
+from paxoskv.paxos.move.purge import Purge
+from paxoskv.paxos.move.source import PageSource
+from paxoskv.paxos.move.store import MapStore
+from paxoskv.paxos.move.sync import Sync
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.propose.votes import VoteCounter
 from paxoskv.paxos.read.reader import Reader
@@ -59,10 +74,11 @@ from paxoskv.records.cache import NEGATIVE_MAX
 
 _NEVER: Final = float("inf")
 _RENEWAL_S_MAX: Final = 10.0
+_PREEMPTED: Final = Result(errors.Unavailable.status, b"the identity write was preempted", 0)
 
 
 class PaxosEngine:
-    """One replica of a leaderless cluster. `core.engine.Engine` documents the public methods."""
+    """One replica of a leaderless cluster. `Engine` and `ClusterEngine` document the public methods."""
 
     def __init__(
         self,
@@ -96,7 +112,8 @@ class PaxosEngine:
         self.records = Records(cache_bytes, stored)
         self.acceptor = Acceptor(self.records)
         self.durability = Durability(self.context, self.acceptor, self._deliver_locally)
-        self.recovery = Recovery(self.context, self.acceptor, stored)
+        self.maps = MapStore(self.context, self.acceptor, self.durability)
+        self.recovery = Recovery(self.context, self.acceptor, self.maps, stored)
         self.pending_loads = PendingLoads(self.acceptor, capacity, self._load)
         self.write_back = WriteBack(self.context, self.detector, self._vote)
         self.reader = Reader(
@@ -107,12 +124,10 @@ class PaxosEngine:
         self.votes = VoteCounter(self.context, self.records, self.proposer)
         self.pages = LocalPages(self.records, self._ask)
         self.scanner = Scanner(self.context, self.acceptor, self.pages, self._get)
-        self.tombstone_gc = TombstoneCollector(self.context, self.acceptor, self._forget, self._renew)
+        self.tombstone_gc = TombstoneCollector(self.context, self.acceptor, self._deliver_locally, self._renew)
         self.bootstrap = Bootstrap(
             self.context,
             self.acceptor,
-            self.pages,
-            self._load,
             self.durability.journal,
             self._install_page,
             self._propose_read,
@@ -143,6 +158,13 @@ class PaxosEngine:
             self.proposer.result_cache,
             self.counters,
         )
+        self.owner_service = OwnerService(self.context, self.records, self.pending_loads, self.proposer)
+        self.page_source = PageSource(self.context, self.acceptor, self.pages, self._load, self.durability.reply_now)
+        storage = (self.context, self.maps, self.acceptor, self.durability, self.pending_loads)
+        self.sync = Sync(*storage, self._deliver_locally, self._propose_read)
+        self.purge = Purge(*storage, self.pages)
+        self.mover = MoveCoordinator(self.context, self.maps, self.sync, self._submit_internal, self._install_map)
+        self.fence = Fence(self.context, self.mover.exchange_maps)
         self._effects: Effects[Message] = Effects()
         self._tick_at = _NEVER
         """Cached result of `_next_tick`."""
@@ -163,10 +185,15 @@ class PaxosEngine:
             Page: self._on_page,
             Forgets: self.service.on_forgets,
             Forgotten: self.tombstone_gc.on_forgotten,
-            Copies: self._on_copies,
+            Copies: self.page_source.on_copies,
             Copied: self._on_copied,
             Missed: self._on_missed,
             Listening: self._on_listening,
+            FindOwners: self.owner_service.on_find_owners,
+            Owners: self.proposer.owners.on_owners,
+            MapStatus: self.mover.on_status,
+            MapState: self._ignore,
+            Purged: self.purge.apply,
         }
 
     # Client and internal requests.
@@ -187,6 +214,12 @@ class PaxosEngine:
         """Start an internal get."""
         self.context.begin_internal_read()
         self.intake.read(operation)
+
+    def _submit_internal(self, operation: Operation) -> None:
+        """Start an operation of the engine itself. It is exempt from admission control."""
+        self.context.begin_internal_read()
+        self.context.in_flight_bytes += operations.value_bytes(operation.argument, operation.condition)
+        self.intake.submit((operation,))
 
     def _load(self, keys: Iterable[bytes]) -> None:
         loading = self.records.loading
@@ -225,7 +258,7 @@ class PaxosEngine:
     def _expire(self, operation: Operation) -> None:
         """Start an internal get of an expired key. The key's owner skips the quorum read."""
         record = self.records.resident.get(operation.key)
-        if record is not None and record.held:
+        if record is not None and record.held and self.context.is_local(operation.key):
             self.context.begin_internal_read()
             self.proposer.submit(operation, record)
         else:
@@ -236,7 +269,7 @@ class PaxosEngine:
 
         The ballot exceeds `above`, or a quorum could choose it before the lagging replica refuses again.
         """
-        record = self.records.resident.get(key)
+        record = self.records.resident.get(key) if self.context.is_local(key) else None
         # A key state created before the record was loaded has not marked it busy.
         if record is None or record.accepted != version or record.busy or key in self.proposer.states:
             return
@@ -265,10 +298,64 @@ class PaxosEngine:
         self.pages.scanned(number, records, after)
 
     def _propose_read(self, operation: Operation) -> None:
-        self.proposer.submit(operation, self.records.get(operation.key))
+        key = operation.key
+        self.proposer.submit(operation, self.records.get(key) if self.context.is_local(key) else None)
 
     def _read(self, operation: Operation) -> None:
-        self.reader.submit(operation, self.records.has((operation.key,)))
+        reply = operation.reply
+        if type(reply) is InternalReply and reply.needs_accept:
+            self.context.answer(operation, _PREEMPTED)
+        else:
+            self.reader.submit(operation, self.records.has((operation.key,)))
+
+    # The cluster map.
+
+    @property
+    def cluster_map(self) -> ClusterMap:
+        return self.context.placement.map
+
+    def propose_map(self, successor: ClusterMap, now: float) -> None:
+        self.context.advance(now)
+        self.mover.propose(successor)
+
+    def offer_map(self, chosen: ClusterMap, now: float) -> None:
+        self.context.advance(now)
+        self.mover.offer(chosen)
+
+    def move_progress(self) -> MoveProgress:
+        synced = self.cluster_map.move is None or self.sync.is_complete
+        fraction = 1.0 if synced else min(self.sync.fraction, 0.99)
+        return MoveProgress(self.maps.durable.epoch, synced, self.sync.copied_keys, fraction, self.purge.is_needed)
+
+    def _install_map(self, chosen: ClusterMap) -> None:
+        """Switch to a newer map. No request or reply of the old epoch has any effect afterwards (M3)."""
+        raises_versions = chosen.version_floor > self.cluster_map.version_floor
+        self.proposer.fast_path.demote_all()
+        self.maps.install(chosen)
+        self.context.update_reachability()
+        # Ownership of idle keys otherwise survives, which saves a Prepare for each.
+        if raises_versions or self.maps.holds_stale_slots(self.maps.latest):
+            for record in self.records.resident.values():
+                record.held = False
+        self.fence.release()
+        self.pending_loads.clear()
+        self.write_back.clear()
+        self.handoff.clear()
+        self.tombstone_gc.clear()
+        self.reader.restart()
+        self.proposer.restart()
+        self.intake.restart()
+        self.scanner.restart()
+        self.sync.restart()
+        self.purge.restart()
+        if self.anti_entropy is not None:
+            self.anti_entropy.restart()
+
+    def _refresh_map(self) -> None:
+        """Look for a map that a failed node may have got chosen, if this node has voted for one."""
+        record = self.records.resident.get(MAP_KEY)
+        if record is not None and record.accepted:
+            self.mover.refresh()
 
     # Peer messages.
 
@@ -277,16 +364,24 @@ class PaxosEngine:
         # Listening is unsolicited and comes first in its frame. Alone, it does not show that the peer responds.
         if not messages or type(messages[-1]) is not Listening:
             self.detector.last_heard[sender] = now
-        handlers = self._handlers
         for message in messages:
-            handlers[type(message)](sender, message)
+            self._dispatch(sender, message)
+
+    def _dispatch(self, sender: int, message: Message) -> None:
+        kind = type(message)
+        if kind not in FENCED or self.fence.admits(sender, message):
+            self._handlers[kind](sender, message)
+
+    def _ignore(self, sender: int, message: Message) -> None:
+        """Drop a journal entry that arrives as a message."""
 
     def _vote(self, message: Proposals) -> None:
         """Pass proposals to the local acceptor. Its vote counts only once it is durable (B10)."""
-        self.service.on_proposals(self.node, message)
+        if self.fence.admits(self.node, message):
+            self.service.on_proposals(self.node, message)
 
     def _deliver_locally(self, message: Message) -> None:
-        self._handlers[type(message)](self.node, message)
+        self._dispatch(self.node, message)
 
     def _on_accepted(self, sender: int, message: Accepted) -> None:
         if not self.votes.on_accepted(sender, message):
@@ -300,9 +395,6 @@ class PaxosEngine:
     def _on_missed(self, sender: int, message: Missed) -> None:
         self.handoff.add(sender, message.keys)
 
-    def _forget(self, message: Forgets) -> None:
-        self.service.on_forgets(self.node, message)
-
     def _on_pages(self, sender: int, message: Pages) -> None:
         if not self.context.joining:
             self.scanner.on_pages(sender, message)
@@ -311,12 +403,10 @@ class PaxosEngine:
         if self.anti_entropy is None or not self.anti_entropy.on_page(sender, message):
             self.scanner.on_page(sender, message)
 
-    def _on_copies(self, sender: int, message: Copies) -> None:
-        if not self.context.joining:
-            self.bootstrap.on_copies(sender, message)
-
     def _on_copied(self, sender: int, message: Copied) -> None:
-        if sender == self.node:
+        if self.context.epoch:
+            self.sync.on_copied(sender, message)
+        elif sender == self.node:
             self._install_page(message)  # It has waited for its records.
         elif self.context.joining:
             self.bootstrap.on_copied(sender, message)
@@ -352,10 +442,14 @@ class PaxosEngine:
             self._incarnations[peer] = incarnation
             self.durability.peer_restarted(peer)
             self.pending_loads.peer_restarted(peer)
+            self.fence.peer_restarted(peer)
+            self.owner_service.peer_restarted(peer)
             self.context.sends.pop(peer, None)
             self.proposer.peer_restarted(peer)
             self.scanner.peer_restarted(peer)
         self.context.peer_up(peer)
+        self.mover.peer_up(peer)
+        self._refresh_map()
         self.detector.last_heard[peer] = now
         if self.anti_entropy is not None:
             self.anti_entropy.peer_up()
@@ -370,6 +464,7 @@ class PaxosEngine:
         self.proposer.peer_lost(peer)
         self.write_back.peer_lost(peer)
         self.handoff.peer_lost(peer)
+        self._refresh_map()
 
     # Storage.
 
@@ -383,9 +478,15 @@ class PaxosEngine:
     def committed(self, sequence: int, now: float) -> None:
         self.context.advance(now)
         self.durability.committed(sequence)
+        if self.maps.committed(sequence) and self.context.serving:
+            for sender, request in self.fence.release():
+                self._dispatch(sender, request)
+            self.reader.loaded()
 
     def recover(self, journal: Sequence[Message]) -> list[bytes]:
-        return self.recovery.replay(journal)
+        missing = self.recovery.replay(journal)
+        self.sync.restart()
+        return missing
 
     def begin_checkpoint(self, sequence: int) -> int:
         self.recovery.begin_checkpoint(sequence)
@@ -429,6 +530,9 @@ class PaxosEngine:
         self.bootstrap.tick()
         self.scanner.tick()
         self.pages.tick(now)
+        self.sync.tick()
+        self.purge.tick()
+        self.mover.tick()
         if self.gc_scheduler is not None:
             self.gc_scheduler.tick()
         if self.anti_entropy is not None:
@@ -465,6 +569,9 @@ class PaxosEngine:
         soonest = max(self.gc_scheduler.deadline(), self.context.now) if self.gc_scheduler is not None else _NEVER
         if self.anti_entropy is not None:
             soonest = min(soonest, self.anti_entropy.deadline())
+        if self.context.epoch:
+            moves = min(self.sync.deadline(), self.purge.deadline(), self.mover.deadline())
+            soonest = min(soonest, max(moves, self.context.now))
         if (
             self.proposer.waiting
             or self.intake.waiting
@@ -497,6 +604,8 @@ class PaxosEngine:
             or self.pages.ready
         ):
             self._flush_components()
+        if self.owner_service.requests:
+            self.owner_service.flush()
         if proposer.forward_outbox.items or proposer.forward_outbox.answers:
             proposer.forward_outbox.flush()
         effects = self._effects
@@ -565,13 +674,16 @@ class PaxosEngine:
                 **self.handoff.status(),
                 **self.scanner.status(),
                 **self.bootstrap.counters,
+                **self.sync.counters,
+                "purged_keys": self.purge.purged_keys,
+                "fenced_requests": self.fence.rejected,
                 **(self.gc_scheduler.status() if self.gc_scheduler is not None else {}),
                 **(self.anti_entropy.counters if self.anti_entropy is not None else {}),
                 "disk_hangs": health.disk_hangs,
                 "disk_behind": health.disk_behind,
             },
             "operations_in_flight": self.context.in_flight,
-            "own_records": int(self.recovery.floor_saved > 0),
+            "own_records": int(self.recovery.has_own_record),
             "cached_keys": len(self.records.resident) - self.records.negative_entries,
             "cached_bytes": self.records.bytes,
             "dirty_keys": len(self.records.dirty),

@@ -7,9 +7,11 @@
     Relays     RelayAnswers                 forward writes to a key's owner
     Pages      Page                         scans and anti-entropy
     Forgets    Forgotten                    tombstone collection
-    Copies     Copied                       bootstrap
+    Copies     Copied                       sync and bootstrap
+    FindOwners Owners                       find where a non-replica can forward writes
 
-Evaluations, Missed and Listening have no reply. A reply repeats its request's `number`, which is unique within the
+A request's `epoch` is that of the cluster map under which it was built. MapState and Purged occur only in the journal.
+The other messages have no reply. A reply repeats its request's `number`, which is unique within the
 requester's incarnation. Frame headers name the incarnation, so stale replies never reach an engine (B9).
 """
 
@@ -54,6 +56,7 @@ class Proposals(Fields, tag=0):
     """The Accepts are the first of their keys, at an initial ballot."""
     encoded: Annotated[bytes, Meta(max_length=0)] = b""
     """Cached encoding, set by the codec. Always empty on the wire."""
+    epoch: Number = 0
 
 
 class Accepted(Fields, tag=1):
@@ -91,6 +94,7 @@ class Reads(Fields, tag=4):
 
     number: Number
     keys: tuple[Key, ...]
+    epoch: Number = 0
 
 
 class Versions(Fields, tag=5):
@@ -112,6 +116,7 @@ class Fetches(Fields, tag=6):
     """One iteration's fetches, numbered separately because replies can be large."""
 
     items: tuple[Fetch, ...]
+    epoch: Number = 0
 
 
 class Fetched(Fields):
@@ -197,6 +202,9 @@ class Pages(Fields, tag=10):
     end: bytes | None
     limit: Annotated[int, Meta(ge=1)] | None = None
     keys_only: bool = False
+    epoch: Number = 0
+    with_registers: bool = False
+    """Also send the registers that the requester does not replicate; with `keys_only`, their headers."""
 
 
 class Page(Fields, tag=11):
@@ -210,6 +218,7 @@ class Page(Fields, tag=11):
     keys: tuple[Key, ...]
     versions: tuple[VersionOrZero, ...]
     following: bytes | None
+    registers: dict[Key, bytes] = {}
 
 
 class Forgets(Fields, tag=12):
@@ -222,6 +231,7 @@ class Forgets(Fields, tag=12):
     sure: bool
     keys: Annotated[tuple[Key, ...], Meta(min_length=1)]
     versions: tuple[Version, ...]
+    epoch: Number = 0
 
 
 class Forgotten(Fields, tag=13):
@@ -232,17 +242,18 @@ class Forgotten(Fields, tag=13):
 
 
 class Copies(Fields, tag=14):
-    """A joining node requests a page of records from `start`."""
+    """A node that syncs or bootstraps requests a page of records from `start`."""
 
     number: Number
     start: bytes
+    epoch: Number = 0
 
 
 class Copied(Fields, tag=15):
     """The records in [start, following), and the floor.
 
     `following` is None on the last page, and version 0 means that nothing is durably accepted. In the journal, it is a
-    page that a joining node installed.
+    page that this node installed.
     """
 
     number: Number
@@ -253,17 +264,77 @@ class Copied(Fields, tag=15):
     registers: tuple[bytes, ...]
     following: bytes | None
     floor: VersionOrZero
+    epoch: Number = 0
+    fraction: Annotated[float, Meta(ge=0, le=1)] = 0.0
+    """Estimated part of the sender's keys that the page spans."""
 
 
 class Missed(Fields, tag=19):
     """The sender's acceptor missed the sender's own Accepts for these keys, and needs repair."""
 
     keys: Annotated[tuple[Key, ...], Meta(min_length=1)]
+    epoch: Number = 0
 
 
 class Listening(Fields, tag=20):
     """Unsolicited heartbeat, sent while a large frame from the recipient delays its pings."""
 
+
+class FindOwners(Fields, tag=30):
+    """A node that does not replicate these keys asks where to forward its writes."""
+
+    number: Number
+    keys: tuple[Key, ...]
+    epoch: Number
+
+
+class Owners(Fields, tag=31):
+    """The ballot of each key's probable owner, or 0."""
+
+    number: Number
+    ballots: tuple[BallotOrZero, ...]
+
+
+class MapStatus(Fields, tag=32):
+    """The sender's epoch and its progress in the current move."""
+
+    epoch: Number
+    map: bytes
+    """The encoded map, if the recipient may lack it."""
+    synced: bool
+    pages: Number
+
+
+class MapState(Fields, tag=33):
+    """The installed cluster map, and the local work that it still requires."""
+
+    epoch: Number
+    map: bytes
+    stale_slots: bytes
+    """Little-endian bit set of the slots to purge, or empty."""
+    cursor: bytes | None
+    """Keys before this one are synced. None means all keys."""
+
+
+class Purged(Fields, tag=34):
+    """The records in [start, following) that were deleted because their slots moved away."""
+
+    epoch: Number
+    start: bytes
+    keys: tuple[Key, ...]
+    following: bytes | None
+
+
+class Metadata(Fields):
+    """The acceptor's state besides its records and floor, as a checkpoint stores it."""
+
+    map_state: MapState | None = None
+
+
+FENCED: frozenset[type] = frozenset((Proposals, Reads, Fetches, Pages, Forgets, Copies, Missed, FindOwners))
+"""The requests that are valid only in their own epoch."""
+
+JournalEntry = Proposals | Forgets | Copied | MapState | Purged
 
 # Tags 17 and 18 belonged to removed messages and must not be reused.
 Message = (
@@ -286,4 +357,9 @@ Message = (
     | Copied
     | Missed
     | Listening
+    | FindOwners
+    | Owners
+    | MapStatus
+    | MapState
+    | Purged
 )

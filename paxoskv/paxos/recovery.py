@@ -3,45 +3,63 @@
 from collections.abc import Sequence
 from typing import Final
 
+import msgspec
+
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import (
     Copied,
     Forgets,
+    JournalEntry,
+    MapState,
     Message,
+    Metadata,
     Proposals,
+    Purged,
 )
+from paxoskv.paxos.move.store import MapStore
 
 # Number of records to prefetch during replay.
 _RECOVERED_AT_ONCE: Final = 512
 FLOOR_KEY: Final = b""
-"""Storage key of the acceptor's floor. Client keys are never empty."""
+"""Storage key of the acceptor's floor, which `Metadata` may follow. Client keys are never empty."""
 _FLOOR_BYTES: Final = 8
 
 
 class Recovery:
     """Replays the journal, and selects what a checkpoint may write so that a later replay is correct."""
 
-    def __init__(self, context: Context, acceptor: Acceptor, stored: int | None) -> None:
+    def __init__(self, context: Context, acceptor: Acceptor, maps: MapStore, stored: int | None) -> None:
         self._context = context
         self._acceptor = acceptor
         self._records = acceptor.records
         self._floor_wanted = stored != 0
         """The floor has not been loaded yet."""
-        self.floor_saved = 0
-        """The floor in storage."""
-        self._floor_due = 0
-        """The floor that the current checkpoint will save."""
+        self._maps = maps
+        self._saved = self._due = bytes(_FLOOR_BYTES)
+        """The value of `FLOOR_KEY` in storage, and the one that the current checkpoint will save."""
+        self._checkpointed: MapState | None = None
+        """The map state that was in storage at startup."""
         self._replayed = 0
         """Progress through the entries passed to `replay`."""
+
+    @property
+    def has_own_record(self) -> bool:
+        """Whether storage has a record under `FLOOR_KEY`."""
+        return any(self._saved)
 
     def restore_floor(self, blob: bytes | None) -> None:
         """Install the value that storage holds under `FLOOR_KEY`."""
         self._floor_wanted = False
-        if blob is not None:
-            self.floor_saved = int.from_bytes(blob, "big")
-            self._acceptor.restore_floor(self.floor_saved)
+        if blob is None:
+            return
+        self._saved = self._due = blob
+        self._acceptor.restore_floor(int.from_bytes(blob[:_FLOOR_BYTES], "big"))
+        metadata = msgspec.msgpack.decode(blob[_FLOOR_BYTES:], type=Metadata) if blob[_FLOOR_BYTES:] else Metadata()
+        if metadata.map_state is not None:
+            self._checkpointed = metadata.map_state
+            self._maps.restore(metadata.map_state)
 
     def replay(self, journal: Sequence[Message]) -> list[bytes]:
         """Replay the entries. If keys are returned, load them and call again with the same entries."""
@@ -70,32 +88,53 @@ class Recovery:
 
     def _replay_next(self, journal: Sequence[Message]) -> None:
         acceptor, message = self._acceptor, journal[self._replayed]
-        if isinstance(message, Forgets):
+        assert isinstance(message, Proposals | Forgets | Copied | MapState | Purged)
+        self._replayed += 1
+        if self._is_checkpointed(message):
+            return
+        if isinstance(message, MapState):
+            self._maps.restore(message)
+        elif isinstance(message, Purged):
+            acceptor.purge(message.keys)
+        elif isinstance(message, Forgets):
             acceptor.replay_forget(message.keys, message.versions)
         elif isinstance(message, Copied):
             acceptor.adopt(message.keys, message.promised, message.versions, message.registers)
             acceptor.raise_floor(message.floor)
         else:
-            assert isinstance(message, Proposals)
             acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)
             acceptor.accept(message.accept_keys, message.accept_versions, message.accept_registers, message.begins)
-        self._replayed += 1
         # A replayed entry is already durable.
         acceptor.end_iteration()
         acceptor.committed(acceptor.sequence - 1)
 
+    def _is_checkpointed(self, entry: JournalEntry) -> bool:
+        """Whether the entry precedes the stored map state, as after a crash just before the journal is trimmed.
+
+        Replaying such a purge would erase later votes, which the stored floor could then refuse.
+        """
+        state = self._checkpointed
+        if state is None or entry.epoch > state.epoch:
+            return False
+        return entry.epoch < state.epoch or (isinstance(entry, Purged) and not state.stale_slots)
+
     def begin_checkpoint(self, sequence: int) -> None:
-        """Fix the floor that this checkpoint will save."""
+        """Fix the floor and metadata that this checkpoint will save."""
         # Use the floor as of the oldest retained row. With a later one, replay would refuse acknowledged votes (B12).
-        self._floor_due = self._acceptor.floor_at(max(sequence, self._acceptor.durable))
+        row = max(sequence, self._acceptor.durable)
+        self._due = self._acceptor.floor_at(row).to_bytes(_FLOOR_BYTES, "big")
+        map_state = self._maps.at(row)
+        metadata = Metadata(map_state if map_state.epoch else None)
+        if metadata != Metadata():
+            self._due += msgspec.msgpack.encode(metadata)
 
     def checkpoint_slice(self, limit: int, bytes_max: int) -> list[tuple[bytes, bytes | None]]:
         """Return the checkpoint's next records, then the floor, then nothing."""
         blobs = self._records.checkpoint_slice(limit, bytes_max)
-        if not blobs and self._floor_due > self.floor_saved:
+        if not blobs and self._due != self._saved:
             # The floor goes last, after every record that replay would otherwise refuse.
-            self.floor_saved = self._floor_due
-            return [(FLOOR_KEY, self._floor_due.to_bytes(_FLOOR_BYTES, "big"))]
+            self._saved = self._due
+            return [(FLOOR_KEY, self._due)]
         if self._acceptor.is_dropping():
             for index, (key, blob) in enumerate(blobs):
                 saved = self._acceptor.saved(key, blob)
@@ -110,5 +149,4 @@ def _keys_of(entry: Message) -> Sequence[bytes]:
     """Return the keys whose records are needed to replay the entry."""
     if isinstance(entry, Proposals):
         return entry.prepare_keys + entry.accept_keys
-    assert isinstance(entry, Forgets | Copied)
-    return entry.keys
+    return entry.keys if isinstance(entry, Forgets | Copied | Purged) else ()

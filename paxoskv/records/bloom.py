@@ -105,6 +105,11 @@ class StoredKeys:
             self._next = BloomFilter(max(known.count - self._removed, 0) + self._spare)
             self._removed = 0
 
+    @property
+    def estimated_count(self) -> int:
+        """Approximate number of stored keys, or 0 before the first listing."""
+        return 0 if self._known is None else max(self._known.count - self._removed, 0)
+
     def lacks(self, key: bytes) -> bool:
         """Whether the key is certainly neither stored nor being written."""
         return self._known is not None and key not in self._known

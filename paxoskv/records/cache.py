@@ -104,6 +104,11 @@ class RecordCache(Generic[RecordT]):
         """Number of keys whose stored record may be missing or stale."""
         return len(self.dirty) + len(self.writing)
 
+    @property
+    def estimated_count(self) -> int:
+        """Approximate number of records in memory or storage."""
+        return max(len(self.resident) - self.negative_entries, self.stored.estimated_count)
+
     def unsaved(self) -> list[bytes]:
         """Return the keys whose stored record may be missing or stale."""
         return [*self.dirty, *sorted(self.writing)]

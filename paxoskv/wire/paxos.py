@@ -2,10 +2,11 @@
 
 from typing import Final
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
 from paxoskv.paxos import messages
 from paxoskv.paxos.ballot import VERSION_MAX
-from paxoskv.paxos.register import check
+from paxoskv.paxos.register import HEAD_BYTES, check
 from paxoskv.wire.peer import Codec
 from paxoskv.wire.tagged import make_codec
 
@@ -63,6 +64,18 @@ def _versions_of_keys(message: messages.Page | messages.Forgets) -> messages.Pag
     return message
 
 
+def _page(message: messages.Page) -> messages.Page:
+    _versions_of_keys(message)
+    check([register for register in message.registers.values() if len(register) != HEAD_BYTES])
+    return message
+
+
+def _map(message: messages.MapStatus | messages.MapState) -> messages.MapStatus | messages.MapState:
+    if message.map and ClusterMap.decode(message.map).epoch != message.epoch:
+        raise ValueError("a cluster map of another epoch")
+    return message
+
+
 def _copied(message: messages.Copied) -> messages.Copied:
     if not len(message.keys) == len(message.promised) == len(message.versions) == len(message.registers):
         raise ValueError(_UNEQUAL)
@@ -83,7 +96,9 @@ CODEC: Final[Codec[messages.Message]] = make_codec(
         messages.Relays: _relays,
         messages.RelayAnswers: _results,
         messages.Evaluations: _results,
-        messages.Page: _versions_of_keys,
+        messages.Page: _page,
+        messages.MapStatus: _map,
+        messages.MapState: _map,
         messages.Forgets: _versions_of_keys,
         messages.Copied: _copied,
     },

@@ -397,14 +397,14 @@ PAXOS_SCANS = (
         "a scan asks nobody",
         "section 4",
         _SCANNER + "_proceed",
-        "not is_quorum(group, scan.answers)",
-        "len(scan.answers) < 1",
+        "is_quorum(group, scan.answers)",
+        "set(group.nodes) & set(scan.answers)",
     ),
     Mutant(
         "a scan shows what a minority has",
         "section 4",
         _SCANNER + "_proceed",
-        "all([page.get(key, 0) == version for page in pages])",
+        "all([page.get(key, 0) == version for page in voters])",
         "True",
     ),
     Mutant(
@@ -447,9 +447,10 @@ _JOINING = "paxoskv.paxos.maintain.bootstrap:Bootstrap."
 COPIES_UNCHOSEN = Mutant(
     "a joining node copies the highest version",
     "N4",
-    "paxoskv.paxos.maintain.bootstrap:merge_pages",
-    " if cast.count(cast[0]) == len(pages)",
-    "",
+    "paxoskv.paxos.move.merge:merge_pages",
+    "votes < majority(placement.replicas(key).old)",
+    "False",
+    also=("paxoskv.paxos.maintain.bootstrap", "paxoskv.paxos.move.sync"),
 )
 ACCEPTS_EARLY = Mutant(
     "a joining node accepts before it has the promises",
@@ -490,8 +491,8 @@ PAXOS_JOINING = (
         "a joining node copies from one replica alone",
         "section 7",
         _JOINING + "on_copied",
-        "self._context.quorum",
-        "1",
+        "is_quorum(self._context.placement.groups[0], self._received)",
+        "True",
     ),
     Mutant(
         "a copied promise forbids what was accepted below it",
@@ -543,9 +544,9 @@ PAXOS_MEMORY = (
     Mutant(
         "what a page for a node that joins has asked of storage is asked for again",
         "(A1)",
-        _JOINING + "on_copies",
-        "self._load(self._acceptor.records.missing([key for key in keys if key not in blobs]))",
-        "self._load(self._acceptor.records.missing([key for key in keys if key not in blobs]))\n"
-        "        self._acceptor.records.loading.difference_update(keys)",
+        "paxoskv.paxos.move.source:PageSource._build",
+        "self._load(records.missing([key for key in wanted if key not in blobs]))",
+        "self._load(records.missing([key for key in wanted if key not in blobs]))\n"
+        "    records.loading.difference_update(keys)",
     ),
 )

@@ -9,7 +9,7 @@ from typing import Final
 
 from paxoskv.core.operations import GET, Operation
 from paxoskv.paxos.admission.large_values import Window
-from paxoskv.paxos.context import Context
+from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.read.reader import Reader
 from paxoskv.paxos.records import Record, Records
@@ -56,6 +56,8 @@ class Intake:
         records, proposer = self._records, self._proposer
         resident = records.resident
         gets: list[Operation] = []
+        if self._context.is_partial or self._context.unreachable:
+            operations = self._divert(operations)
         for operation in operations:
             key = operation.key
             record = resident.get(key)
@@ -75,16 +77,38 @@ class Intake:
         if gets:
             self._reader.submit_all(gets, True)
 
+    def _divert(self, operations: Iterable[Operation]) -> list[Operation]:
+        """Refuse operations on unreachable slots, start those on other nodes' slots, and return the rest."""
+        context = self._context
+        local = []
+        for operation in operations:
+            group = context.placement.replicas(operation.key)
+            if context.unreachable and context.is_unreachable(group):
+                context.answer(operation, SLOT_UNREACHABLE)
+            elif context.node in group.nodes:
+                local.append(operation)
+            elif operation.kind == GET:
+                self.read(operation)
+            elif not self.write_window.defer_if_large(operation, 0):
+                self._write(operation)
+        return local
+
+    def restart(self) -> None:
+        """Stop waiting for records that a new map has taken from this node, so that later writes cannot overtake."""
+        for key in [key for key in self.parked if not self._context.is_local(key)]:
+            self._skip_load(key)
+
     def read(self, operation: Operation) -> None:
         """Start a get once its record is in memory."""
-        if self._records.has((operation.key,)):
+        if self._records.has((operation.key,)) or not self._context.is_local(operation.key):
             self._reader.submit(operation, True)
         else:
             self._park(operation)
 
     def _write(self, operation: Operation) -> None:
-        record = self._records.get(operation.key)
-        if record is None:
+        if not self._context.is_local(operation.key):
+            self._proposer.submit(operation, None)
+        elif (record := self._records.get(operation.key)) is None:
             self._park(operation)
         else:
             self._proposer.write(operation, record)
@@ -142,4 +166,4 @@ class Intake:
                 self._reader.submit(operation, False)
             else:
                 # The key may be known to be new by now.
-                self._proposer.submit(operation, records.get(key))
+                self._proposer.submit(operation, records.get(key) if self._context.is_local(key) else None)

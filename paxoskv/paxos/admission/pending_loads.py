@@ -10,7 +10,7 @@ from typing import Final
 
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.messages import Copied, Forgets, Message, Proposals, Reads
+from paxoskv.paxos.messages import Copied, JournalEntry, MapState, Message, Proposals, Reads
 
 # Memory overhead of one uncommitted change: the record and its previous state.
 _CHANGE_BYTES: Final = 512
@@ -112,6 +112,11 @@ class PendingLoads:
         for parked in [parked for parked in self._parked if parked.sender == peer]:
             self._leave(parked)
 
+    def clear(self) -> None:
+        """Drop all waiting messages."""
+        for parked in list(self._parked):
+            self._leave(parked)
+
     def _leave(self, parked: Parked) -> None:
         del self._parked[parked]
         self._bytes -= parked.bytes
@@ -122,13 +127,15 @@ class PendingLoads:
                 del awaited[key]
 
 
-def changes_bytes(message: Proposals | Forgets | Copied) -> int:
+def changes_bytes(message: JournalEntry) -> int:
     """Estimate the memory that the message's changes use until they are committed."""
     if isinstance(message, Proposals):
         size = len(message.encoded)
         if not size:  # A local message is not encoded yet.
             size = sum(map(len, message.accept_registers + message.accept_keys + message.prepare_keys))
         return size + _CHANGE_BYTES * (len(message.accept_keys) + len(message.prepare_keys))
+    if isinstance(message, MapState):
+        return len(message.map)
     if isinstance(message, Copied):
         return _CHANGE_BYTES * len(message.keys) + sum(map(len, message.registers))
     return _CHANGE_BYTES * len(message.keys)

@@ -9,6 +9,7 @@ from typing import Protocol
 
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import ForwardOutbox
 from paxoskv.paxos.messages import RelayItem, Relays
 from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState, Phase
@@ -34,7 +35,8 @@ class ReceiverHost(Protocol):
 class ForwardReceiver:
     """Queues or rejects operations that other nodes forward."""
 
-    def __init__(self, records: Records, outbox: ForwardOutbox, host: ReceiverHost) -> None:
+    def __init__(self, context: Context, records: Records, outbox: ForwardOutbox, host: ReceiverHost) -> None:
+        self._context = context
         self._records = records
         self._outbox = outbox
         self._host = host
@@ -44,7 +46,7 @@ class ForwardReceiver:
         states, resident = self._host.states, self._records.resident
         for item in message.items:
             state = states.get(item.key)
-            if state is None and (record := resident.get(item.key)) is not None:
+            if state is None and (record := resident.get(item.key)) is not None and self._context.is_local(item.key):
                 is_held = record.held and ballots.ballot_of(record.accepted) == record.promised == item.ballot
                 if is_held or record.fast_write is not None:
                     state = self._host.open(item.key, record)

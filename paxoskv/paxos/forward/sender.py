@@ -89,7 +89,7 @@ class ForwardSender:
         hint = self.hints.pop(state.key, 0.0) if self.hints else 0.0
         record = state.record
         context = self._context
-        if hint <= context.now or record is None:
+        if hint <= context.now or record is None or record.promised < state.ballot:
             return 0
         return 0 if self._is_unresponsive(ballots.node_of(record.promised), state, state.waiting) else record.promised
 

@@ -72,6 +72,19 @@ class AntiEntropy:
             self._wake = self._context.now + _CALM_S * self._pace
         self._due_at = 0.0
 
+    def restart(self) -> None:
+        """Start a new pass after a change of map. It fills in replicas that missed the move."""
+        self._start, self._number, self._due_at = None, 0, _NEVER
+        self.peer_up()
+
+    def _peers(self) -> list[int]:
+        """Return the reachable nodes that share slots with this one. None during a move, which copies the same keys."""
+        context = self._context
+        if context.placement.map.move is not None or not context.serving:
+            return []
+        shared = [group.nodes for group in context.placement.groups if context.node in group.nodes]
+        return sorted({node for nodes in shared for node in nodes if node in context.up})
+
     def tick(self) -> None:
         """Request the next page when it is due."""
         context = self._context
@@ -80,11 +93,10 @@ class AntiEntropy:
         if self._handoff.lost_hints != self._lost_hints:
             self._lost_hints = self._handoff.lost_hints
             self._due_at = 0.0
-        if not context.up or (self._start is None and self._due_at > context.now):
+        if (self._start is None and self._due_at > context.now) or not (peers := self._peers()):
             return
         if self._start is None:
             self._start, self._began, self._due_at = b"", context.now, _NEVER
-        peers = [node for node in context.placement.replicas(b"").nodes if node in context.up]
         if max(map(self._handoff.behind, peers)) > _BEHIND_MAX:
             self._wake = context.now + _PAGE_S * self._pace
             return
@@ -100,7 +112,7 @@ class AntiEntropy:
                 self._ends = [] if following is None else [following]
                 self._theirs = dict.fromkeys(peers)
                 for peer in peers:
-                    context.send(peer, Pages(number, start, None, _KEYS_MAX, True))
+                    context.send(peer, Pages(number, start, None, _KEYS_MAX, True, context.epoch))
 
         self._read(start, None, _KEYS_MAX, True, found)
 
@@ -139,11 +151,13 @@ class AntiEntropy:
     def _lacks(self, peer: int, key: bytes, version: int, theirs: int | None) -> bool:
         if theirs is not None:
             return 0 < theirs < version  # 0 means that the peer's version is unknown.
+        if peer not in self._context.placement.replicas(key).nodes:
+            return False
         # A peer may already have collected the tombstone, but the key's home must be the last to drop it.
         return key not in self._deleted or self._context.placement.home(key) == peer
 
     def deadline(self) -> float:
         """Return when the next tick is needed."""
-        if not self._context.up:
+        if not self._peers():
             return _NEVER
         return self._wake if self._start is not None else max(self._wake, self._due_at)

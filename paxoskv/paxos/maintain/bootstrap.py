@@ -1,5 +1,7 @@
 """Bootstrap: how a node with a new disk becomes a voter (protocol.md section 7).
 
+It applies only to a fully replicated cluster that is still at its initial map. All other joins are moves.
+
 The node may replace a lost disk whose votes others have counted. It pages through the key space on a quorum of voters
 and handles each page as follows:
 
@@ -11,48 +13,21 @@ and handles each page as follows:
 It accepts nothing for a key before step 1 (N5), and answers no Prepare or Read until all pages are on disk.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
+from paxoskv.cluster.quorum import is_quorum
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import InternalReply, LocalPages
+from paxoskv.core.scan import InternalReply
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Copied, Copies
-from paxoskv.paxos.records import Record
-from paxoskv.paxos.register import EMPTY
+from paxoskv.paxos.move.merge import merge_pages
 
 _RETRY_S: Final = 1.0
 _PROPOSAL_TIMEOUT_S: Final = 10.0
-
-
-def merge_pages(pages: Sequence[Copied]) -> tuple[Copied, list[bytes]]:
-    """Merge a quorum's pages up to the end of the shortest. Return what is safe to store, and the disputed keys."""
-    ends = [page.following for page in pages if page.following is not None]
-    end = min(ends) if ends else None
-    promises: dict[bytes, int] = {}
-    votes: dict[bytes, list[tuple[int, bytes]]] = {}
-    for page in pages:
-        for key, ballot, version, register in zip(page.keys, page.promised, page.versions, page.registers, strict=True):
-            if end is None or key < end:
-                promises[key] = max(promises.get(key, 0), ballot)
-                if version:
-                    votes.setdefault(key, []).append((version, register))
-    chosen = {key: max(cast) for key, cast in votes.items() if cast.count(cast[0]) == len(pages)}
-    stored = [chosen.get(key, (0, EMPTY)) for key in promises]
-    merged = Copied(
-        pages[0].number,
-        pages[0].start,
-        tuple(promises),
-        tuple(promises.values()),
-        tuple([version for version, _ in stored]),
-        tuple([register for _, register in stored]),
-        end,
-        max([page.floor for page in pages]),
-    )
-    return merged, [key for key in votes if key not in chosen]
 
 
 class _Request:
@@ -67,14 +42,12 @@ class _Request:
 
 
 class Bootstrap:
-    """Copies pages while this node joins, and serves pages to other joining nodes."""
+    """Copies pages while this node joins."""
 
     def __init__(
         self,
         context: Context,
         acceptor: Acceptor,
-        pages: LocalPages,
-        load: Callable[[Sequence[bytes]], None],
         journal: Callable[[Copied], None],
         deliver: Callable[[Copied], None],
         propose: Callable[[Operation], None],
@@ -84,8 +57,6 @@ class Bootstrap:
         self.counters = {"copied_keys": 0, "disputed_keys": 0}
         self._context = context
         self._acceptor = acceptor
-        self._pages = pages
-        self._load = load
         self._journal = journal
         self._deliver = deliver
         self._propose = propose
@@ -121,7 +92,7 @@ class Bootstrap:
     def tick(self) -> None:
         """Start copying, or retry the step that has timed out."""
         context = self._context
-        if not context.joining:
+        if not context.joining or context.epoch or len(context.placement.groups) > 1:
             return
         if self._retry_at <= context.now:
             self._retry_at = context.now + _RETRY_S
@@ -136,7 +107,7 @@ class Bootstrap:
         context, start = self._context, self._cursor
         if start is None or self._has_unfinished_page():
             return
-        for node in context.placement.replicas(start).nodes:
+        for node in context.placement.map.ids:
             last = self._requests.get(node)
             if node in context.up and node not in self._received and (last is None or last.retry_at <= context.now):
                 self._requests[node] = _Request(start, 0 if last is None else last.attempt + 1, context.now)
@@ -151,8 +122,8 @@ class Bootstrap:
         del self._requests[sender]
         if page.start == self._cursor and page.following != page.start and self._merged is None:
             self._received[sender] = page
-            if len(self._received) >= self._context.quorum:
-                merged, self._disputed = merge_pages(list(self._received.values()))
+            if is_quorum(self._context.placement.groups[0], self._received):
+                merged, self._disputed = merge_pages(self._context.placement, self._context.node, self._received)
                 self._merged = merged
                 self._received.clear()
                 self._deliver(merged)
@@ -188,40 +159,3 @@ class Bootstrap:
         if result.status != operations.OK:
             self._disputed.append(operation.key)
         self._request_pages()
-
-    def on_copies(self, sender: int, message: Copies) -> None:
-        """Send a page of this node's records to a joining node."""
-
-        def found(keys: Sequence[bytes], blobs: Mapping[bytes, bytes], following: bytes | None) -> None:
-            resident = self._acceptor.records.resident
-            # A record that was evicted during the scan ends this page, and is loaded for the next.
-            self._load(self._acceptor.records.missing([key for key in keys if key not in blobs]))
-            rows: list[tuple[bytes, int, int, bytes]] = []
-            size = 0
-            for key in keys:
-                record = resident.get(key)
-                if size > self._context.capacity.page_bytes or (record is None and key not in blobs):
-                    following = key
-                    break
-                if record is None:
-                    record = Record.from_blob(key, blobs[key])
-                    version, register = record.accepted, record.register
-                else:
-                    # A promise may be ahead of the disk, an acceptance not (D1).
-                    [version], [register] = self._acceptor.read([key], use=False)
-                if record.promised:
-                    rows.append((key, record.promised, version, register))
-                    size += len(key) + len(register) + 24
-            page = Copied(
-                message.number,
-                message.start,
-                tuple([row[0] for row in rows]),
-                tuple([row[1] for row in rows]),
-                tuple([row[2] for row in rows]),
-                tuple([row[3] for row in rows]),
-                following,
-                self._acceptor.floor,
-            )
-            self._context.send(sender, page)
-
-        self._pages.page(message.start, None, found, self._context.now)

@@ -61,7 +61,7 @@ class GcScheduler:
         context = self._context
         node, home = context.node, context.placement.home
         for record in records:
-            is_author = _author(record.accepted) == node
+            is_author = self._cleaner(record.key, record.accepted) == node
             if not is_tombstone(record.register):
                 if is_author and (expires_at := expiry(record.register)):
                     self._expiry.written(record.key, expires_at)
@@ -75,7 +75,7 @@ class GcScheduler:
         expired = 0
         expiring = False
         tombstones: dict[bytes, int] = {}
-        for key in keys:
+        for key in filter(self._context.is_local, keys):
             if (record := self._resident.get(key)) is not None:
                 promised, version, register = record.promised, record.accepted, record.register
             elif key in blobs:
@@ -86,21 +86,28 @@ class GcScheduler:
                 expired += self._promises.found(key, promised, self._sweep.counters["sweeps"])
             elif expires_at := expiry(register):
                 expiring = True
-                expired += self._is_responsible(version, expires_at) and self._expiry.found(key, expires_at)
+                expired += self._is_responsible(key, version, expires_at) and self._expiry.found(key, expires_at)
             elif is_tombstone(register) and key not in self._tombstones:
                 tombstones[key] = version
         return Findings(expired + self._offer(tombstones), expiring)
 
     def _expiry_of(self, key: bytes) -> int | None:
+        if not self._context.is_local(key):
+            return 0
         record = self._resident.get(key)
         if record is None:
             return None
         expires_at = expiry(record.register)
-        return expires_at if self._is_responsible(record.accepted, expires_at) else 0
+        return expires_at if self._is_responsible(key, record.accepted, expires_at) else 0
 
-    def _is_responsible(self, version: int, expires_at: int) -> bool:
+    def _cleaner(self, key: bytes, version: int) -> int:
+        """Return the version's writer or, if that is not a replica, the key's home."""
+        placement, author = self._context.placement, _author(version)
+        return author if author in placement.replicas(key).nodes else placement.home(key)
+
+    def _is_responsible(self, key: bytes, version: int, expires_at: int) -> bool:
         """Whether this node should expire the value. Its writer goes first, since it may still own the key."""
-        context, author = self._context, _author(version)
+        context, author = self._context, self._cleaner(key, version)
         if author == context.node:
             return True
         return expires_at + (_OVERLOOKED_MS if author in context.up else _ORPHANED_MS) <= context.wall_ms
@@ -108,12 +115,7 @@ class GcScheduler:
     def _offer(self, tombstones: dict[bytes, int]) -> int:
         """Offer this node's share of the tombstones for collection. Returns their number, or 0 if none is running."""
         context, tombstone_gc = self._context, self._tombstone_gc
-        home = context.placement.home
-        # Every node is responsible for tombstones written by a former member.
-        others = set(context.placement.replicas(b"").nodes) - {context.node}
-        keys = [
-            key for key, version in tombstones.items() if home(key) == context.node or _author(version) not in others
-        ]
+        keys = [key for key, version in tombstones.items() if self._should_collect(key, version)]
         if not keys:
             return 0
         for key in keys:
@@ -125,6 +127,12 @@ class GcScheduler:
         for key in keys:
             self._tombstones.add(key, context.now + _REST_S * self._pace)
         return len(keys)
+
+    def _should_collect(self, key: bytes, version: int) -> bool:
+        """Whether this replica is the tombstone's home or writer. All are responsible if the writer is no replica."""
+        node, placement = self._context.node, self._context.placement
+        nodes, author = placement.replicas(key).nodes, _author(version)
+        return node in nodes and (node in (placement.home(key), author) or author not in nodes)
 
     def tick(self) -> None:
         """Run the cleanup that is due."""

@@ -48,7 +48,7 @@ class HintedHandoff:
     def add(self, peer: int, keys: Iterable[bytes]) -> None:
         """Record that the peer has missed writes to these keys."""
         behind = self._behind.setdefault(peer, {})
-        for key in keys:
+        for key in filter(self._context.is_local, keys) if self._context.is_partial else keys:
             if len(behind) >= self._context.capacity.repairs and key not in behind:
                 self.counters["repairs_dropped"] += 1
                 self.lost_hints += peer in self._context.up
@@ -90,6 +90,10 @@ class HintedHandoff:
         """Queue the peer's in-flight repairs again."""
         self.add(peer, self._sent.pop(peer, ()))
 
+    def clear(self) -> None:
+        """Drop all hints after a change of map. The anti-entropy pass that follows replaces them."""
+        self._behind, self._sent, self._refused, self._later = {}, {}, {}, deque()
+
     def loaded(self) -> None:
         """Use newly loaded records before they can be evicted."""
         if self._awaits_records:
@@ -106,7 +110,7 @@ class HintedHandoff:
         if later:
             context.wake_by(later[0][0])
         for peer, behind in self._behind.items():
-            if peer not in context.up:
+            if peer not in context.up or not context.serving:
                 continue
             sent = self._sent.setdefault(peer, {})
             if sent:

@@ -116,14 +116,15 @@ class TombstoneCollector:
                 if len(keys) == _KEYS_MAX or size > _KEY_BYTES_MAX:
                     break
         versions = [self._offers.pop(key) for key in keys]
-        if all([node == context.node or node in context.up for node in group.nodes]):
+        # During a move, a page in flight could restore the value that a dropped tombstone had replaced (M7).
+        if not group.is_joint and all([node == context.node or node in context.up for node in group.nodes]):
             self._ask(group, is_home, False, tuple(keys), tuple(versions))
 
     def _ask(
         self, group: ReplicaSet, is_home: bool, sure: bool, keys: tuple[bytes, ...], versions: tuple[int, ...]
     ) -> None:
         context = self._context
-        message = Forgets(context.next_batch(), sure, keys, versions)
+        message = Forgets(context.next_batch(), sure, keys, versions, context.epoch)
         self._round = _Round(message, group, is_home, context.now + context.timeout(_TIMEOUT_S))
         for node in group.nodes:
             if node != context.node:
@@ -149,7 +150,7 @@ class TombstoneCollector:
                 return
             # All peers have dropped them durably, except for keys that they have promised since.
             if keys:
-                self._own(Forgets(asked.number, True, keys, versions))
+                self._own(Forgets(asked.number, True, keys, versions, asked.epoch))
             else:
                 self._round = None
                 self.tick()
@@ -187,6 +188,10 @@ class TombstoneCollector:
     def peer_lost(self) -> None:
         """Cancel all rounds. The next sweep finds the remaining tombstones."""
         self._round, self._agreed = None, []
+
+    def clear(self) -> None:
+        """Cancel all rounds and candidates after a change of map (M3)."""
+        self._round, self._agreed, self._offers = None, [], {}
 
     @property
     def is_busy(self) -> bool:

@@ -28,4 +28,4 @@ class BallotHistory:
             # An acceptor without a record refuses every ballot up to its floor.
             ballot = self._context.floor_ballot
         round_ = ballot >> ballots.NODE_BITS
-        return round_ if round_ > self._round_min else self._round_min
+        return max(round_, self._round_min, self._context.round_floor)

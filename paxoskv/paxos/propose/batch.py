@@ -110,7 +110,7 @@ class Outbox:
         self.registers: list[bytes] = []
         self.bytes = 0
 
-    def seal(self, number: int) -> tuple[Proposals, Asked]:
+    def seal(self, number: int, epoch: int) -> tuple[Proposals, Asked]:
         """Return the message and its general-path Prepares.
 
         Prepares superseded within the iteration are left out: refusals name only the key, so a batch must use one
@@ -118,6 +118,7 @@ class Outbox:
         """
         begins = self.kind == LOCAL_FIRST
         message = Proposals(number, (), (), (), tuple(self.keys), tuple(self.versions), tuple(self.registers), begins)
+        message.epoch = epoch
         fast_batch = self.fast_prepares
         if fast_batch is None:
             if not self.preparing:
@@ -142,6 +143,7 @@ class Batch:
     __slots__ = (
         "_accepts_by_key",
         "_begins",
+        "_epoch",
         "_preparing_by_key",
         "accepts",
         "acks",
@@ -174,6 +176,7 @@ class Batch:
         self.prepare_keys = message.prepare_keys
         self.bytes = outbox.bytes
         self._begins = message.begins
+        self._epoch = message.epoch
         self.sent_at = now
         self.resent_at: dict[int, float] | None = None
         """Time of the last retransmission, by node."""
@@ -208,7 +211,7 @@ class Batch:
                 if record.fast_batch is fast_batch
             ]
         keys, versions, registers = zip(*rows, strict=True) if rows else ((), (), ())
-        return Proposals(self.number, (), (), (), keys, versions, registers, self._begins)
+        return Proposals(self.number, (), (), (), keys, versions, registers, self._begins, epoch=self._epoch)
 
     def resent(self, node: int, now: float) -> None:
         """Record a retransmission to `node`."""

@@ -268,6 +268,19 @@ class FastPath:
             if record.fast_write is not None:
                 self._open(record.key, record)
 
+    def demote_all(self) -> None:
+        """Move every write to the general path."""
+        records = list(self.arrived)
+        for promised in self.promised:
+            records += promised.records()
+        for batch in self._rounds.batches.values():
+            if batch.fast_prepares is not None:
+                records += batch.fast_prepares.records()
+            if batch.fast_accepts is not None:
+                records += batch.fast_accepts.records()
+        self.arrived, self.promised = [], []
+        self.demote(records)
+
     def hand_over(self, record: Record, state: KeyState) -> None:
         """Transfer the record's write and its progress to a new `KeyState`."""
         operation, record.fast_write = record.fast_write, None

@@ -36,7 +36,7 @@ class InitialBallots:
         is a definite error.
         """
         context = self._context
-        if self.floor or not context.founding or context.joining:
+        if self.floor or not context.founding or context.joining or context.epoch:
             return False
         return is_quorum(group, context.up | {context.node}) and self._is_disk_fast(self.needs_local_vote(group))
 

@@ -8,6 +8,8 @@ resume_ownership      IDLE                OWNING
 lose_ballot           PREPARING, OWNING   IDLE
 start_forwarding      IDLE                FORWARDING
 stop_forwarding       FORWARDING          IDLE
+start_locating        IDLE                LOCATING
+stop_locating         LOCATING            IDLE
 start_backoff         any but FORWARDING  BACKING_OFF
 cancel                any                 IDLE
 """
@@ -36,6 +38,7 @@ class Phase(Enum):
     OWNING = 2
     FORWARDING = 3
     BACKING_OFF = 4
+    LOCATING = 5
 
 
 class ForwardedRequest:
@@ -221,6 +224,27 @@ class KeyState:
         """Stop waiting for the owner. Unanswered operations stay in doubt."""
         assert self.phase is Phase.FORWARDING
         self.phase = Phase.IDLE
+
+    def start_locating(self, until: float) -> None:
+        """Wait for a replica to name the key's owner. Phase 1 starts at `until` if none does."""
+        assert self.phase is Phase.IDLE
+        assert not self.in_doubt
+        self.phase = Phase.LOCATING
+        self.wake = until
+
+    def stop_locating(self) -> None:
+        """Stop waiting for the owner's ballot."""
+        assert self.phase is Phase.LOCATING
+        self.phase = Phase.IDLE
+
+    def change_replicas(self, group: ReplicaSet, node: int) -> None:
+        """Use the replicas of a new map, and let go of the local record if `node` is not among them."""
+        assert self.phase not in (Phase.PREPARING, Phase.OWNING)
+        self.group = group
+        self.promises = Tally(group)
+        if self.record is not None and node not in group.nodes:
+            self.record.busy = False
+            self.record = None
 
     def start_backoff(self, until: float) -> None:
         """Delay phase 1 until the given time."""

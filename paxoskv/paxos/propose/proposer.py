@@ -19,6 +19,7 @@ from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.outbox import ForwardOutbox
+from paxoskv.paxos.forward.owners import OwnerLookup
 from paxoskv.paxos.forward.receiver import ForwardReceiver
 from paxoskv.paxos.forward.result_cache import ResultCache
 from paxoskv.paxos.forward.sender import ForwardSender
@@ -85,7 +86,8 @@ class Proposer:
         """Scheduled keys that exceeded this iteration's byte budget."""
         self.forward_outbox = ForwardOutbox(context)
         self.forwarder = ForwardSender(context, detector, self.forward_outbox, self, read)
-        self.receiver = ForwardReceiver(records, self.forward_outbox, self)
+        self.receiver = ForwardReceiver(context, records, self.forward_outbox, self)
+        self.owners = OwnerLookup(context, detector, self.forwarder, self.schedule_or_close)
         self.result_cache = ResultCache(context, self.states)
         self.initial = InitialBallots(context)
         self._full_at = float("-inf")
@@ -148,6 +150,19 @@ class Proposer:
         for state in self.states.values():
             if state.phase is Phase.PREPARING and not state.promises.has_vote(peer):
                 state.wake = now
+
+    def restart(self) -> None:
+        """Abandon all rounds after a change of map, and resolve their writes under the new one (M3)."""
+        context = self._context
+        self.rounds.clear()
+        for state in list(self.states.values()):
+            if state.phase in (Phase.PREPARING, Phase.OWNING):
+                self._release_ballot(state, state.ballot, False)
+            elif state.phase is Phase.LOCATING:
+                state.stop_locating()
+            state.change_replicas(context.placement.replicas(state.key), context.node)
+            if state.phase is Phase.IDLE:
+                self.schedule_or_close(state)
 
     # Phases 1 and 2.
 
@@ -226,6 +241,8 @@ class Proposer:
                 elif state.phase is Phase.IDLE:
                     self._acquire(state)
             self.rounds.flush()
+            if self.owners.queued:
+                self.owners.flush()
 
     def _acquire(self, state: KeyState) -> None:
         """Forward an idle key's operations if that worked recently, and otherwise try to own the key."""
@@ -236,8 +253,12 @@ class Proposer:
             self.forwarder.forward(state, ballot)
         elif self._can_skip_prepare(state):
             self._use_initial_ballot(state)
-        else:
+        elif not (self._prefers_replica(state) and self.owners.locate(state)):
             self._prepare(state)
+
+    def _prefers_replica(self, state: KeyState) -> bool:
+        """Whether to leave the key to a replica. Without a record, this node could not stay its owner."""
+        return self._context.node not in state.group.nodes and not state.in_doubt and not state.identity_wanted
 
     def _can_skip_prepare(self, state: KeyState) -> bool:
         if not self.rounds.voting or state.identity_wanted or state.ballot or state.round_seen or state.record is None:
@@ -266,7 +287,11 @@ class Proposer:
 
     def _prepare(self, state: KeyState) -> None:
         context = self._context
-        if state.record is None and (record := self._records.resident.get(state.key)) is not None:
+        if (
+            state.record is None
+            and context.is_local(state.key)
+            and (record := self._records.resident.get(state.key)) is not None
+        ):
             # The record has been loaded since the last attempt.
             state.record = record
             record.busy = True
@@ -449,8 +474,8 @@ class Proposer:
             self._context.note_floor(promised)
         self._give_up_ballot(state, promised, by_floor)
 
-    def _give_up_ballot(self, state: KeyState, promised: int, by_floor: bool) -> None:
-        """Mark unchosen writes as in doubt, then forward them to the new owner or retry phase 1."""
+    def _release_ballot(self, state: KeyState, promised: int, by_floor: bool) -> None:
+        """Stop using the ballot, and mark its unchosen writes as in doubt."""
         self.history.abandon(state)
         state.round_seen = max(state.round_seen, ballots.round_of(promised))
         # A floor identifies no owner to redirect to.
@@ -466,6 +491,10 @@ class Proposer:
                 in_doubt.append(operation)
         if in_doubt:
             state.in_doubt = sorted(in_doubt + state.in_doubt, key=lambda operation: operation.number)
+
+    def _give_up_ballot(self, state: KeyState, promised: int, by_floor: bool) -> None:
+        """Release the ballot, then forward the key's writes to the new owner or retry phase 1."""
+        self._release_ballot(state, promised, by_floor)
         owner = ballots.node_of(promised)
         if state.identity_wanted and state.attempt and not state.in_doubt:
             # Reads cannot be forwarded. Without backoff, two readers could preempt each other forever.
@@ -507,11 +536,12 @@ class Proposer:
                     self._resend_prepare(state)
                 elif state.phase is Phase.FORWARDING:
                     self.forwarder.on_timeout(state)
-                elif state.phase is Phase.BACKING_OFF:
+                else:
                     self._prepare(state)
             if state.phase is Phase.BACKING_OFF:
                 self._context.wake_by(state.wake)
         self.forwarder.tick()
+        self.owners.tick()
         self.rounds.resend(self._give_up_initial)
 
     def _expire(self, state: KeyState) -> None:

@@ -118,7 +118,7 @@ class Rounds:
         self.outboxes = {}
         self._outbox_used = None
         for outbox in outboxes.values():
-            message, asked = outbox.seal(context.next_batch())
+            message, asked = outbox.seal(context.next_batch(), context.epoch)
             if not message.accept_keys and not message.prepare_keys:
                 continue
             local_first = outbox.kind == LOCAL_FIRST
@@ -146,6 +146,10 @@ class Rounds:
             if node != context.node:
                 context.send(node, message)
                 batch.sent_at = context.now
+
+    def clear(self) -> None:
+        """Forget all batches, sent or not."""
+        self.batches, self.outboxes, self._outbox_used = {}, {}, None
 
     def peer_returned(self, peer: int) -> None:
         """Make every batch that the peer has not answered due for retransmission."""
@@ -237,5 +241,5 @@ class Rounds:
         if batch.has_steps and context.node in nodes and not batch.acks.has_vote(context.node):
             for node in nodes:
                 if batch.acks.has_vote(node) and node in context.up:
-                    context.send(node, Missed(batch.keys))
+                    context.send(node, Missed(batch.keys, context.epoch))
                     return

@@ -221,7 +221,7 @@ class Reader:
         if self.fetch_items:
             for node, items in self.fetch_items.items():
                 for part in split_by_size(items, _fetch_size):
-                    self._context.send(node, Fetches(part))
+                    self._context.send(node, Fetches(part, self._context.epoch))
             self.fetch_items = {}
 
     def _send(self, group: ReplicaSet, local: bool, pending: _Pending) -> None:
@@ -230,13 +230,13 @@ class Reader:
         batch.wake = context.now + context.timeout(context.timing.resend_s)
         self._batches[batch.number] = batch
         self.counters["reads"] += len(batch.keys)
-        message = Reads(batch.number, batch.keys)
+        message = Reads(batch.number, batch.keys, context.epoch)
         for node in group.nodes:
             if node != context.node:
                 context.send(node, message)
         if context.node not in group.nodes or context.joining:
             return
-        if local:
+        if local and context.serving:
             self._answer_own(batch)
         else:
             self._without_own[batch.number] = batch
@@ -255,7 +255,7 @@ class Reader:
         for number, batch in list(self._without_own.items()):
             if number not in self._batches:
                 del self._without_own[number]
-            elif self._finds_all(batch):
+            elif self._context.serving and self._finds_all(batch):
                 del self._without_own[number]
                 self._answer_own(batch)
 
@@ -510,7 +510,7 @@ class Reader:
                     self._load([key for key in batch.keys if key not in batch.found])
                 for node in batch.group.nodes:
                     if node not in batch.answers and node in context.up:
-                        context.send(node, Reads(batch.number, batch.keys))
+                        context.send(node, Reads(batch.number, batch.keys, context.epoch))
 
     def _is_in_transit(self, key_read: KeyRead) -> bool:
         """Whether the fetch, or every outstanding write-back, may still be in transit."""
@@ -543,7 +543,7 @@ class Reader:
             key_read.wake = context.now + context.timeout(context.timing.resend_s, batch.attempt)
         for node in batch.group.nodes:
             if node in context.up:
-                context.send(node, Reads(batch.number, batch.keys))
+                context.send(node, Reads(batch.number, batch.keys, context.epoch))
         if context.node in batch.answers and self._acceptor.records.has(batch.keys):
             self._answered(batch, context.node, tuple(self._acceptor.read(batch.keys)[0]))
 
@@ -554,6 +554,15 @@ class Reader:
             if found_at >= before:
                 return
             del self._expired[key]
+
+    def restart(self) -> None:
+        """Discard all replies and read repairs after a change of map, and read again under the new one (M3)."""
+        unanswered = [wanted for pending in self.pending.values() for wanted in pending.wanted.values()]
+        for batch in self._batches.values():
+            unanswered += batch.wanted if batch.partial is None else [batch.wanted[index] for index in batch.partial]
+        self.pending, self._batches, self._without_own, self._fetches, self.fetch_items = {}, {}, {}, {}, {}
+        for operation in [operation for wanted in unanswered for operation in wanted if not operation.done]:
+            self.submit(operation, self._acceptor.records.has((operation.key,)))
 
     def peer_returned(self, peer: int) -> None:
         """Make every read that the peer has not answered due for retransmission."""

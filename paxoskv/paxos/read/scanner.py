@@ -1,13 +1,14 @@
 """Ordered scans over a quorum of acceptors (protocol.md sections 4 and 8).
 
-Each replica returns a page of keys and accepted versions. A version that a whole quorum reports is chosen, and is
-answered from the local page. Other keys, and expired ones, get a normal read. Every quorum includes a replica that has
-each key chosen before the scan began.
+Each node returns a page of its keys and accepted versions, and a page needs a quorum of every replica set. A version
+that a quorum of the key's replicas reports is chosen. Other keys, and expired ones, get a normal read. Every quorum
+includes a replica that has each key chosen before the scan began.
 """
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.cluster.quorum import is_quorum
 from paxoskv.core import errors
 from paxoskv.core.operations import Operation
@@ -15,7 +16,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import FEW_KEYS, LocalPages, PageBuilder, ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.context import Context
+from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
 from paxoskv.paxos.messages import Page, Pages
 from paxoskv.paxos.records import head, parse
 
@@ -23,7 +24,7 @@ from paxoskv.paxos.records import head, parse
 class _Scan:
     """One page that a client waits for."""
 
-    __slots__ = ("answers", "attempt", "began", "number", "operation", "others_at", "own", "wake")
+    __slots__ = ("answers", "attempt", "began", "number", "operation", "others_at", "reads_own", "registers", "wake")
 
     def __init__(self, number: int, operation: ScanOperation, began: float) -> None:
         self.number = number
@@ -31,8 +32,9 @@ class _Scan:
         self.began = began
         self.answers: dict[int, tuple[dict[bytes, int], bytes | None]] = {}
         """By node: (versions, first key of the next page)."""
-        self.own: Mapping[bytes, bytes] = {}
-        """The local acceptor's registers."""
+        self.registers: dict[int, Mapping[bytes, bytes]] = {}
+        """By node: the registers that came with its versions."""
+        self.reads_own = False
         self.others_at: float | None = None
         """When a quorum replied, if that was before the local acceptor did."""
         self.wake = 0.0
@@ -57,6 +59,9 @@ class Scanner:
     def submit(self, operation: ScanOperation) -> None:
         """Start reading one page."""
         context = self._context
+        if any(map(context.is_unreachable, context.unreachable)):
+            context.answer(operation, SLOT_UNREACHABLE)
+            return
         scan = _Scan(context.next_batch(), operation, context.now)
         self._scans[scan.number] = scan
         self.counters["scan_pages"] += 1
@@ -65,24 +70,32 @@ class Scanner:
     def _ask(self, scan: _Scan) -> None:
         context = self._context
         operation = scan.operation
-        group = context.placement.replicas(operation.key)
         scan.wake = context.now + context.timeout(context.timing.resend_s, scan.attempt)
         scan.attempt += 1
         # Peers send only versions, but for large pages they read values too, to end where the local page ends.
-        keys_only = operation.keys_only or (operation.limit is not None and operation.limit <= FEW_KEYS)
-        for node in group.nodes:
-            if node in scan.answers:
-                continue
-            if node != context.node:
-                context.send(node, Pages(scan.number, operation.key, operation.end, operation.limit, keys_only))
-            elif scan.attempt == 1 and not context.joining:
-                self.read(
-                    operation.key,
-                    operation.end,
-                    operation.limit,
-                    operation.keys_only,
-                    lambda *page: self._own(scan, *page),
-                )
+        is_short = operation.limit is not None and operation.limit <= FEW_KEYS
+        keys_only = operation.keys_only or (is_short and not context.is_partial)
+        request = Pages(
+            scan.number, operation.key, operation.end, operation.limit, keys_only, context.epoch, context.is_partial
+        )
+        for node in context.placement.map.ids:
+            if node != context.node and node not in scan.answers:
+                context.send(node, request)
+        self._ask_own(scan)
+
+    def _ask_own(self, scan: _Scan) -> None:
+        operation = scan.operation
+        if not scan.reads_own and self._context.serving and not self._context.joining:
+            scan.reads_own = True
+            self.read(
+                operation.key, operation.end, operation.limit, operation.keys_only, lambda *page: self._own(scan, *page)
+            )
+
+    def restart(self) -> None:
+        """Discard all pages after a change of map, and ask again under the new one (M3)."""
+        scans, self._scans = self._scans, {}
+        for scan in scans.values():
+            self.submit(scan.operation)
 
     def read(
         self,
@@ -93,8 +106,14 @@ class Scanner:
         then: Callable[[dict[bytes, int], dict[bytes, bytes], bytes | None], None],
     ) -> None:
         """Read a local page and call `then(versions, registers, next key)`. `keys_only` omits the values."""
+        context = self._context
+        epoch = context.epoch
 
         def found(keys: Sequence[bytes], blobs: Mapping[bytes, bytes], following: bytes | None) -> None:
+            if context.epoch != epoch:
+                return
+            if context.is_partial:
+                keys = [key for key in keys if context.is_local(key)]
             resident = self._acceptor.records.resident
             versions: dict[bytes, int] = {}
             own: dict[bytes, bytes] = {}
@@ -137,10 +156,11 @@ class Scanner:
             if self._restarts.get(sender, 0) != generation:
                 # The peer's new incarnation may reuse this number for a later scan (B9).
                 return
-            self._context.send(
-                sender,
-                Page(message.number, message.start, tuple(versions), tuple(versions.values()), following),
-            )
+            page = Page(message.number, message.start, tuple(versions), tuple(versions.values()), following)
+            if message.with_registers:
+                replicas = self._context.placement.replicas
+                page.registers = {key: own[key] for key in own if own[key] and sender not in replicas(key).nodes}
+            self._context.send(sender, page)
 
         self.read(message.start, message.end, message.limit, message.keys_only, found)
 
@@ -153,21 +173,21 @@ class Scanner:
         scan = self._scans.get(message.number)
         if scan is not None and scan.operation.key == message.start:
             scan.answers[sender] = (dict(zip(message.keys, message.versions, strict=True)), message.following)
+            scan.registers[sender] = message.registers
             self._proceed(scan)
 
     def _own(self, scan: _Scan, versions: dict[bytes, int], own: dict[bytes, bytes], following: bytes | None) -> None:
         if scan.number in self._scans:
-            scan.own = own
+            scan.registers[self._context.node] = own
             scan.answers[self._context.node] = (versions, following)
             self._proceed(scan)
 
     def _proceed(self, scan: _Scan) -> None:
         context = self._context
         operation = scan.operation
-        group = context.placement.replicas(operation.key)
-        if not is_quorum(group, scan.answers):
+        if not all([is_quorum(group, scan.answers) for group in context.placement.groups]):
             return
-        if context.node in group.nodes and context.node not in scan.answers and not context.joining:
+        if scan.reads_own and context.node not in scan.answers:
             # Without the local page every value must be fetched, which adds load to a node that is already slow. So
             # allow it twice the time that the peers took.
             if scan.others_at is None:
@@ -185,11 +205,13 @@ class Scanner:
             following = keys[operation.limit]
             del keys[operation.limit :]
         found: list[tuple[bytes, tuple[bytes | None, int, int] | None]] = []
+        reports = {group: _reports_of(scan, group, context.node) for group in context.placement.groups}
         for key in keys:
-            version = pages[0].get(key, 0)
-            register = scan.own.get(key)
+            voters, sources = reports[context.placement.replicas(key)]
+            version = voters[0].get(key, 0)
+            register = sources.get(key)
             known = None
-            if version and register is not None and all([page.get(key, 0) == version for page in pages]):
+            if version and register is not None and all([page.get(key, 0) == version for page in voters]):
                 known = registers.user_view(register)
                 if known[0] is None:
                     continue
@@ -209,6 +231,7 @@ class Scanner:
                 del self._scans[scan.number]
                 self._context.answer(scan.operation, _UNAVAILABLE)
                 continue
+            self._ask_own(scan)
             self._proceed(scan)
             if scan.number in self._scans and scan.wake <= now:
                 self._ask(scan)
@@ -221,6 +244,12 @@ class Scanner:
     def status(self) -> dict[str, Any]:
         """Counters."""
         return dict(self.counters)
+
+
+def _reports_of(scan: _Scan, group: ReplicaSet, node: int) -> tuple[list[dict[bytes, int]], Mapping[bytes, bytes]]:
+    """Return the versions that the group's replicas reported, and the registers of one of them, `node` if possible."""
+    voters = [voter for voter in scan.answers if voter in group.nodes]
+    return [scan.answers[voter][0] for voter in voters], scan.registers[node if node in voters else voters[0]]
 
 
 _UNAVAILABLE = Result(

@@ -69,6 +69,7 @@ class WriteBack:
     def _send(self, node: int, queue: _Queue) -> None:
         number = self._last_sent[node] = self._context.next_batch()
         message = Proposals(number, (), (), (), tuple(queue.keys), tuple(queue.versions), tuple(queue.registers))
+        message.epoch = self._context.epoch
         self._sent[number] = (
             node,
             self._context.now,
@@ -96,6 +97,10 @@ class WriteBack:
         """Whether the latest batch to `node`, or its reply, may be delayed by a large frame."""
         last = self._last_sent.get(node, 0)
         return last in self._sent and self._detector.is_in_transit(node, self._sent[last][1])
+
+    def clear(self) -> None:
+        """Forget all write-backs, sent or not."""
+        self.queues, self._sent = {}, {}
 
     def peer_lost(self, peer: int) -> None:
         """Forget batches sent to the peer. Waiters have their own timeouts."""

@@ -1,0 +1,63 @@
+"""A replica's side of an owner lookup (see `owners`)."""
+
+from typing import Final
+
+from paxoskv.core import operations
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import InternalReply
+from paxoskv.paxos.admission.pending_loads import PendingLoads
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.messages import FindOwners, Owners
+from paxoskv.paxos.propose.key_state import Phase
+from paxoskv.paxos.propose.proposer import Proposer
+from paxoskv.paxos.records import Records
+
+_TIMEOUT_S: Final = 1.0
+
+
+class OwnerService:
+    """Acquires the requested keys if necessary, and reports their ballots."""
+
+    def __init__(self, context: Context, records: Records, pending_loads: PendingLoads, proposer: Proposer) -> None:
+        self._context = context
+        self._records = records
+        self._pending_loads = pending_loads
+        self._proposer = proposer
+        self.requests: list[tuple[int, FindOwners]] = []
+        """Requests to answer once the proposer has picked this iteration's ballots."""
+
+    def on_find_owners(self, sender: int, request: FindOwners) -> None:
+        """Start an identity write on each idle key. The forwarded write usually arrives in time to share its Accept."""
+        context, proposer = self._context, self._proposer
+        if not self._pending_loads.has(sender, request, request.keys):
+            return
+        self.requests.append((sender, request))
+        reply = InternalReply(self._on_result, needs_accept=True)
+        for key in request.keys:
+            record = self._records.resident[key]
+            if not record.held and record.fast_write is None and key not in proposer.states:
+                context.begin_internal_read()
+                context.background += 1
+                proposer.submit(Operation(operations.GET, key, deadline=context.now + _TIMEOUT_S, reply=reply), record)
+
+    def _on_result(self, operation: Operation, result: Result) -> None:
+        self._context.background -= 1
+
+    def flush(self) -> None:
+        """Send the replies."""
+        requests, self.requests = self.requests, []
+        for sender, request in requests:
+            self._context.send(sender, Owners(request.number, tuple([self._ballot(key) for key in request.keys])))
+
+    def _ballot(self, key: bytes) -> int:
+        state = self._proposer.states.get(key)
+        if state is not None and state.phase in (Phase.PREPARING, Phase.OWNING):
+            return state.ballot
+        if state is not None and state.phase is Phase.FORWARDING:
+            return state.forward_ballot
+        return self._records.resident[key].promised
+
+    def peer_restarted(self, peer: int) -> None:
+        """Drop the requests of the peer's previous incarnation (B9)."""
+        self.requests = [request for request in self.requests if request[0] != peer]

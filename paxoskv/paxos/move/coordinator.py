@@ -1,0 +1,162 @@
+"""Rules M1 and M6: chooses cluster maps, spreads them, and finishes moves.
+
+The map is an ordinary register, changed by compare-and-swap. Every node runs a coordinator, and none has durable state
+of its own, so a move survives the crash of whichever node began it.
+"""
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.quorum import is_majority
+from paxoskv.core import operations
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import InternalReply
+from paxoskv.core.system_keys import MAP_KEY
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.messages import MapStatus
+from paxoskv.paxos.move.store import MapStore
+from paxoskv.paxos.move.sync import Sync
+
+_TIMEOUT_S: Final = 5.0
+
+
+class MoveCoordinator:
+    """`submit` starts an internal operation. `install` switches the engine to a newer map."""
+
+    def __init__(
+        self,
+        context: Context,
+        store: MapStore,
+        sync: Sync,
+        submit: Callable[[Operation], None],
+        install: Callable[[ClusterMap], None],
+    ) -> None:
+        self._context = context
+        self._store = store
+        self._sync = sync
+        self._submit = submit
+        self._install = install
+        self._epochs: dict[int, int] = {}
+        """The epoch that each peer last reported."""
+        self._sent_at: dict[int, float] = {}
+        self._synced: set[int] = set()
+        """The nodes that have synced in the current epoch."""
+        self._progress: dict[int, tuple[int, float]] = {}
+        """By node: the pages that it has synced in the current epoch, and when that number last changed."""
+        self._is_busy = False
+        """An operation on the map's register is in flight."""
+        self._wake = 0.0
+
+    # Choosing.
+
+    def propose(self, successor: ClusterMap) -> None:
+        """Try to replace the installed map."""
+        latest = self._store.latest
+        if successor.epoch == latest.epoch + 1:
+            self._run(Operation(operations.CAS, MAP_KEY, successor.encode(), latest.map if latest.epoch else None))
+
+    def refresh(self) -> None:
+        """Read the map's register, in case a map was chosen and its proposer failed before telling anyone."""
+        self._run(Operation(operations.GET, MAP_KEY))
+
+    def _run(self, operation: Operation) -> None:
+        if not self._is_busy:
+            self._is_busy = True
+            operation.deadline = self._context.now + _TIMEOUT_S
+            operation.reply = InternalReply(self._on_result)
+            self._submit(operation)
+
+    def _on_result(self, operation: Operation, result: Result) -> None:
+        self._is_busy = False
+        is_swapped = operation.kind == operations.CAS and result.status == operations.OK
+        chosen = operation.argument if is_swapped else result.value
+        if result.status in (operations.OK, operations.CONDITION_FAILED) and isinstance(chosen, bytes):
+            self.offer(ClusterMap.decode(chosen))
+
+    def offer(self, chosen: ClusterMap) -> None:
+        """Install a chosen map if it is newer, and send it to the peers ahead of any request that depends on it."""
+        context = self._context
+        if chosen.epoch > context.epoch:
+            self._synced, self._progress = set(), {}
+            self._install(chosen)
+            for peer in sorted(context.up):
+                self._send_status(peer)
+
+    # Spreading.
+
+    def peer_up(self, peer: int) -> None:
+        """Send the map to a peer that may have lost or missed it."""
+        if self._context.epoch:
+            self._epochs.pop(peer, None)
+            self._send_status(peer)
+
+    def exchange_maps(self, peer: int) -> None:
+        """Contact, at a limited rate, a peer whose request had another epoch."""
+        if self._sent_at.get(peer, -inf) + self._context.timing.tick_s <= self._context.now:
+            self._send_status(peer)
+
+    def _send_status(self, peer: int) -> None:
+        context = self._context
+        encoded = self._store.latest.map if self._epochs.get(peer, 0) < context.epoch else b""
+        self._sent_at[peer] = context.now
+        context.send(peer, MapStatus(context.epoch, encoded, self._sync.is_complete, self._sync.pages))
+
+    def on_status(self, sender: int, status: MapStatus) -> None:
+        """Learn a peer's map and progress. Reply to acknowledge a map, or if the epochs differ."""
+        self._epochs[sender] = status.epoch
+        if status.map and status.epoch > self._context.epoch:
+            self.offer(ClusterMap.decode(status.map))
+        elif status.map or status.epoch != self._context.epoch:
+            self._send_status(sender)
+        if status.epoch == self._context.epoch:
+            self._record_progress(sender, status.synced, status.pages)
+
+    def _record_progress(self, node: int, synced: bool, pages: int) -> None:
+        if synced:
+            self._synced.add(node)
+        elif node not in self._progress or self._progress[node][0] != pages:
+            self._progress[node] = (pages, self._context.now)
+
+    def _uninformed(self) -> list[int]:
+        """Return the reachable members that need this node's map or, during a move, its progress."""
+        context = self._context
+        cluster_map = context.placement.map
+        return [
+            node
+            for node in cluster_map.ids
+            if node in context.up and (cluster_map.move is not None or self._epochs.get(node, 0) < context.epoch)
+        ]
+
+    def deadline(self) -> float:
+        """Return when the next tick is needed."""
+        context = self._context
+        return self._wake if context.epoch and (context.placement.map.move is not None or self._uninformed()) else inf
+
+    def tick(self) -> None:
+        """Repeat this node's status, and finish the move if it is ready."""
+        context = self._context
+        if self.deadline() > context.now:
+            return
+        self._wake = context.now + context.timeout(context.timing.map_status_s) * context.rng.uniform(0.5, 1.5)
+        for peer in self._uninformed():
+            self._send_status(peer)
+        if context.placement.map.move is not None:
+            self._record_progress(context.node, self._sync.is_complete, self._sync.pages)
+            if not self._awaits_member() and self._is_synced():
+                self.propose(context.placement.map.finish_move())
+
+    # Finishing.
+
+    def _is_synced(self) -> bool:
+        """Whether the move may finish. Ranges that stay count too, so that a new version floor binds all of them."""
+        return all([is_majority(group.new, self._synced) for group in self._context.placement.groups])
+
+    def _awaits_member(self) -> bool:
+        """Whether a node that gains slots is still copying. Finishing without it is safe, but leaves fewer copies."""
+        context = self._context
+        gaining = {node for group in context.placement.groups for node in group.new if node not in group.old}
+        progress = [self._progress.setdefault(node, (0, context.now)) for node in sorted(gaining - self._synced)]
+        return any([context.now < changed_at + context.timing.sync_grace_s for _, changed_at in progress])

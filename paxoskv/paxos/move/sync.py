@@ -1,0 +1,191 @@
+"""Rule M5: every new replica of a moving range, including one that stays, syncs from a majority of the old replicas.
+
+One pass in key order covers all ranges. Each page goes through these steps before the next is requested:
+
+1. Collect it from a majority of every old replica set.
+2. Store its promises, floor and chosen registers (`merge`).
+3. Get an identity write chosen for each disputed key. A read would not do: it can leave unchosen votes in place.
+"""
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from paxoskv.cluster.quorum import is_majority, majority
+from paxoskv.core import operations
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import InternalReply
+from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.admission.pending_loads import PendingLoads
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.durability import Durability
+from paxoskv.paxos.messages import Copied, Copies
+from paxoskv.paxos.move.merge import merge_pages
+from paxoskv.paxos.move.store import MapStore
+from paxoskv.paxos.move.throttle import Throttle
+
+_PROPOSAL_TIMEOUT_S: Final = 10.0
+# How often the cursor is journaled, so that a restart loses little progress.
+_SAVE_PAGES: Final = 8
+
+
+class Sync:
+    """This node's sync in the current epoch."""
+
+    def __init__(
+        self,
+        context: Context,
+        store: MapStore,
+        acceptor: Acceptor,
+        durability: Durability,
+        pending_loads: PendingLoads,
+        read_own: Callable[[Copies], None],
+        propose: Callable[[Operation], None],
+    ) -> None:
+        """`read_own` requests a page from the local acceptor. `propose` runs a get through the proposer."""
+        self.counters = {"synced_keys": 0, "sync_disputes": 0}
+        self._context = context
+        self._store = store
+        self._acceptor = acceptor
+        self._durability = durability
+        self._pending_loads = pending_loads
+        self._read_own = read_own
+        self._propose = propose
+        self._throttle = Throttle(context)
+        self._responsive: set[int] = set()
+        """The senders of the last page, which are asked first."""
+        self.restart()
+
+    def restart(self) -> None:
+        """Forget all work in progress, and continue from the store's cursor."""
+        context = self._context
+        self.pages = self.copied_keys = 0
+        self.fraction = 0.0
+        self._sources = [
+            group.old for group in context.placement.groups if group.is_joint and context.node in group.new
+        ]
+        self._cursor = self._store.latest.cursor if self._sources else None
+        """Start of the current page, or None when there is nothing left to do."""
+        self._received: dict[int, Copied] = {}
+        self._merged: Copied | None = None
+        self._is_installed = False
+        self._disputed: dict[bytes, Operation | None] = {}
+        """The current page's unresolved keys, each with its proposal if one is in flight."""
+        self._attempt = 0
+        self._wake = 0.0
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the map and all synced data are durable."""
+        durable = self._store.durable
+        return durable.epoch == self._context.epoch and (not self._sources or durable.cursor is None)
+
+    def deadline(self) -> float:
+        """Return when the next step or retry is due."""
+        return self._wake if self._cursor is not None and self._context.serving else inf
+
+    def tick(self) -> None:
+        """Start or retry the current step."""
+        context = self._context
+        if self._cursor is None or self.deadline() > context.now:
+            return
+        self._wake = context.now + context.timeout(context.timing.resend_s, self._attempt)
+        self._attempt += 1
+        if self._merged is None:
+            self._request(self._cursor)
+        elif self._is_installed:
+            self._resolve()
+        else:
+            self._install(self._merged)
+
+    def _request(self, start: bytes) -> None:
+        """Ask a bare majority of each old replica set at first, and all replicas after a timeout."""
+        context = self._context
+        if self._attempt == 1:
+            self._throttle.begin_page()
+        asked: set[int] = set()
+        for old in self._sources:
+            nodes = [node for node in old if node == context.node or node in context.up]
+            nodes.sort(key=lambda node: (node != context.node, node not in self._responsive))
+            asked.update(nodes[: majority(old)] if self._attempt == 1 else nodes)
+        request = Copies(context.next_batch(), start, epoch=context.epoch)
+        for node in sorted(asked.difference(self._received)):
+            if node == context.node:
+                self._read_own(request)
+            else:
+                context.send(node, request)
+
+    def on_copied(self, sender: int, page: Copied) -> None:
+        """Collect a source's page, or continue with the merged page now that its records are loaded."""
+        context = self._context
+        if page is self._merged:
+            self._install(page)
+        # Any page of this epoch was read behind the fence, so its request number does not matter.
+        elif self._merged is None and page.epoch == context.epoch and page.following != page.start == self._cursor:
+            self._received[sender] = page
+            if all([is_majority(old, self._received) for old in self._sources]):
+                merged, disputed = merge_pages(context.placement, context.node, self._received)
+                self._merged, self._disputed = merged, dict.fromkeys(disputed)
+                self._responsive, self._received = set(self._received), {}
+                self._install(merged)
+
+    def _install(self, page: Copied) -> None:
+        context, acceptor = self._context, self._acceptor
+        if self._is_installed or self._durability.is_stalled or acceptor.records.is_under_memory_pressure:
+            return
+        if not context.serving or not self._pending_loads.has(context.node, page, page.keys):
+            return
+        for key, version in zip(page.keys, page.versions, strict=True):
+            # The sources did not report this node's vote, which may be older than a promise that they did report.
+            if acceptor.records.resident[key].accepted > version:
+                self._disputed[key] = None
+        acceptor.adopt(page.keys, page.promised, page.versions, page.registers)
+        acceptor.raise_floor(page.floor)
+        context.note_floor(ballots.ballot_of(page.floor))
+        self._durability.journal(page)
+        self._is_installed = True
+        self.copied_keys += len(page.keys)
+        self.counters["synced_keys"] += len(page.keys)
+        self.counters["sync_disputes"] += len(self._disputed)
+        self._resolve()
+
+    def _resolve(self) -> None:
+        """Propose the disputed keys, or finish the page if there are none."""
+        context = self._context
+        if not self._disputed:
+            self._finish_page()
+        reply = InternalReply(self._on_result, needs_accept=True)
+        for key in [key for key, proposal in self._disputed.items() if proposal is None]:
+            operation = Operation(operations.GET, key, deadline=context.now + _PROPOSAL_TIMEOUT_S, reply=reply)
+            self._disputed[key] = operation
+            context.begin_internal_read()
+            context.background += 1
+            self._propose(operation)
+
+    def _on_result(self, operation: Operation, result: Result) -> None:
+        context = self._context
+        context.background -= 1
+        if self._disputed.get(operation.key) is not operation:
+            return  # It belongs to an earlier epoch.
+        if result.status == operations.OK:
+            del self._disputed[operation.key]
+            if not self._disputed:
+                self._finish_page()
+        else:
+            # Other replicas probably dispute the same key, so retry after a random delay.
+            self._disputed[operation.key] = None
+            self._wake = context.now + context.rng.uniform(0, context.timeout(context.timing.tick_s, self._attempt))
+            context.wake_by(self._wake)
+
+    def _finish_page(self) -> None:
+        assert self._merged is not None
+        self._cursor = self._merged.following
+        self.pages += 1
+        self.fraction += self._merged.fraction
+        self._merged, self._is_installed, self._attempt = None, False, 0
+        if self._cursor is None or not self.pages % _SAVE_PAGES:
+            self._store.save_cursor(self._cursor)
+        self._wake = self._throttle.next_page_at()
+        self._context.wake_by(self._wake)
