@@ -29,7 +29,7 @@ ALLOWED = {
     "client": {"core", "cluster", "net", "wire"},
     "load": {"core", "cluster", "client", "net"},
     "verify": {"core", "local", "client", "check", "server", "workload", "trace", "net", ""},
-    "film": {"core", "check", "sim", "trace", "workload"},
+    "film": {"core", "cluster", "check", "sim", "trace", "workload"},
     "local": {"core", "cluster", "client", "storage", "wire", "check", "server", "net", ""},
     "sync": {"client"},
 }

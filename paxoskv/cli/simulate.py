@@ -45,6 +45,10 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
 @click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
 @click.option("--seeds", default="0:1000", show_default=True, callback=parse_seeds, help=_SEEDS_HELP)
 @click.option("--nodes", type=click.IntRange(1, 9), help="Number of nodes.  [default: random, usually 3]")
+@click.option(
+    "--replicas", type=click.IntRange(1, 9), help="Paxos only: start with this many replicas per key. Implies --moves."
+)
+@click.option("--moves", is_flag=True, help="Add, remove and replace nodes online during each run.")
 @click.option("--ops", "operations", type=click.IntRange(1), default=300, show_default=True, help="Operations per run.")
 @click.option(
     "--jobs",
@@ -73,6 +77,8 @@ def simulate(
     mode: str,
     seeds: range,
     nodes: int | None,
+    replicas: int | None,
+    moves: bool,
     operations: int,
     jobs: int,
     swarm: bool,
@@ -102,7 +108,9 @@ def simulate(
     check_asserts()
     if trace is not None and len(seeds) > 1:
         raise click.UsageError("--trace records one run; give one seed")
-    universes = run.Simulations(mode, nodes, operations, changes, swarm)
+    if replicas and mode == "raft":
+        raise click.UsageError("--replicas needs Paxos mode: Raft mode has one log, which every node stores")
+    universes = run.Simulations(mode, nodes, operations, changes, swarm, moves, replicas or 0)
     started = time.monotonic()
     totals = run.Totals()
     failed: list[run.Report] = []
@@ -190,6 +198,10 @@ def _command(universes: "Simulations", seed: int, smaller: Sequence[str] = ()) -
         words += ["--nodes", str(universes.nodes)]
     if universes.operations != 300:
         words += ["--ops", str(universes.operations)]
+    if universes.replicas:
+        words += ["--replicas", str(universes.replicas)]
+    if universes.moves:
+        words.append("--moves")
     if universes.swarm:
         words.append("--swarm")
     for change in (*universes.changes, *smaller):

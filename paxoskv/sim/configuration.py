@@ -28,6 +28,8 @@ CLOCK_JUMP: Final = "clock-jump"
 TRANSFER: Final = "transfer"
 REPLACE: Final = "replace"
 """The node's disk is considered lost, and a new node replaces it."""
+MOVE: Final = "move"
+"""The node is asked to begin or abort an online change of members or replication factor."""
 
 LEADER: Final = 0
 """Special value of `Fault.node`: the current leader when the fault is injected."""
@@ -170,6 +172,12 @@ class Configuration:
     lease_reads: bool
     """Raft: whether a leader with a valid lease serves reads locally."""
     faults: tuple[Fault, ...]
+    replicas: int = 0
+    """Paxos: the initial replication factor, or 0 for full replication."""
+    moves: bool = False
+    """Whether membership changes online. A fault's node numbers then select among the nodes running at the time."""
+    sync_grace_s: float = 0.0
+    """Paxos: how long a move waits for a new replica beyond the majority."""
 
     @property
     def capacity(self) -> Capacity:
@@ -313,6 +321,35 @@ def draw_swarm(
     configuration = perhaps(wire=replace(configuration.wire, trickles=True))
     configuration = perhaps(answer_bytes=1)
     return replace(configuration, faults=found)
+
+
+def add_moves(configuration: Configuration, nodes: int | None = None, replicas: int = 0) -> Configuration:
+    """Replace the restart-based membership changes with online moves. `nodes` fixes the initial cluster size."""
+    seed = configuration.seed
+    rng = random.Random(f"{seed} moves")
+    if configuration.mode == "paxos" and rng.random() < 0.25:
+        configuration = _draw_tombstone_gc(rng, configuration)
+    faults = list(_draw_faults(seed, replace(configuration, nodes=7)))
+    if rng.random() < 0.2:
+        faults += _draw_power_cuts(rng, replace(configuration, nodes=7))
+    for _ in range(rng.choice((0, 2, 4, 8, 16))):
+        operation = rng.randrange(max(1, configuration.operations))
+        # Two operators sometimes act at once.
+        for node in rng.sample(range(1, 8), rng.choice((1, 1, 2))):
+            faults.append(Fault(MOVE, operation, 0.0, 0.0, node, node, amount=0.0))
+    # Stretch most runs, so that several moves fit into them and keys stay idle across one.
+    think_s = rng.choice((0.0, 0.5, 2.0)) * configuration.clients / OPERATIONS_DEFAULT
+    return replace(
+        configuration,
+        nodes=nodes or (rng.choice((1, 3, 4, 4, 5, 6, 7)) if replicas else configuration.nodes),
+        replicas=replicas,
+        moves=True,
+        sync_grace_s=rng.choice((0.0, 0.0, 0.1)),
+        keys=min(rng.choice((configuration.keys, configuration.keys, 12)), 12),
+        think_s=max(configuration.think_s, think_s),
+        parked_messages=max(configuration.parked_messages, 8),
+        faults=tuple(faults),
+    )
 
 
 def _with_parking_slots(configuration: Configuration) -> Configuration:

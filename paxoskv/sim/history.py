@@ -9,6 +9,7 @@ from paxoskv.check.history import History
 from paxoskv.check.history import Operation as Checked
 from paxoskv.core import errors, operations
 from paxoskv.core.scan import ScanOperation
+from paxoskv.core.system_keys import is_system_key
 from paxoskv.sim.simulation import FAILED, OK, Call
 
 # Search states per key. Many unknown outcomes make the search exponential, and such a key is left undecided.
@@ -52,7 +53,7 @@ def _operations(calls: Sequence[Call]) -> tuple[list[Checked], dict[int, int]]:
 
 def _gets(numbers: Iterator[int], call: Call, page: ScanOperation, keys: Sequence[bytes]) -> Iterator[Checked]:
     assert call.finish is not None
-    shown = {item.key: item for item in page.items}
+    shown = {item.key: item for item in page.items if not is_system_key(item.key)}
     unknown = shown.keys() - set(keys)
     assert not unknown, f"a scan returned keys that were never written: {sorted(unknown)}"
     for key in keys:

@@ -7,6 +7,7 @@ again. Random schedules almost never arrange that, so each vote is checked when 
 from collections import defaultdict
 from collections.abc import Sequence
 
+from paxoskv.cluster.quorum import majority
 from paxoskv.paxos.ballot import ballot_of, round_of
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Copied, Message, Proposals
@@ -33,18 +34,18 @@ class JoinInvariants:
         for message in journal:
             if isinstance(message, Copied):
                 for key, version in zip(message.keys, message.versions, strict=True):
-                    if version:
+                    if version and message.epoch == engine.context.epoch:
                         self._check_copy(engine, key, version)
+                    self._recipients[key, version].add(engine.node)
             elif isinstance(message, Proposals):
                 for key, version in zip(message.accept_keys, message.accept_versions, strict=True):
                     self._check_accept(engine, key, version)
 
     def _check_copy(self, engine: PaxosEngine, key: bytes, version: int) -> None:
         recipients = self._recipients[key, version]
-        assert len(recipients) >= engine.context.quorum, (
+        assert len(recipients) >= majority(engine.context.placement.replicas(key).old), (
             f"(N4) node {engine.node} copies version {version} of {key!r}, which no quorum has accepted"
         )
-        recipients.add(engine.node)
 
     def _check_accept(self, engine: PaxosEngine, key: bytes, version: int) -> None:
         node, ballot = engine.node, ballot_of(version)

@@ -4,6 +4,9 @@ import random
 from collections.abc import Callable
 from typing import Final
 
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.membership import Identity, Membership
+from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.replica import Replica
 from paxoskv.sim.timeline import Timeline
 
@@ -12,28 +15,48 @@ _NODES_MAX: Final = 7
 
 
 class Members:
-    """The cluster's membership, which changes one node at a time.
+    """The cluster's nodes. `moves` adds and removes them online.
 
-    This models the operator's procedure: each node restarts with the new cluster.toml at an arbitrary time and uses the
-    old membership until then. The node being replaced may still be running.
+    `replace` models the restart procedure: each node restarts with the new cluster.toml at an arbitrary time and uses
+    the old membership until then. The node being replaced may still be running.
     """
 
-    def __init__(self, timeline: Timeline, nodes: int, build: Callable[[int], Replica]) -> None:
-        self.present = {number: build(number) for number in range(1, nodes + 1)}
+    def __init__(self, timeline: Timeline, configuration: Configuration, build: Callable[[int], Replica]) -> None:
+        self.present = {number: build(number) for number in range(1, configuration.nodes + 1)}
         """The nodes that clients may contact, by id."""
         self.everybody = dict(self.present)
+        self.cluster_map = ClusterMap.of(self.present, configuration.replicas)
+        """The newest map of any node."""
+        self._moves = configuration.moves
         self._timeline = timeline
         self._build = build
         self._successors: dict[int, int] = {}
         self._epoch = 1
         for replica in self.present.values():
-            replica.set_membership(self._epoch, self.present)
+            replica.set_membership(self._epoch, self.cluster_map, self.present)
 
     def now(self, number: int) -> int:
-        """Return the id of the latest replacement for node `number`, or `number` if it was not replaced."""
+        """Return the node that a fault drawn for node `number` hits, now that members may have changed."""
+        if self._moves:
+            return list(self.present)[(number - 1) % len(self.present)]
         while number in self._successors:
             number = self._successors[number]
         return number
+
+    def add(self, number: int) -> Replica:
+        """Create a node that the newest map lists. It stays down until `let_up`."""
+        newcomer = self._build(number)
+        newcomer.keep_down()
+        newcomer.set_membership(self._epoch, self.cluster_map, self.present)
+        for replica in self.present.values():
+            replica.peers[number] = newcomer
+        self.everybody[number] = self.present[number] = newcomer
+        return newcomer
+
+    def remove(self, removed: Replica) -> None:
+        """Stop a node for good."""
+        removed.keep_down()
+        del self.present[removed.number]
 
     def replace(self, number: int, lasts_s: float, rng: random.Random) -> Callable[[], None] | None:
         """Start replacing node `number`, or occasionally add a node instead.
@@ -56,11 +79,16 @@ class Members:
         if not grows:
             del members[number]
             self._successors[number] = new
+        old, first_map = self.cluster_map.ids, ClusterMap.of(members)
+        stored = Membership(epoch - 1, old, old, founding=False, joining=False)
+        refusal = stored.check_change(Identity("", min(members), "", first_map.ids, epoch))
+        assert refusal is None, f"a real node would refuse this change: {refusal}"
+        self.cluster_map = first_map
 
         def move(replica: Replica) -> None:
             if replica.epoch < epoch:
                 replica.crash()
-                replica.set_membership(epoch, members)
+                replica.set_membership(epoch, first_map, members)
                 replica.let_up() if replica is newcomer else replica.start()
 
         def retire() -> None:

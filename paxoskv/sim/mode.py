@@ -5,6 +5,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.disk import Disk
@@ -12,8 +14,8 @@ from paxoskv.wire import peer
 
 VALUE_BYTES_MAX = 1 << 20
 
-Build = Callable[[int, Disk, tuple[int, ...], random.Random, Configuration], Engine[Any]]
-"""Builds an engine from (node id, disk, all node ids, random generator, configuration)."""
+Build = Callable[[int, Disk, ClusterMap, random.Random, Configuration], ClusterEngine[Any]]
+"""Builds an engine from (node id, disk, first map, random generator, configuration)."""
 State = Callable[[Engine[Any], bytes | None, bytes], object]
 """Returns a replica's state for one key, given (engine, stored record, key)."""
 

@@ -31,17 +31,22 @@ def mode() -> Mode:
 def _build(
     node: int,
     disk: Disk,
-    nodes: tuple[int, ...],
+    first_map: ClusterMap,
     rng: random.Random,
     configuration: Configuration,
-) -> Engine[Any]:
+) -> PaxosEngine:
     return PaxosEngine(
         node,
         disk.incarnation,
-        ClusterMap.of(nodes),
+        first_map,
         rng,
         cache_bytes=configuration.cache_bytes,
-        timing=Timing(forget_s=configuration.sweep_pace, checkpoint_s=10 * configuration.sweep_pace),
+        timing=Timing(
+            forget_s=configuration.sweep_pace,
+            checkpoint_s=10 * configuration.sweep_pace,
+            map_status_s=0.01,
+            sync_grace_s=configuration.sync_grace_s,
+        ),
         value_bytes_max=VALUE_BYTES_MAX,
         capacity=configuration.capacity,
         stored=len(disk.records),
@@ -114,6 +119,8 @@ def _is_older(engine: Engine[Any], key: bytes, stored: bytes) -> bool:
     if record is None or ballots.ballot_of(engine.acceptor.floor) >= saved.promised:
         # A dropped tombstone stays in storage until the next checkpoint.
         return False
+    if record.is_void and engine.context.epoch:
+        return False  # So does a purged record.
     return (record.promised, record.accepted) < (saved.promised, saved.accepted)
 
 

@@ -3,6 +3,7 @@
 import random
 from typing import Any
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
 from paxoskv.raft import describe, records
 from paxoskv.raft.context import Flow, Timing
@@ -34,16 +35,16 @@ def mode() -> Mode:
 def _build(
     node: int,
     disk: Disk,
-    nodes: tuple[int, ...],
+    first_map: ClusterMap,
     rng: random.Random,
     configuration: Configuration,
-) -> Engine[Any]:
+) -> RaftEngine:
     default = Timing()
     scale = configuration.election_s / default.election_s
     return RaftEngine(
         node,
         disk.incarnation,
-        nodes,
+        first_map.ids,
         rng,
         timing=Timing(
             heartbeat_s=default.heartbeat_s * scale,

@@ -8,7 +8,9 @@ from typing import Any, Final
 
 import msgpack
 
-from paxoskv.core.engine import Effects, Engine
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.reconfiguration import ClusterEngine
+from paxoskv.core.engine import Effects
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
@@ -53,8 +55,10 @@ class Replica:
             random.Random(f"{configuration.seed} slow disk {number}"),
             configuration.slow_s_max,
         )
-        self.engine: Engine[Any] | None = None
+        self.engine: ClusterEngine[Any] | None = None
         self.epoch = 1
+        """The epoch of the node's cluster.toml."""
+        self.on_map: Callable[[ClusterMap], None] = lambda installed: None
         self.peers: dict[int, Replica] = {}
         self.crashes = 0
         self._coverage = Counter(
@@ -136,12 +140,23 @@ class Replica:
         self._offset += seconds
         self._set_timer()
 
-    def set_membership(self, epoch: int, members: "Mapping[int, Replica]") -> None:
-        """Set the epoch and the membership, which includes this node. The node must be down."""
+    def set_membership(self, epoch: int, first_map: ClusterMap, members: "Mapping[int, Replica]") -> None:
+        """Set the configuration that the node starts with, and the nodes it can reach. The node must be down."""
         assert self.engine is None
         self.epoch = epoch
+        self.cluster_map = self._first_map = first_map
         self.peers = {number: other for number, other in members.items() if other is not self}
         self.disk.founding = epoch == 1
+
+    def propose_map(self, successor: ClusterMap) -> None:
+        """Ask the engine to get a map chosen."""
+        if self.engine is not None:
+            self.engine.propose_map(successor, self.clock())
+            self._schedule()
+
+    def durable_map_epoch(self) -> int:
+        """Return the epoch of the map on the node's disk, or -1 if the node is down."""
+        return -1 if self.engine is None else self.engine.move_progress().durable_epoch
 
     # Process lifecycle.
 
@@ -154,7 +169,7 @@ class Replica:
         engine = self._mode.build(
             self.number,
             disk,
-            tuple(sorted([self.number, *self.peers])),
+            self._first_map,
             random.Random(self._rng.getrandbits(64)),
             self._configuration,
         )
@@ -231,6 +246,8 @@ class Replica:
     def connected(self, other: "Replica") -> None:
         """Report a connection to the peer's current incarnation. Nodes in different epochs do not connect."""
         if self.engine is not None and other.engine is not None and self.epoch == other.epoch:
+            if self._configuration.moves and other.number not in self.cluster_map.ids:
+                self.engine.offer_map(other.cluster_map, self.clock())  # As the handshake does.
             self._record_incarnation(other.number, other.disk.incarnation)
             self.engine.peer_up(other.number, other.disk.incarnation, self.clock())
             self._schedule()
@@ -338,6 +355,10 @@ class Replica:
             engine.tick(now)
         effects = engine.take_effects()
         self._watch.turn(self.number, engine, effects)
+        if self._configuration.moves and engine.cluster_map is not self.cluster_map:
+            self.cluster_map = engine.cluster_map
+            if self.cluster_map.epoch:
+                self.on_map(self.cluster_map)
         if self._leads is not None and self._leading != self._leads(engine):
             self._leading = not self._leading
             if self._leading:

@@ -12,7 +12,7 @@ from multiprocessing import resource_tracker
 from typing import Any, Final
 
 from paxoskv.sim import history
-from paxoskv.sim.configuration import Configuration, Wire, draw, draw_swarm
+from paxoskv.sim.configuration import Configuration, Wire, add_moves, draw, draw_swarm
 from paxoskv.sim.simulation import Failure, Simulation
 from paxoskv.sim.trace import Trace
 
@@ -104,10 +104,14 @@ class Simulations:
     operations: int
     changes: tuple[str, ...] = ()
     swarm: bool = False
+    moves: bool = False
+    replicas: int = 0
 
     def configuration(self, seed: int) -> Configuration:
         """Return the configuration for `seed`. Raises ValueError if the overrides are invalid for it."""
         drawn = (draw_swarm if self.swarm else draw)(seed, self.mode, self.nodes, self.operations)
+        if self.moves or self.replicas:
+            drawn = add_moves(drawn, self.nodes, self.replicas)
         return change(drawn, self.changes)
 
     def simulate(self, seed: int) -> Report:
@@ -167,7 +171,7 @@ def change(configuration: Configuration, changes: Sequence[str]) -> Configuratio
                     f"faults={value!r}: seed {configuration.seed} has {len(drawn)} of them; {numbers}"
                 ) from None
             configuration = replace(configuration, faults=tuple(kept))
-        elif name in _TYPES[Configuration] and name not in ("seed", "mode", "wire"):
+        elif name in _TYPES[Configuration] and name not in ("seed", "mode", "wire", "moves", "replicas"):
             configuration = replace(configuration, **{name: _parse(_TYPES[Configuration][name], text, value)})
         elif name in _TYPES[Wire]:
             wire = replace(configuration.wire, **{name: _parse(_TYPES[Wire][name], text, value)})

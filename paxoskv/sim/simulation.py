@@ -14,15 +14,18 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Argument, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.core.slots import key_slot
 from paxoskv.sim import configuration as configurations
 from paxoskv.sim.configuration import Configuration, Fault
 from paxoskv.sim.members import Members
 from paxoskv.sim.mode import State
 from paxoskv.sim.modes import mode_of
+from paxoskv.sim.moves import Moves
 from paxoskv.sim.network import Network
 from paxoskv.sim.replica import Replica
 from paxoskv.sim.timeline import Timeline
@@ -124,7 +127,8 @@ class Simulation:
             trace.begin(self.timeline, configuration, self._mode)
         self._network = Network(self.timeline, self._rng("network"), configuration.wire, self._deliver, trace)
         self._network.on_part = self._deliver_part
-        self._members = Members(self.timeline, configuration.nodes, self._build)
+        self._members = Members(self.timeline, configuration, self._build)
+        self._moves = Moves(self.timeline, self._members, configuration)
         self._replicas = self._members.present
         self._workload = Workload(
             configuration.workload,
@@ -162,7 +166,11 @@ class Simulation:
         replica.on_answer = self._answered
         replica.on_crash = self._crashed
         replica.on_elected = self._elected
+        replica.on_map = self._installed
         return replica
+
+    def _installed(self, cluster_map: ClusterMap) -> None:
+        self._moves.observe(cluster_map)
 
     def _rng(self, part: str) -> random.Random:
         return random.Random(f"{self.configuration.seed} {part}")
@@ -173,6 +181,8 @@ class Simulation:
         try:
             self._run_workload()
             self._heal()
+            if self.configuration.moves:
+                self._wait_for_moves()
             if self.configuration.sweeps:
                 self._wait_for_repair()
             self._probe()
@@ -205,6 +215,7 @@ class Simulation:
         marks: Counter[str] = Counter({f"fault {kind}": 0 for kind in kinds})
         marks.update(f"fault {injection.fault.kind}" for injection in self._injections)
         marks.update({"frames lost": self._network.lost, "frames doubled": self._network.duplicated})
+        marks.update(self._moves.marks)
         for replica in self._members.everybody.values():
             marks.update(replica.marks())
         return marks
@@ -407,6 +418,9 @@ class Simulation:
                 injection.end = self._members.replace(fault.node, fault.lasts_s, self._rng(f"epoch after {fault.node}"))
             elif injection.end is not None:
                 injection.end()
+        elif kind == configurations.MOVE:
+            if begins:
+                self._moves.request(fault.node)
         elif kind == configurations.TRANSFER:
             leader = self._leader()
             if begins and leader is not None:
@@ -441,6 +455,7 @@ class Simulation:
     def _heal(self) -> None:
         """End every fault and wait for all nodes to restart."""
         self._healing = True
+        self._moves.enabled = False
         for injection in self._injections:
             self._end(injection)
         self._network.heal()
@@ -461,6 +476,20 @@ class Simulation:
         self.timeline.run(self.timeline.now + _LATE_S_MAX)
 
     # Liveness phase.
+
+    def _wait_for_moves(self) -> None:
+        """Wait until the last move has ended and its map has been stable for a while."""
+        until = self.timeline.now + _CATCHING_UP_S_MAX
+        while True:
+            before = self._members.cluster_map
+            self.timeline.run(self.timeline.now + _LATE_S_MAX)
+            for replica in self._replicas.values():
+                replica.disk.stop_slow_requests()
+            if before is self._members.cluster_map and self._moves.is_settled():
+                return
+            if self.timeline.now >= until:
+                epochs = {number: replica.durable_map_epoch() for number, replica in self._replicas.items()}
+                raise LivenessError(f"the change to epoch {before.epoch} did not complete: {before.move}, {epochs}")
 
     def _wait_for_repair(self) -> None:
         """Wait for background repair to make the replicas converge. Client traffic would mask a missed repair."""
@@ -560,6 +589,12 @@ class Simulation:
                 for number, replica in self._replicas.items()
                 if replica.engine is not None
             }
+            replicas = self._members.cluster_map.range_of(key_slot(key)).nodes
+            for number in [number for number in states if number not in replicas]:
+                del states[number]
+                other = self._replicas[number]
+                if other.engine is not None and self._mode.content(other.engine, other.disk.records.get(key), key):
+                    return f"node {number} keeps {key!r}, which it does not replicate"
             if len(set(states.values())) > 1:
                 found = {number: zlib.crc32(repr(state).encode()) for number, state in states.items()}
                 return f"the replicas of {key!r} did not converge: {found}"

@@ -1,0 +1,92 @@
+"""Online membership changes in a simulated cluster. This plays the operators; the engines carry out each move."""
+
+import random
+from typing import Final
+
+from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.sim.configuration import Configuration
+from paxoskv.sim.members import Members
+from paxoskv.sim.replica import Replica
+from paxoskv.sim.timeline import Timeline
+
+_NODES_MAX: Final = 7
+_POLL_S: Final = 0.02
+_ABORT_SHARE: Final = 0.2
+_ATTEMPTS_MAX: Final = 20
+
+
+class Moves:
+    """Proposes random changes, starts the nodes that join, and stops those that have left."""
+
+    def __init__(self, timeline: Timeline, members: Members, configuration: Configuration) -> None:
+        self.marks = {"moves begun": 0, "moves finished": 0, "moves aborted": 0}
+        self.enabled = True
+        self._timeline = timeline
+        self._members = members
+        self._changes_replicas = configuration.mode == "paxos"
+        self._rng = random.Random(f"{configuration.seed} operators")
+        self._maps: dict[int, ClusterMap] = {}
+
+    def request(self, node: int) -> None:
+        """Ask a node for a change. If a move is in progress, either abort it or wait for it."""
+        self._attempt(node, self._rng.random() < _ABORT_SHARE, _ATTEMPTS_MAX)
+
+    def _attempt(self, node: int, aborts: bool, attempts: int) -> None:
+        replica = self._members.everybody[self._members.now(node)]
+        if not self.enabled or not attempts:
+            return
+        current = replica.cluster_map
+        if not replica.up or (current.move is not None and not aborts):
+            self._timeline.after(_POLL_S, self._attempt, node, aborts, attempts - 1)
+        else:
+            replica.propose_map(self._draw_change(current) if current.move is None else current.abort_move())
+
+    def _draw_change(self, current: ClusterMap) -> ClusterMap:
+        rng = self._rng
+        staying = max(len(current.ids) - rng.choice((0, 0, 1, 1, 1, 2, 3)), 0)
+        added = min(rng.choice((0, 0, 1, 1, 2, 3)) if staying else 3, _NODES_MAX - staying)
+        ids = rng.sample(current.ids, staying) + [current.last_id + 1 + index for index in range(added)]
+        replicas = current.replicas
+        if self._changes_replicas and (len(ids) == staying == len(current.ids) or rng.random() < 0.2):
+            replicas = rng.choice((0, 1, 2, 3, 3, 3, 5))
+        return current.begin_move([Member(node) for node in ids], replicas)
+
+    def observe(self, installed: ClusterMap) -> None:
+        """Check a map that some node has installed, and act on it if it is the newest."""
+        members, previous = self._members, self._members.cluster_map
+        known = self._maps.setdefault(installed.epoch, installed)
+        assert known == installed, f"(M1) epoch {installed.epoch} has two maps"
+        if installed.epoch <= previous.epoch:
+            return
+        assert installed.epoch == previous.epoch + 1, f"(M1) no node has installed epoch {installed.epoch - 1}"
+        members.cluster_map = installed
+        if installed.move is not None:
+            self.marks["moves begun"] += 1
+            for node in installed.move.joining:
+                self._timeline.after(self._draw_delay(), members.add(node).let_up)
+            return
+        self.marks["moves finished" if installed == previous.finish_move() else "moves aborted"] += 1
+        for node in previous.ids:
+            if node not in installed.ids:
+                self._timeline.after(self._draw_delay(), self._retire, members.everybody[node], installed.epoch)
+
+    def _draw_delay(self) -> float:
+        return self._rng.choice((0.001, 0.01, 0.2)) * self._rng.random()
+
+    def _retire(self, removed: Replica, epoch: int) -> None:
+        """Stop a removed node once a majority of every replica set has stored the map that removed it."""
+        present = self._members.present
+        informed = [node for node, replica in present.items() if replica.durable_map_epoch() >= epoch]
+        if self._members.cluster_map.tolerated_failures(informed) < 0:
+            self._timeline.after(_POLL_S, self._retire, removed, epoch)
+        else:
+            self._members.remove(removed)
+
+    def is_settled(self) -> bool:
+        """Whether no move is in progress, and exactly the members are running with the newest map."""
+        newest, present = self._members.cluster_map, self._members.present
+        return (
+            newest.move is None
+            and tuple(sorted(present)) == newest.ids
+            and all([replica.durable_map_epoch() == newest.epoch for replica in present.values()])
+        )
