@@ -338,12 +338,15 @@ def add_moves(configuration: Configuration, nodes: int | None = None, replicas: 
         for node in rng.sample(range(1, 8), rng.choice((1, 1, 2))):
             faults.append(Fault(MOVE, operation, 0.0, 0.0, node, node, amount=0.0))
     # Stretch most runs, so that several moves fit into them and keys stay idle across one.
-    think_s = rng.choice((0.0, 0.5, 2.0)) * configuration.clients / OPERATIONS_DEFAULT
+    think_s = rng.choice((0.0, 0.5, 2.0)) * configuration.clients / configuration.operations / 2
+    # A single replica collects tombstones without any round trip. If it also outran one, no remote write could finish.
+    round_s = 2 * (configuration.wire.delay_s_max + configuration.commit_s_max)
     return replace(
         configuration,
         nodes=nodes or (rng.choice((1, 3, 4, 4, 5, 6, 7)) if replicas else configuration.nodes),
         replicas=replicas,
         moves=True,
+        sweep_pace=max(configuration.sweep_pace, round_s, 0.01),
         sync_grace_s=rng.choice((0.0, 0.0, 0.1)),
         keys=min(rng.choice((configuration.keys, configuration.keys, 12)), 12),
         think_s=max(configuration.think_s, think_s),

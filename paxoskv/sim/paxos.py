@@ -44,7 +44,7 @@ def _build(
         timing=Timing(
             forget_s=configuration.sweep_pace,
             checkpoint_s=10 * configuration.sweep_pace,
-            map_status_s=0.01,
+            map_status_s=0.03,
             sync_grace_s=configuration.sync_grace_s,
         ),
         value_bytes_max=VALUE_BYTES_MAX,

@@ -502,17 +502,22 @@ class Simulation:
     def _probe(self) -> None:
         """Read every key through every node, then write it through every node."""
         for key in self._workload.keys:
-            for number in self._replicas:
+            for number in self._probed_nodes(key):
                 self._probe_with(number, (operations.GET, key, None, None))
         for key in self._workload.keys:
-            for number in self._replicas:
+            for number in self._probed_nodes(key):
                 self._probe_with(number, self._workload.write(key))
         if self.configuration.scanners:
             for number in self._replicas:
                 self._probe_scan(number)
         for key in self._workload.keys:
-            for number in self._replicas:
+            for number in self._probed_nodes(key):
                 self._probe_with(number, (operations.GET, key, None, None))
+
+    def _probed_nodes(self, key: bytes) -> list[int]:
+        """Return all nodes or, since clusters with moves are large, two for each key."""
+        nodes = list(self._replicas)
+        return self._rng(f"probe {key!r}").choices(nodes, k=2) if self.configuration.moves else nodes
 
     def _probe_with(self, number: int, request: Request) -> None:
         call = self._retry(partial(self._ask, number, request))

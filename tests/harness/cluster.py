@@ -33,6 +33,7 @@ class Disk:
     incarnation: int = 0
     founding: bool = True
     joining: bool = False
+    first_map: ClusterMap | None = None
     trimmed: int = 0
     """Number of rows trimmed from the journal."""
     committed: int = 0
@@ -128,7 +129,7 @@ class Cluster:
         engine = PaxosEngine(
             number,
             disk.incarnation,
-            ClusterMap.of(tuple(self.nodes)),
+            disk.first_map or ClusterMap.of(self.nodes),
             random.Random(self.rng.getrandbits(64)),
             timing=self.timing,
             cache_bytes=self.cache_bytes,

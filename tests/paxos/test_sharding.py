@@ -1,0 +1,143 @@
+"""Partial placement and the progress of moves. The safety rules are in test_move_rules.py."""
+
+import pytest
+from harness.moves import MovingCluster, key_where
+
+from paxoskv.cluster.map import Member
+from paxoskv.core.errors import Unavailable
+from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import APPEND, INCR, OK, PUT, Operation
+from paxoskv.core.scan import ScanOperation
+from paxoskv.core.system_keys import is_system_key
+from paxoskv.paxos.messages import Accepted, Copies
+from paxoskv.sim.run import Simulations, Totals
+
+KEYS = sorted(b"key %d" % number for number in range(70))
+
+
+def fill(cluster):
+    cluster.submit(1, *[Operation(PUT, key, key) for key in KEYS])
+    cluster.run_among()
+    return cluster
+
+
+def scan_all(cluster, node, keys_only=False, drop=()):
+    found, start = [], b""
+    while start is not None:
+        page = ScanOperation(start, None, keys_only, limit=16)
+        cluster.scan(node, page)
+        cluster.run_among(drop=drop, until=lambda page=page: page.done)
+        assert cluster.result(page).status == OK
+        found += [(item.key, item.value) for item in page.items if not is_system_key(item.key)]
+        start = page.following
+    return found
+
+
+def assert_stored_on_exactly_the_replicas(cluster):
+    placement = cluster.engine(cluster.up[-1]).context.placement
+    for key in KEYS:
+        holders = [node for node in placement.map.ids if not cluster.record(node, key).is_void]
+        assert tuple(holders) == placement.replicas(key).nodes
+
+
+def test_any_node_serves_any_key_and_stores_only_its_own():
+    cluster = fill(MovingCluster(7, 3))
+    assert_stored_on_exactly_the_replicas(cluster)
+    assert [cluster.get(cluster.up, key) for key in KEYS] == KEYS
+    assert scan_all(cluster, 7) == [(key, key) for key in KEYS]
+    assert scan_all(cluster, 7, keys_only=True) == [(key, None) for key in KEYS]
+    assert cluster.engine(7).scanner.counters["scan_reads"] == 0
+    assert cluster.engine(1).proposer.counters["takeovers"] == 0
+
+
+def test_writes_through_a_non_replica_keep_their_order():
+    cluster = MovingCluster(6, 3)
+    key = key_where(cluster.map(1), lambda nodes, _: 1 not in nodes)
+    for digit in b"0123456789":
+        cluster.submit(1, Operation(APPEND, key, bytes([digit])))
+        if cluster.packets:
+            cluster.deliver(cluster.packets[-1])
+    cluster.run_among()
+    assert cluster.get(cluster.up, key) == b"0123456789"
+
+
+@pytest.mark.parametrize("in_mid_write", [False, True])
+def test_a_paused_owner_does_not_stall_a_non_replica(in_mid_write):
+    cluster = MovingCluster(6, 3)
+    key = key_where(cluster.map(1), lambda _, home: home == 4)
+    increment = Operation(INCR, key, 1)
+    cluster.submit(1, increment)
+    if in_mid_write:
+        cluster.run_among(seconds=0.01, drop=Accepted)
+    cluster.run_among((1, 5, 6), 0.06)
+    assert cluster.result(increment).value == 1
+    cluster.run_among()
+    assert cluster.get(cluster.up, key) == b"1"
+
+
+def test_a_replica_set_without_quorum_is_refused_at_once_and_others_serve():
+    cluster = MovingCluster(6, 3)
+    cluster.crash(2)
+    cluster.crash(3)
+    cluster.run_among()
+    write = Operation(PUT, key_where(cluster.map(1), lambda nodes, _: 2 in nodes), b"x")
+    scan = ScanOperation(b"", None)
+    cluster.submit(1, write)
+    cluster.scan(1, scan)
+    assert cluster.result(write).status == cluster.result(scan).status == Unavailable.status
+    assert cluster.put(cluster.up, b"x", key_where(cluster.map(1), lambda nodes, _: 4 in nodes))
+
+
+@pytest.mark.parametrize("cache_bytes", [1 << 28, 4000])
+def test_data_follows_a_cluster_that_grows_and_shrinks(cache_bytes):
+    cluster = fill(MovingCluster(1, 3, sync_grace_s=5.0, cache_bytes=cache_bytes))
+    cluster.scan_records = 20
+    for members in (range(1, 4), range(1, 7), range(1, 10), range(6, 10)):
+        for node in cluster.up:
+            cluster.checkpoint(node)
+        cluster.begin_move(cluster.up, members, 3)
+        assert scan_all(cluster, members[-1], drop=Copies) == [(key, key) for key in KEYS]
+        cluster.finish_move(cluster.up)
+        assert_stored_on_exactly_the_replicas(cluster)
+
+
+def test_a_sync_resumes_near_where_it_crashed():
+    cluster = fill(MovingCluster(capacity=Capacity(page_bytes=1)))
+    cluster.begin_move(cluster.up, (4,))
+    cluster.run_among(seconds=10, until=lambda: cluster.engine(4).move_progress().copied_keys > 50)
+    assert 0.6 < cluster.engine(4).move_progress().fraction < 0.8
+    cluster.checkpoint(4)
+    cluster.crash(4)
+    cluster.restart(4)
+    cluster.finish_move(cluster.up)
+    assert cluster.engine(4).sync.counters["synced_keys"] < 30
+    assert_stored_on_exactly_the_replicas(cluster)
+
+
+def test_anti_entropy_fills_in_a_member_that_missed_the_move():
+    cluster = fill(MovingCluster(3, 3, sweeps=True))
+    cluster.begin_move(cluster.up, (1, 2, 3, 4), 3)
+    cluster.crash(4)
+    cluster.finish_move(cluster.up)
+    cluster.restart(4)
+    cluster.run_among(seconds=8)
+    assert_stored_on_exactly_the_replicas(cluster)
+
+
+def test_a_move_continues_if_its_proposer_dies_before_it_learns_the_outcome():
+    cluster = MovingCluster()
+    cluster.engine(1).propose_map(cluster.map(1).begin_move(map(Member, (2, 3)), 0), cluster.now)
+    cluster.turn(1)
+    cluster.run_among(seconds=0.05, drop=Accepted)
+    cluster.crash(1)
+    cluster.run_among()
+    assert cluster.map(2).ids == (2, 3)
+
+
+def test_simulated_moves_under_faults_break_no_invariant():
+    totals = Totals()
+    for seed in range(12):
+        report = Simulations("paxos", None, 80, replicas=3).simulate(seed)
+        assert report.failure is None, seed
+        totals.add(report)
+    assert not {"moves finished", "moves aborted", "purged_keys", "sync_disputes"} & set(totals.unreached)
