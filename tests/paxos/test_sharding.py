@@ -75,6 +75,14 @@ def test_a_paused_owner_does_not_stall_a_non_replica(in_mid_write):
     assert cluster.get(cluster.up, key) == b"1"
 
 
+def test_a_floor_that_the_home_does_not_know_costs_a_non_replica_no_result():
+    cluster = MovingCluster(6, 3)
+    key = key_where(cluster.map(1), lambda _, home: home == 4)
+    for node in (5, 6):
+        cluster.engine(node).acceptor.raise_floor(2**40)
+    assert cluster.call(cluster.up, INCR, 1, key).value == 1
+
+
 def test_a_replica_set_without_quorum_is_refused_at_once_and_others_serve():
     cluster = MovingCluster(6, 3)
     cluster.crash(2)

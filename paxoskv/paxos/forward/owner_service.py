@@ -14,6 +14,7 @@ from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.records import Records
 
 _TIMEOUT_S: Final = 1.0
+_WAITING_MAX: Final = 256
 
 
 class OwnerService:
@@ -25,7 +26,7 @@ class OwnerService:
         self._pending_loads = pending_loads
         self._proposer = proposer
         self.requests: list[tuple[int, FindOwners]] = []
-        """Requests to answer once the proposer has picked this iteration's ballots."""
+        """Requests to answer once the proposer has usable ballots for their keys."""
 
     def on_find_owners(self, sender: int, request: FindOwners) -> None:
         """Start an identity write on each idle key. The forwarded write usually arrives in time to share its Accept."""
@@ -45,10 +46,21 @@ class OwnerService:
         self._context.background -= 1
 
     def flush(self) -> None:
-        """Send the replies."""
+        """Send the replies that are ready."""
         requests, self.requests = self.requests, []
         for sender, request in requests:
-            self._context.send(sender, Owners(request.number, tuple([self._ballot(key) for key in request.keys])))
+            if any(map(self._awaits_floor, request.keys)):
+                self.requests.append((sender, request))
+            else:
+                self._context.send(sender, Owners(request.number, tuple([self._ballot(key) for key in request.keys])))
+        del self.requests[:-_WAITING_MAX]
+
+    def _awaits_floor(self, key: bytes) -> bool:
+        """Whether a new key's ballot may yet prove to be below a floor. A write sent to it would get no result (B6)."""
+        state = self._proposer.states.get(key)
+        if state is None or state.phase not in (Phase.PREPARING, Phase.BACKING_OFF):
+            return False
+        return state.record is None or not state.record.accepted
 
     def _ballot(self, key: bytes) -> int:
         state = self._proposer.states.get(key)
@@ -56,7 +68,8 @@ class OwnerService:
             return state.ballot
         if state is not None and state.phase is Phase.FORWARDING:
             return state.forward_ballot
-        return self._records.resident[key].promised
+        record = self._records.resident.get(key)
+        return 0 if record is None else record.promised
 
     def peer_restarted(self, peer: int) -> None:
         """Drop the requests of the peer's previous incarnation (B9)."""
