@@ -48,6 +48,13 @@ _POLL_S = 0.1
     "--mode", type=Keyword(MODE_NAMES), envvar="PAXOSKV_MODE", help="Consensus protocol.  [default: paxos, or from DIR]"
 )
 @click.option(
+    "--replicas",
+    type=click.IntRange(1, 9),
+    metavar="N",
+    envvar="PAXOSKV_REPLICAS",
+    help="Paxos only: store each key on N nodes.  [default: on all nodes, or from DIR]",
+)
+@click.option(
     "--replace",
     type=click.IntRange(1, 255),
     metavar="ID",
@@ -74,6 +81,7 @@ def cluster(
     folder: Path,
     base_port: int | None,
     mode: str | None,
+    replicas: int | None,
     replace: tuple[int, ...],
     cache_bytes: int | None,
     fault_injection: bool,
@@ -98,7 +106,7 @@ def cluster(
     if trace is not None:
         options += ["--trace", str(trace.absolute())]
     if replace:
-        launcher.check_is_as_asked(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode)
+        launcher.check_is_as_asked(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode, replicas)
         if trace is not None:
             _make(trace)  # Fail before any node is replaced.
         for old, new in launcher.replace(folder, replace).items():
@@ -111,7 +119,7 @@ def cluster(
                 by=new,
             )
     had_folder, is_new = folder.exists(), not os.path.exists(folder / launcher.CONFIG_NAME)
-    local = launcher.LocalCluster(launcher.prepare(folder, nodes, base_port, mode), options)
+    local = launcher.LocalCluster(launcher.prepare(folder, nodes, base_port, mode, replicas), options)
     for settings in local.config.nodes.values():
         if warning := settings.data_setting.expand().warning:
             warn(warning)

@@ -1,7 +1,10 @@
 """The stored cluster membership and the rules for changing it (protocol.md section 7).
 
-A change is a new cluster.toml with a higher epoch. A node never returns to a lower epoch, so once the new configuration
-has a quorum, the old one has none.
+A fully replicated cluster starts with its members defined by cluster.toml. A change is then a new file with a higher
+epoch. A node never returns to a lower epoch, so once the new configuration has a quorum, the old one has none.
+
+A node that has *pinned* its first cluster map no longer takes members from the file; they change only by moves. No map
+is proposed until a majority has pinned, and a new file needs a majority that has not, so at most one of them happens.
 """
 
 from collections.abc import Iterable, Mapping
@@ -43,6 +46,15 @@ class Membership:
     """Whether this is the cluster's initial configuration. Provisional while `joining`."""
     joining: bool
     """Whether the node has yet to vote: it is waiting for a new cluster to form, or copying data."""
+    first_map: bytes = b""
+    """The encoded map that the engine starts from, once pinned. `nodes` then stays the member list of map epoch 0."""
+    disk: str = ""
+    """The name under which `serve --join` registered this data directory, before it had a storage UUID."""
+
+    @property
+    def pinned(self) -> bool:
+        """Whether the members are defined by the cluster map instead of cluster.toml."""
+        return bool(self.first_map)
 
     @classmethod
     def of_new_disk(cls, identity: Identity) -> "Membership":
@@ -58,6 +70,8 @@ class Membership:
             _ids(metadata["voters"]),
             bool(metadata["founding"]),
             bool(metadata["joining"]),
+            bytes.fromhex(metadata.get("first_map", "")),
+            metadata.get("disk", ""),
         )
 
     def to_metadata(self) -> dict[str, int | str]:
@@ -68,6 +82,7 @@ class Membership:
             "voters": named(self.voters),
             "founding": int(self.founding),
             "joining": int(self.joining),
+            **({"first_map": self.first_map.hex(), "disk": self.disk} if self.pinned else {}),
         }
 
     def check_change(self, identity: Identity) -> tuple[str, str] | None:
@@ -78,7 +93,7 @@ class Membership:
                 "Give it the newest cluster.toml.",
             )
         # A node that has never voted has no promises to keep.
-        if identity.nodes == self.nodes or self.joining:
+        if identity.nodes == self.nodes or self.joining or self.pinned:
             return None
         has = f"belongs to a cluster of the nodes {named(self.nodes)}, and its cluster.toml has {named(identity.nodes)}"
         if identity.epoch == self.epoch:
@@ -109,6 +124,8 @@ class Membership:
 
     def moved(self, identity: Identity) -> "Membership":
         """Return the membership after a permitted change of configuration."""
+        if self.pinned:
+            return replace(self, epoch=identity.epoch)
         return replace(
             self,
             epoch=identity.epoch,
@@ -120,6 +137,14 @@ class Membership:
     def joined(self, founding: bool) -> "Membership":
         """Return the membership after this node has become a voter."""
         return replace(self, founding=founding, joining=False)
+
+    def pin(self, first_map: bytes) -> "Membership":
+        """Return the membership with its first map fixed for good."""
+        return self if self.pinned else replace(self, first_map=first_map)
+
+    def admitted(self, first_map: bytes, founders: tuple[int, ...], disk: str = "") -> "Membership":
+        """Return the membership of a voter that takes its first map from a running cluster."""
+        return self if self.pinned else Membership(self.epoch, founders, self.voters, False, False, first_map, disk)
 
     def with_voter(self, voter: int) -> "Membership":
         """Return the membership with one more known voter."""

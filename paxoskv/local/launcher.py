@@ -50,22 +50,26 @@ _ONE_NODE_VARIABLES: Final = frozenset(
 )
 
 
-def prepare(folder: Path, nodes: int | None, base_port: int | None, mode: str | None) -> ClusterConfig:
+def prepare(
+    folder: Path, nodes: int | None, base_port: int | None, mode: str | None, replicas: int | None = None
+) -> ClusterConfig:
     """Load the configuration in `folder`, creating it if the directory is new or empty.
 
     None leaves a setting unspecified. Raises ConfigurationError if the directory holds anything but a matching cluster.
     """
+    if replicas and mode == "raft":
+        raise ConfigurationError(config.RAFT_IS_NOT_SHARDED)
     path = folder / CONFIG_NAME
     try:
         if not path.exists():
-            _begin(path, nodes or 3, BASE_PORT if base_port is None else base_port, mode or "paxos")
+            _begin(path, nodes or 3, BASE_PORT if base_port is None else base_port, mode or "paxos", replicas)
             return config.load(path)
     except OSError as error:
         raise ConfigurationError(
             f"{folder} cannot be used: {error.strerror}; give a --dir that can be written to"
         ) from None
     found = config.load(path)
-    check_is_as_asked(found, nodes, base_port, mode)
+    check_is_as_asked(found, nodes, base_port, mode, replicas)
     missing = _without_data(found)
     # A replacement node may not have been started yet.
     lost = [number for number in missing if found.epoch == 1 or _log_path(found, number).exists()]
@@ -96,7 +100,9 @@ def _majority_stays(found: ClusterConfig, lost: Collection[int]) -> bool:
     return 2 * len(lost) < len(found.nodes)
 
 
-def check_is_as_asked(found: ClusterConfig, nodes: int | None, base_port: int | None, mode: str | None) -> None:
+def check_is_as_asked(
+    found: ClusterConfig, nodes: int | None, base_port: int | None, mode: str | None, replicas: int | None
+) -> None:
     """Raise ConfigurationError if the cluster differs from any setting that is not None."""
     folder = found.path.parent
     if nodes is not None and nodes != len(found.nodes):
@@ -112,6 +118,11 @@ def check_is_as_asked(found: ClusterConfig, nodes: int | None, base_port: int | 
         )
     if mode is not None and mode != found.mode:
         raise ConfigurationError(f"{folder} holds a cluster in {found.mode} mode, not {mode}; give another --dir")
+    if replicas is not None and replicas != found.replicas:
+        raise ConfigurationError(
+            f"{folder} holds a cluster that was not created with --replicas {replicas}; start it without the option, "
+            f"then run `paxoskv member set-replicas {replicas}`"
+        )
 
 
 def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
@@ -173,7 +184,7 @@ def _log_path(configuration: ClusterConfig, number: int) -> Path:
     return configuration.path.parent / f"node-{number}.log"
 
 
-def _begin(path: Path, nodes: int, base_port: int, mode: str) -> None:
+def _begin(path: Path, nodes: int, base_port: int, mode: str, replicas: int | None) -> None:
     """Write a new cluster's configuration. Raises OSError too."""
     folder = path.parent
     if folder.exists() and not folder.is_dir():
@@ -189,7 +200,7 @@ def _begin(path: Path, nodes: int, base_port: int, mode: str) -> None:
     ]
     try:
         path.touch(mode=0o600)
-        path.write_text(config.render(f"local-{secrets.token_hex(4)}", mode, entries), encoding="utf-8")
+        path.write_text(config.render(f"local-{secrets.token_hex(4)}", mode, entries, replicas), encoding="utf-8")
     except OSError:
         path.unlink(missing_ok=True)  # A partial file would block the next attempt.
         raise

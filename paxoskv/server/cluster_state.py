@@ -31,6 +31,17 @@ _RETRY_S_MIN: Final = 0.5
 _RETRY_S_MAX: Final = 8.0
 
 
+async def enable_founding_features(storage: Storage) -> None:
+    """Enable all features on a founder of a new cluster, which has no older members to wait for."""
+    if storage.membership.joining and storage.membership.epoch == 1 and _FEATURES not in storage.metadata:
+        await storage.save_metadata({_FEATURES: " ".join(sorted(peer.CAPABILITIES))})
+
+
+async def store_cluster_state(storage: Storage, cluster_id: str, features: Collection[str]) -> None:
+    """Give a new member the state of the cluster that admitted it."""
+    await storage.save_metadata({_ID: cluster_id, _FEATURES: " ".join(sorted(features))})
+
+
 class ClusterState:
     """One node's copy of the state. `on_change` is called when there is news for peers or clients."""
 
@@ -53,7 +64,7 @@ class ClusterState:
             vote = msgspec.json.decode(storage.metadata.get(_VOTE, "[]"), type=Vote)
         except msgspec.DecodeError as error:
             raise datafile.refusal(context.data_path / datafile.FILE, f"is damaged ({_VOTE}: {error})") from error
-        self._agreement = IdAgreement(context.id, len(context.config.nodes), vote, secrets.token_hex(16))
+        self._agreement = IdAgreement(context.id, len(storage.membership.nodes), vote, secrets.token_hex(16))
 
     @property
     def features(self) -> tuple[str, ...]:
@@ -95,7 +106,7 @@ class ClusterState:
 
     def enable_common_features(self, peer_capabilities: Sequence[Collection[str]]) -> None:
         """Enable what all members support, given the capabilities of each connected peer."""
-        if len(peer_capabilities) == len(self._context.config.nodes) - 1:
+        if len(peer_capabilities) == len(self._context.cluster_map.members) - 1:
             self._agreed_features.update(set(self.capabilities).intersection(*peer_capabilities))
             self.wake()
 

@@ -1,9 +1,10 @@
 """A node's configuration: the shared cluster.toml and the options of one process."""
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from paxoskv.cluster.map import Member
 from paxoskv.core.address import Address
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
@@ -15,6 +16,9 @@ from paxoskv.server.paths import ExpandedPath, expand_path
 KEY_BYTES_CEILING = 65_536
 # The length of the longest 64-bit counter.
 VALUE_BYTES_FLOOR = 20
+RAFT_IS_NOT_SHARDED = (
+    "Raft mode replicates one log to every node, so it cannot shard keys; leave replicas unset, or use Paxos mode"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +48,11 @@ class NodeConfig:
     listen_client: Address
     listen_peer: Address
     data_setting: DataSetting
+    zone: str = ""
+
+    def as_member(self, disk: str = "") -> Member:
+        """Return the node's entry for a cluster map."""
+        return Member(self.id, str(self.client), str(self.peer), self.zone, disk)
 
     @property
     def data(self) -> Path:
@@ -61,6 +70,12 @@ class ClusterConfig:
     limits: Limits
     nodes: dict[int, NodeConfig]
     path: Path
+    replicas: int = 0
+    """The replication factor, or 0 if the file sets none."""
+    document: dict[str, Any] = field(default_factory=dict, compare=False)
+    """The parsed file, of which a node keeps a copy in its data directory."""
+    is_copy: bool = False
+    """Whether this is that copy, whose addresses of other nodes may be out of date."""
 
     def node(self, number: int) -> NodeConfig:
         """Return one node's settings. Raises ConfigurationError when it is not in the file."""
@@ -101,7 +116,7 @@ class Options:
 def load(path: Path) -> ClusterConfig:
     """Read and validate a cluster.toml. Raises ConfigurationError."""
     try:
-        return _cluster(parse_toml(path.read_bytes()), path)
+        return from_document(parse_toml(path.read_bytes()), path)
     except FileNotFoundError:
         raise ConfigurationError(f"{path} does not exist; `paxoskv cluster --dir DIR` writes one") from None
     except OSError as error:
@@ -112,7 +127,8 @@ def load(path: Path) -> ClusterConfig:
         raise ConfigurationError(f"{path}: {error}") from None
 
 
-def _cluster(document: dict[str, Any], path: Path) -> ClusterConfig:
+def from_document(document: dict[str, Any], path: Path) -> ClusterConfig:
+    """Validate a parsed cluster.toml. Raises ValueError and ConfigurationError."""
     table = convert_table(document, FileTable, "the file")
     if not table.cluster.strip():
         raise ValueError("'cluster' is empty; give the cluster a name")
@@ -121,6 +137,8 @@ def _cluster(document: dict[str, Any], path: Path) -> ClusterConfig:
     mode = table.mode.strip().lower()
     if mode not in MODE_NAMES:
         raise ValueError(f"mode is {table.mode!r}; it must be one of {', '.join(MODE_NAMES)}")
+    if mode == "raft" and table.replicas:
+        raise ValueError(RAFT_IS_NOT_SHARDED)
     sizes = convert_table(table.limits, LimitsTable, "[limits]")
     limits = Limits(
         _limit("key_bytes_max", sizes.key_bytes_max, 1, KEY_BYTES_CEILING),
@@ -131,7 +149,8 @@ def _cluster(document: dict[str, Any], path: Path) -> ClusterConfig:
         for position, entry in enumerate(table.nodes, 1)
     ]
     _check_distinct(nodes)
-    return ClusterConfig(table.cluster, mode, table.epoch, limits, {node.id: node for node in nodes}, path)
+    by_id = {node.id: node for node in nodes}
+    return ClusterConfig(table.cluster, mode, table.epoch, limits, by_id, path, table.replicas or 0, document)
 
 
 def _limit(name: str, value: int | str, minimum: int, maximum: int) -> int:
@@ -156,6 +175,7 @@ def _node(table: NodeTable, path: Path) -> NodeConfig:
         client if table.listen_client is None else address("listen_client", table.listen_client),
         peer if table.listen_peer is None else address("listen_peer", table.listen_peer),
         DataSetting(table.data or f"node-{table.id}", path.parent, f"{path}: 'data' of node {table.id}"),
+        table.zone,
     )
 
 
@@ -198,24 +218,26 @@ def override(node: NodeConfig, overrides: dict[str, str]) -> NodeConfig:
     if overrides.get("data") == "":
         # Usually an unset shell variable. Using the working directory would start an old id on an empty disk.
         raise ConfigurationError("--data is empty; name the node's directory, or leave the option out")
-    return NodeConfig(
-        node.id,
-        address("client", node.client),
-        address("peer", node.peer),
-        address("listen_client", node.listen_client),
-        address("listen_peer", node.listen_peer),
-        DataSetting(overrides["data"], Path(), "--data") if "data" in overrides else node.data_setting,
+    return replace(
+        node,
+        client=address("client", node.client),
+        peer=address("peer", node.peer),
+        listen_client=address("listen_client", node.listen_client),
+        listen_peer=address("listen_peer", node.listen_peer),
+        data_setting=DataSetting(overrides["data"], Path(), "--data") if "data" in overrides else node.data_setting,
     )
 
 
-def render(cluster: str, mode: str, nodes: list[tuple[int, str, str, str]]) -> str:
-    """The text of a cluster.toml; nodes as (id, client address, peer address, data directory)."""
+def render(cluster: str, mode: str, nodes: list[tuple[int, str, str, str]], replicas: int | None = None) -> str:
+    """Return the text of a cluster.toml. Each node is (id, client address, peer address, data directory)."""
     lines = [
         "# A paxoskv cluster. Every node reads the same file; see docs/reference/configuration.md.",
         f'cluster = "{cluster}"  # nodes of another cluster are refused',
         f'mode = "{mode}"',
         "epoch = 1",
     ]
+    if replicas:
+        lines.append(f"replicas = {replicas}")
     for number, client, peer, data in nodes:
         lines += ["", "[[nodes]]", f"id = {number}", f'client = "{client}"', f'peer = "{peer}"', f'data = "{data}"']
     return "\n".join(lines) + "\n"

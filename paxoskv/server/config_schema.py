@@ -16,6 +16,7 @@ from paxoskv.core.limits import Limits
 NODE_MAX = 255
 EPOCH_MAX = 2**63 - 1
 
+Zone = Annotated[str, Meta(pattern=r"\A[\w.:/-]{0,64}\Z")]
 Table = TypeVar("Table", bound=Struct)
 
 
@@ -26,6 +27,7 @@ class FileTable(Struct, forbid_unknown_fields=True):
     nodes: Annotated[list[dict[str, Any]], Meta(min_length=1)]
     mode: str = "paxos"
     epoch: Annotated[int, Meta(ge=1, le=EPOCH_MAX)] = 1
+    replicas: Annotated[int, Meta(ge=1, le=NODE_MAX)] | None = None
     limits: dict[str, Any] = msgspec.field(default_factory=dict)
 
 
@@ -42,6 +44,7 @@ class NodeTable(Struct, forbid_unknown_fields=True):
     id: Annotated[int, Meta(ge=1, le=NODE_MAX)]
     client: str
     peer: str
+    zone: Zone = ""
     listen_client: str | None = None
     listen_peer: str | None = None
     data: Annotated[str, Meta(pattern=r"\A[^\x00]+\Z")] | None = None
@@ -52,6 +55,8 @@ _EXPECTED = {
     "nodes": "a [[nodes]] table for each node",
     "mode": f"one of {', '.join(MODE_NAMES)}, in quotes",
     "epoch": f"an integer from 1 to {EPOCH_MAX}",
+    "replicas": f"an integer from 1 to {NODE_MAX}, such as replicas = 3",
+    "zone": 'a name of up to 64 letters, digits and . : / _ -, such as zone = "eu-west-1a"',
     "limits": "a table",
     "key_bytes_max": 'a size, such as 1024 or "1Ki"',
     "value_bytes_max": 'a size, such as 65536 or "1.5Mi"',

@@ -4,6 +4,7 @@ import asyncio
 import time
 from typing import Any, Final
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import NodeLog
 from paxoskv.wire import peer
@@ -16,10 +17,18 @@ class NodeContext:
     """The environment of one running node."""
 
     def __init__(
-        self, config: ClusterConfig, number: int, options: Options, codec: peer.Codec[Any], log: NodeLog
+        self,
+        config: ClusterConfig,
+        number: int,
+        options: Options,
+        codec: peer.Codec[Any],
+        log: NodeLog,
+        cluster_map: ClusterMap,
     ) -> None:
         self.id = number
         self.config = config
+        self.cluster_map = cluster_map
+        """The newest map that this node knows to be chosen. It, not `config.nodes`, lists the members."""
         self.options = options
         self.codec = codec
         self.log = log
@@ -44,11 +53,12 @@ class NodeContext:
         """Seconds since the node started."""
         return time.monotonic() - self._started_at
 
-    def spawn(self, coroutine: Any) -> None:
+    def spawn(self, coroutine: Any) -> asyncio.Task[None]:
         """Run a background task until the node stops. An exception in it terminates the node."""
         task = self.loop.create_task(coroutine)
         self._tasks.add(task)
         task.add_done_callback(self._on_task_done)
+        return task
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)

@@ -5,11 +5,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.server.config import ClusterConfig, Options
+from paxoskv.server.first_map import first_map
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import paxos, peer, raft
 
@@ -32,7 +32,7 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
     return PaxosEngine(
         number,
         storage.incarnation,
-        ClusterMap.of(tuple(config.nodes)),
+        first_map(config, storage.membership),
         random.Random(),
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,

@@ -21,6 +21,7 @@ from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
+from paxoskv.server.first_map import first_map
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.monitor import Monitor
 from paxoskv.server.peer_link import PeerLink
@@ -47,7 +48,7 @@ class Node:
     ) -> None:
         self._storage = storage
         self._drained = asyncio.Event()
-        self.context = context = NodeContext(config, number, options, codec, log)
+        self.context = context = NodeContext(config, number, options, codec, log, first_map(config, storage.membership))
         self.cluster = ClusterState(context, storage, self._on_cluster_change)
         self.driver = Driver(context, storage, engine, self)
         self.peers = Peers(context, storage, self.driver, self.cluster)

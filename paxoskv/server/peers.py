@@ -29,6 +29,7 @@ class Peers:
         self._storage = storage
         self._driver = driver
         self._cluster = cluster
+        self._first_map = context.cluster_map
         self._majority = len(config.nodes) // 2 + 1
         self._waiting_to_join = storage.membership.joining
         self._hello = peer.PeerHello(
@@ -119,7 +120,9 @@ class Peers:
 
     async def _join(self) -> None:
         founding = self.registry.is_new_cluster
-        await self._storage.remember(lambda membership: membership.joined(founding))
+        # A sharded layout is stored before the first vote, so that nothing recomputes it under existing data.
+        layout = self._first_map.encode() if self._first_map.replicas else b""
+        await self._storage.remember(lambda membership: membership.joined(founding).pin(layout))
         self._driver.engine.joined(founding, self._context.now())
         self._driver.wake()
         self._cluster.wake()

@@ -18,6 +18,7 @@ from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.net import loops
 from paxoskv.net.collector import Collector, give_back_memory
 from paxoskv.server import resources
+from paxoskv.server.cluster_state import enable_founding_features
 from paxoskv.server.config import ClusterConfig, Options, override
 from paxoskv.server.context import TASK_FAILED
 from paxoskv.server.logs import NodeLog
@@ -101,6 +102,7 @@ async def _serve_from(
     """Serve until shutdown. Return the number of operations left unfinished."""
     own = config.node(number)
     mode = MODES[config.mode]
+    await enable_founding_features(storage)
     engine = mode.build(config, number, options, storage)
     make = Node if options.trace is None else TracedNode
     node = make(config, number, options, storage, engine, mode.codec, log)

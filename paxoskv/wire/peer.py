@@ -12,6 +12,7 @@ from typing import Annotated, Any, Final, Generic, TypeVar
 import msgspec
 from msgspec import Meta
 
+from paxoskv.core import features
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.message import Fields, Number
 from paxoskv.wire import framing
@@ -20,7 +21,7 @@ from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, Ver
 MessageT = TypeVar("MessageT")
 
 VERSIONS: Final = VersionRange(10, 10)
-CAPABILITIES: tuple[str, ...] = ()
+CAPABILITIES: tuple[str, ...] = features.ALL
 """The optional cluster features that this release supports; see `server.cluster_state`."""
 
 PEER_HELLO: Final = 16

@@ -1,0 +1,37 @@
+"""The cluster map with which a node constructs its engine."""
+
+import hashlib
+
+import msgspec
+from msgspec.structs import replace
+
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.membership import Membership
+from paxoskv.server.config import ClusterConfig
+
+
+def first_map(config: ClusterConfig, membership: Membership) -> ClusterMap:
+    """Return the stored first map, or derive one from cluster.toml. The file never changes where existing data is."""
+    if membership.pinned:
+        stored = ClusterMap.decode(membership.first_map)
+        return stored if stored.epoch else _with_addresses(stored, config)
+    members = [node.as_member() for node in config.nodes.values()]
+    if config.epoch == 1:
+        return ClusterMap.initial(members, config.replicas if membership.joining else 0, config_epoch=1)
+    # The cluster may hold fully replicated data, so `replicas` counts as an edit that a move has yet to apply.
+    return ClusterMap.initial(members, config_epoch=config.epoch - 1 if config.replicas else config.epoch)
+
+
+def _with_addresses(stored: ClusterMap, config: ClusterConfig) -> ClusterMap:
+    members = [
+        replace(member, client=str(node.client), peer=str(node.peer))
+        if (node := config.nodes.get(member.id))
+        else member
+        for member in stored.members
+    ]
+    return replace(stored, members=tuple(members))
+
+
+def layout_digest(cluster_map: ClusterMap) -> str:
+    """Hash the placement. Addresses are left out, because nodes may reach each other by different routes."""
+    return hashlib.sha256(msgspec.msgpack.encode((cluster_map.replicas, cluster_map.ranges))).hexdigest()
