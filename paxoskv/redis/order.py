@@ -1,21 +1,25 @@
 """Ordering rules for the commands of one connection.
 
-Redis runs commands serially. Here that would cost a quorum round trip each, so they run concurrently under two rules:
+Redis runs commands serially. Here that would cost a quorum round trip each, so they run concurrently under three rules:
 
 - Commands on one key keep their order, so a client reads its own writes. Unconditional writes are still submitted
   together, because the engine applies them in submission order. Consecutive blocked reads share one operation.
+- Commands on different keys with the same hash tag run one after another.
 - A deletion waits for all earlier commands except deletions, because it may release a lock that guards them. It stops
-  waiting if an unconditional write to its key follows, since locks are not acquired that way.
+  waiting if an unconditional write to its key follows, since locks are not acquired that way. A script or
+  transaction that turns out to delete its key is deferred without effect, and runs again as a deletion.
 
 Commands on other keys may overtake a blocked single-key command. No command waits for a later one.
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from paxoskv.core.operations import EXPIRE, EXPIRY_MAX, GET, RENEW, Operation
 from paxoskv.core.results import Result
+from paxoskv.core.slots import hash_tag
+from paxoskv.redis.atomic.executor import Job
 from paxoskv.redis.commands.expiry import FIRST_MS
 from paxoskv.redis.commands.table import Call, Plan, SingleCall
 from paxoskv.redis.host import Host
@@ -40,6 +44,10 @@ class Order:
         """Deletions that have acquired their key and wait for earlier commands."""
         self.ready: list[Operation] = []
         """Operations to submit to the host."""
+        self.ready_jobs: list[Job] = []
+        """Scripts and transactions to submit to the executor."""
+        self.tagged: dict[bytes, set[bytes]] = {}
+        """The busy keys that have a hash tag, by tag."""
         self._connection = connection
         self._calls = calls
         self._host = host
@@ -48,10 +56,38 @@ class Order:
 
     def add(self, call: SingleCall, now: float) -> None:
         """Start the newest call, or block it on its key."""
+        self._add_tag(call.key)
         if call.key in self.blocked or not self._try_acquire(call, now):
             self.blocked.setdefault(call.key, deque()).append(call)
             if call.has_ttl:
                 self._waiting_since_ms[call] = self._host.wall_ms()
+
+    def defer(self, call: SingleCall) -> None:
+        """Run a job again when it may delete its key. It keeps the key meanwhile."""
+        call.deletes = True
+        if self._connection is not None:
+            self.deletions[call.key] = call
+
+    def is_tag_busy(self, keys: Iterable[bytes]) -> bool:
+        """Whether one of the keys shares its hash tag with a different key that is in use."""
+        for key in keys:
+            tag = hash_tag(key)
+            sharing = self.tagged.get(tag)
+            if (sharing and (len(sharing) > 1 or key not in sharing)) or (tag != key and tag in self.busy):
+                return True
+        return False
+
+    def _add_tag(self, key: bytes) -> None:
+        tag = hash_tag(key)
+        if tag != key:
+            self.tagged.setdefault(tag, set()).add(key)
+
+    def _remove_tag(self, key: bytes) -> None:
+        tag = hash_tag(key)
+        if tag != key:
+            self.tagged[tag].remove(key)
+            if not self.tagged[tag]:
+                del self.tagged[tag]
 
     def is_any_busy(self, keys: Sequence[bytes]) -> bool:
         return not self.busy.keys().isdisjoint(keys)
@@ -64,6 +100,8 @@ class Order:
         reserved = dict.fromkeys(keys, EXCLUSIVE)
         plan.keys = tuple(reserved)
         self.busy.update(reserved)
+        for key in reserved:
+            self._add_tag(key)
         return True
 
     def _try_acquire(self, call: SingleCall, now: float) -> bool:
@@ -93,6 +131,10 @@ class Order:
             operation.expiry = min(max(operation.expiry + waited_ms, FIRST_MS), EXPIRY_MAX)
         operation.deadline = now + OPERATION_S_MAX
         operation.reply = (self._connection, waiting)
+        if isinstance(operation, Job):
+            operation.program.may_delete = call.deletes or self._calls[0] is call
+            self.ready_jobs.append(operation)
+            return
         # Breaks a reference cycle. Collecting these cycles would take a tenth of the CPU time under load.
         call.operation = IN_FLIGHT
         self.ready.append(operation)
@@ -112,6 +154,8 @@ class Order:
             self.busy[key] = count - 1
         elif key in self.blocked:
             self._start_blocked(key, self.blocked[key], self._host.now())
+        if self.tagged and key not in self.busy:
+            self._remove_tag(key)
 
     def _start_blocked(self, key: bytes, waiting: deque[SingleCall], now: float) -> None:
         reads: list[SingleCall] = []

@@ -3,7 +3,7 @@
 The connection appends parsed commands to `queued` and drives four steps:
 
     start_commands   turns queued commands into calls, each with a reply or with operations to run
-    submit           passes the operations that are ready to the host; no other code does
+    submit           passes the operations that are ready to the host, and scripts and transactions to the executor
     record_result    turns a result into a reply, or into the next step of a multi-key command
     take_replies     removes the finished calls from the front
 
@@ -18,11 +18,12 @@ from paxoskv.core.operations import GET, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.redis import replies
+from paxoskv.redis.atomic.executor import DEFERRED
 from paxoskv.redis.commands import find
 from paxoskv.redis.commands.client import NO_DATABASE
 from paxoskv.redis.commands.strings import ok_reply, value_reply
 from paxoskv.redis.commands.table import Call, Command, CommandError, Plan, SingleCall, arity_error, failure
-from paxoskv.redis.commands.transactions import ALLOWED_IN_TRANSACTION, REFUSED_IN_TRANSACTION, abort
+from paxoskv.redis.commands.transactions import NOT_QUEUED, abort, enqueue
 from paxoskv.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Order
 from paxoskv.redis.parser import DISCARDED
 from paxoskv.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session
@@ -37,13 +38,16 @@ _PLANS_MAX: Final = 16
 """Maximum number of multi-key calls in flight. Each may produce a reply of 64 MiB."""
 _SLICE_ARGUMENTS: Final = 8192
 """A command with more arguments is validated in slices of this size, one per event-loop iteration."""
+_ATOMIC_ARGUMENTS_MAX: Final = 65_536
+"""Limit for EVAL, WATCH and queued commands, which are not validated in slices."""
 
+_TAG_START: Final = ord("{")
 _GET: Final = (b"GET", b"get")
 _SET: Final = (b"SET", b"set")
 _HTTP: Final = frozenset((b"post", b"host:"))
 _ERROR: Final = ord("-")
 _NO_RESULT: Final = Result(0, None, 0)
-_ABANDONED: Final = "given up half-way: the client closed the connection, or its own half of it"
+_ABANDONED: Final = "stopped before completion: the client closed or half-closed the connection"
 
 Waiter = SingleCall | list[SingleCall] | tuple[Plan, int]
 """What waits for a result: one call, reads that share an operation, or a plan and the index of its operation."""
@@ -129,6 +133,8 @@ class Pipeline:
         return session.replies == ON and not (
             session.in_transaction
             or session.select_failed
+            or session.full_order
+            or self._order.tagged
             or self._plans_in_flight
             or self._host.stopping
             or self._sessions.serial
@@ -144,7 +150,7 @@ class Pipeline:
         else:
             return False
         key, order = command[1], self._order
-        if key in order.busy or not 0 < len(key) <= self._validator.key_bytes_max:
+        if key in order.busy or _TAG_START in key or not 0 < len(key) <= self._validator.key_bytes_max:
             return False
         self._session.last_command = name
         call = SingleCall(IN_FLIGHT, value_reply if kind == GET else ok_reply)
@@ -163,7 +169,10 @@ class Pipeline:
             spec = self._admit(command)
             if self._must_wait(spec):
                 return False
-            if len(command) > _SLICE_ARGUMENTS and spec.last_key < 0:
+            if self._session.in_transaction and spec.name not in NOT_QUEUED:
+                self._enqueue(command, spec)
+                return True
+            if len(command) > _SLICE_ARGUMENTS and spec.last_key < 0 and spec.name != "watch":
                 return self._try_long_command(command, spec)
             return self._try_handler(command, spec, now)
         except CommandError as error:
@@ -178,15 +187,22 @@ class Pipeline:
         if command is DISCARDED:
             raise CommandError(f"TRYAGAIN {self._host.unfinished.reason}")
         spec = find(command)
-        if self._session.in_transaction and spec.name not in ALLOWED_IN_TRANSACTION:
-            raise CommandError(REFUSED_IN_TRANSACTION)
+        if len(command) > _ATOMIC_ARGUMENTS_MAX and (self._session.in_transaction or "noscript" in spec.flags):
+            raise CommandError(f"ERR this command is limited to {_ATOMIC_ARGUMENTS_MAX} arguments")
         if self._session.select_failed and spec.accesses_data:
             raise CommandError(NO_DATABASE)
         return spec
 
+    def _enqueue(self, command: list[bytes], spec: Command) -> None:
+        keys = spec.keys(command[spec.words :])
+        self._validator.check_keys(keys)
+        self._add_call(Call(enqueue(self._session, spec, command, keys)))
+
     def _refuse(self, command: list[bytes], reason: str) -> None:
         """Reply with an error. Some commands change the session when they fail, even before their handler runs."""
         name = command[0].lower() if command else b""
+        if self._session.in_transaction:
+            self._session.transaction.failed = True
         if name == b"exec" and len(command) > 1:
             reason = abort(self._session, reason)
         elif name == b"select" and command[1:] != [b"0"]:
@@ -195,13 +211,15 @@ class Pipeline:
         elif name in _HTTP:
             # Cross-protocol scripting: the body of the HTTP request must not run as commands.
             self.ended = True
-            reason = "ERR this is no web server"
+            reason = "ERR this port does not serve HTTP"
         self._add_call(Call(replies.error(reason)))
 
     def _must_wait(self, spec: Command) -> bool:
         if self._exclusive is not None or self._plans_in_flight >= _PLANS_MAX:
             return True
-        return (spec.covers_all or self._sessions.serial) and bool(self._order.busy)
+        if spec.name == "exec" and self._order.is_tag_busy(self._session.transaction.keys):
+            return True
+        return (spec.covers_all or self._sessions.serial or self._session.full_order) and bool(self._order.busy)
 
     def _try_handler(self, command: list[bytes], spec: Command, now: float) -> bool:
         session = self._session
@@ -209,6 +227,8 @@ class Pipeline:
         keys: Sequence[bytes] = (command[spec.only_key],) if spec.only_key else spec.keys(arguments)
         if len(keys) > 1 and self._order.is_any_busy(keys):
             return False  # Checked early, so that the handler does not build many operations on every attempt.
+        if self._order.is_tag_busy(keys):
+            return False
         self._validator.check_keys(keys)
         if spec.key_step > 1:
             self._validator.check_values(arguments[1::2])
@@ -306,12 +326,17 @@ class Pipeline:
         if order.ready:
             operations, order.ready = order.ready, []
             self._host.submit(operations)
+        while order.ready_jobs:
+            self._sessions.executor.submit(self._host, order.ready_jobs.pop(0))
         while self._ready_scans:
             self._host.scan(self._ready_scans.pop(0))
 
     def record_result(self, waiter: Waiter, result: Result) -> None:
         """Record an operation's result. This may complete replies and make other operations ready."""
         if isinstance(waiter, SingleCall):
+            if result is DEFERRED:
+                self._order.defer(waiter)
+                return
             waiter.reply = failure(result) or waiter.finish(result, waiter.protocol)
             self._order.release(waiter.key)
         elif isinstance(waiter, list):

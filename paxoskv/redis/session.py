@@ -5,8 +5,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
+from paxoskv.redis.atomic.executor import Executor
 from paxoskv.redis.fair_queue import FairQueue
 from paxoskv.redis.host import Host
+from paxoskv.redis.script_cache import ScriptCache
+from paxoskv.redis.transaction import Transaction
 
 ON: Final = "on"
 OFF: Final = "off"
@@ -38,6 +41,9 @@ class Session:
     """Returns the number of unanswered commands."""
     in_transaction: bool = False
     """True between MULTI and EXEC, DISCARD or RESET."""
+    transaction: Transaction = field(default_factory=Transaction)
+    full_order: bool = False
+    """Set by CLIENT ORDER FULL: each command waits for the previous one."""
     select_failed: bool = False
     """The client asked for a database other than 0. Data commands are refused until SELECT 0 or RESET."""
     closing: bool = False
@@ -48,10 +54,17 @@ class Session:
         self.protocol = 2
         self.name = b""
         self.no_touch = False
-        self.in_transaction = False
+        self.end_transaction()
+        self.full_order = False
         self.select_failed = False
         if self.replies != SKIP:
             self.replies = ON
+
+    def end_transaction(self) -> None:
+        """Forget the queued commands and the watched key."""
+        self.sessions.transaction_bytes -= self.transaction.size
+        self.transaction = Transaction()
+        self.in_transaction = False
 
     def describe(self) -> str:
         """One line of CLIENT LIST."""
@@ -69,7 +82,7 @@ class Session:
             "sub": 0,
             "psub": 0,
             "ssub": 0,
-            "multi": 0 if self.in_transaction else -1,
+            "multi": len(self.transaction.commands) if self.in_transaction else -1,
             **dict.fromkeys(_MEMORY, 0),
             "events": "r",
             "cmd": self.last_command,
@@ -100,6 +113,10 @@ class Sessions:
         self.open: dict[int, Session] = {}
         self.connections: set[Closable] = set()
         self.fair_queue = FairQueue()
+        self.executor = Executor()
+        self.scripts = ScriptCache()
+        self.transaction_bytes = 0
+        """Queued commands of all open transactions."""
         self.commands_processed = 0
         self.error_replies = 0
         self.unparsed_bytes = 0
@@ -114,4 +131,5 @@ class Sessions:
         self.connections_received += 1
 
     def remove(self, session: Session) -> None:
+        session.end_transaction()
         self.open.pop(session.id, None)

@@ -18,7 +18,7 @@ class UnbalancedQuotes(ValueError):
 
 
 def split(line: bytes) -> list[bytes]:
-    """The arguments. "..." knows escapes such as \\n and \\x41, '...' only \\'. Raises UnbalancedQuotes."""
+    """Split a line. "..." allows escapes such as \\n and \\x41, '...' only \\'. Raises UnbalancedQuotes."""
     arguments: list[bytes] = []
     at, size = 0, len(line)
     while True:

@@ -1,16 +1,25 @@
-"""A cluster of ours and, where it is installed, a real Redis beside it."""
+"""Fixtures: a cluster, a server with a fake engine, and a real Redis for comparison."""
 
 import os
 import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from typing import NoReturn
 
 import pytest
 import redis
 from harness.processes import running_cluster
+from harness.redis_server import Host, Server
+
+
+@pytest.fixture
+async def server() -> AsyncIterator[Server]:
+    server = Server(Host())
+    await server.start()
+    yield server
+    await server.stop()
 
 
 @pytest.fixture(scope="session", params=["paxos", "raft"])
@@ -22,14 +31,14 @@ def ports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 @pytest.fixture
 def redis_client(ports: list[int]) -> Iterator[redis.Redis]:
-    """A client of the first node, all keys gone."""
+    """A client of the first node, with an empty store."""
     with redis.Redis(port=ports[0]) as client:
         client.flushall()
         yield client
 
 
-def _go_without(reason: str) -> NoReturn:
-    """Skip the test; on CI nothing may be passed over."""
+def _skip_outside_ci(reason: str) -> NoReturn:
+    """Skip the test, or fail it on CI, where all tools must be installed."""
     if os.environ.get("CI"):
         pytest.fail(reason)
     pytest.skip(reason)
@@ -40,7 +49,7 @@ def real_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     """The port of a real Redis."""
     server = shutil.which("redis-server")
     if server is None:
-        _go_without("there is no redis-server to compare with; on Debian: apt-get install redis-server")
+        _skip_outside_ci("there is no redis-server to compare with; on Debian: apt-get install redis-server")
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port = int(probe.getsockname()[1])
@@ -67,15 +76,15 @@ def real_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
 
 @pytest.fixture(scope="session")
 def port_of_7_0(real_port: int) -> int:
-    """The port of a real Redis of the version whose answers ours are, byte by byte. Later ones differ in details."""
+    """The port of a real Redis 7.0, whose replies we reproduce exactly."""
     with redis.Redis(port=real_port) as client:
         version = str(client.info("server")["redis_version"])
     if not version.startswith("7.0."):
-        _go_without(f"answers are compared with those of Redis 7.0, as Debian 12 has it; this one is {version}")
+        _skip_outside_ci(f"answers are compared with those of Redis 7.0, as Debian 12 has it; this one is {version}")
     return real_port
 
 
 @pytest.fixture(scope="session")
 def redis_cli() -> str:
     """The path of redis-cli."""
-    return shutil.which("redis-cli") or _go_without("redis-cli is missing; on Debian: apt-get install redis-tools")
+    return shutil.which("redis-cli") or _skip_outside_ci("redis-cli is missing; on Debian: apt-get install redis-tools")

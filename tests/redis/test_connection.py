@@ -6,161 +6,23 @@ import random
 import socket
 import struct
 import time
-from collections.abc import AsyncIterator, Callable, Sequence
-from typing import Any
+from collections.abc import Callable
 
 import pytest
 import redis.asyncio
+from harness.redis_server import Judge, Server, eventually
 
 from paxoskv.core import errors
-from paxoskv.core.operations import Operation, evaluate
+from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import PAGE_KEYS_MAX, Item, ScanOperation
-from paxoskv.net.output_backlog import OutputBacklog
+from paxoskv.core.scan import PAGE_KEYS_MAX, ScanOperation
 from paxoskv.net.partial_requests import PartialRequests
 from paxoskv.redis import connection as connections
 from paxoskv.redis.commands import keyspace
 from paxoskv.redis.commands.table import Plan, SingleCall
-from paxoskv.redis.connection import RedisConnection, _address, has_hung_up
+from paxoskv.redis.connection import _address, has_hung_up
 from paxoskv.redis.fair_queue import CALLS_SHARED, COMMANDS_PER_ITERATION
 from paxoskv.redis.order import OPERATION_S_MAX
-from paxoskv.redis.session import Sessions
-
-Judge = Callable[[Operation], Result | None]
-
-
-class Host:
-    """A node with the engine of a test: operations are evaluated at once, but for those that `judge` answers."""
-
-    id = 1
-    key_bytes_max = 1024
-    value_bytes_max = 1024 * 1024
-    clients_max = 1000
-    stopping = False
-
-    def __init__(self) -> None:
-        self.unread: set[OutputBacklog] = set()
-        self.unfinished = PartialRequests(lambda reason: None)
-        self.values: dict[bytes, tuple[bytes | None, int, int]] = {}
-        self.held: list[Operation] = []
-        self.held_keys: set[bytes] = set()
-        self.submitted = 0
-        self.ahead_s = 0.0
-        self.limits: list[int | None] = []
-        """Of the pages of scans."""
-        self.page_keys_max: int | None = None
-        self.judge: Judge = lambda operation: None
-
-    def now(self) -> float:
-        return time.monotonic() + self.ahead_s
-
-    def wall_ms(self) -> int:
-        return time.time_ns() // 1_000_000
-
-    def submit(self, operations: Sequence[Operation]) -> None:
-        self.submitted += len(operations)
-        held = [operation for operation in operations if operation.key in self.held_keys]
-        self.held += held
-        self.answer([operation for operation in operations if operation.key not in self.held_keys])
-
-    def answer(self, operations: Sequence[Operation]) -> None:
-        """In the next turn."""
-        asyncio.get_running_loop().call_soon(self._answer, operations)
-
-    def release(self) -> None:
-        """Answer what was held."""
-        held, self.held = self.held, []
-        self.held_keys.clear()
-        self.answer(held)
-
-    def _answer(self, operations: Sequence[Operation]) -> None:
-        waiting = []
-        for operation in operations:
-            connection, identifier = operation.reply  # type: ignore[misc]
-            result = self.judge(operation) or self._evaluate(operation)
-            if connection.completed(identifier, result):
-                waiting.append(connection)
-        for connection in waiting:
-            connection.flush()
-
-    def _evaluate(self, operation: Operation) -> Result:
-        value, version, expires_at = self.values.get(operation.key, (None, 0, 0))
-        done = evaluate(operation, value, 0 if value is None else version, expires_at, self.value_bytes_max)
-        if done.effect:
-            value, version, expires_at = self.values[operation.key] = done.value, version + 1, done.expires_at
-        return Result(done.status, done.result, version, expires_at)
-
-    def scan(self, operation: ScanOperation) -> None:
-        self.limits.append(operation.limit)
-        limit = self.page_keys_max if operation.limit is None else operation.limit
-        keys = sorted(key for key in self.values if key >= operation.key)
-        operation.following = keys[limit] if limit is not None and limit < len(keys) else None
-        page = [(key, *self.values[key]) for key in keys[:limit]]
-        operation.items = [Item(*entry) for entry in page if entry[1] is not None]
-        if operation.key in self.held_keys:
-            self.held.append(operation)
-        else:
-            self.answer([operation])
-
-    def status(self) -> dict[str, Any]:
-        return {}
-
-
-class Server:
-    """A RESP server and its clients."""
-
-    def __init__(self, host: Host) -> None:
-        self.host = host
-        self.sessions = Sessions()
-        self.connections: list[RedisConnection] = []
-        self._writers: list[asyncio.StreamWriter] = []
-        self._server: asyncio.Server | None = None
-
-    async def start(self) -> None:
-        self._server = await asyncio.get_running_loop().create_server(self._connection, "127.0.0.1", 0)
-
-    def _connection(self) -> RedisConnection:
-        self.connections.append(RedisConnection(self.host, self.sessions))
-        return self.connections[-1]
-
-    @property
-    def port(self) -> int:
-        assert self._server is not None
-        return int(self._server.sockets[0].getsockname()[1])
-
-    async def connect(self, receive_bytes: int = 0) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        line = socket.socket()
-        if receive_bytes:
-            line.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_bytes)
-        line.setblocking(False)
-        await asyncio.get_running_loop().sock_connect(line, ("127.0.0.1", self.port))
-        reader, writer = await asyncio.open_connection(sock=line, limit=2**16)
-        self._writers.append(writer)
-        return reader, writer
-
-    async def stop(self) -> None:
-        for writer in self._writers:
-            writer.close()
-        for connection in self.connections:
-            connection.close()
-        assert self._server is not None
-        self._server.close()
-        await self._server.wait_closed()
-
-
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Wait until it holds; a minute, at most, for the worst of machines."""
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-
-
-@pytest.fixture
-async def server() -> AsyncIterator[Server]:
-    server = Server(Host())
-    await server.start()
-    yield server
-    await server.stop()
 
 
 def test_addresses_are_written_as_redis_writes_them() -> None:
@@ -446,7 +308,7 @@ async def test_a_command_over_all_keys_ends_with_its_connection(
     if not is_reset:
         # A half-closed client still receives the outcome.
         word = b"UNKNOWN" if command == b"FLUSHALL" else b"ERR"
-        assert (await reader.readline()).startswith(b"-%b given up half-way: " % word)
+        assert (await reader.readline()).startswith(b"-%b stopped before completion: " % word)
         assert await reader.read() == (b"+PONG\r\n" if behind else b"")
     await eventually(lambda: not server.sessions.connections)
     assert len(host.limits) == 2
@@ -724,7 +586,7 @@ async def test_a_command_of_many_keys_fails_as_unknown_when_some_were_changed_be
     server.host.judge = failing(errors.Unavailable.status, b"k1999")
     reader, writer = await server.connect()
     writer.write(b"MSET " + b" ".join(b"k%d v" % number for number in range(2000)) + b"\r\n")
-    assert (await reader.readline()).startswith(b"-UNKNOWN some of the keys were changed, and others not: ")
+    assert (await reader.readline()).startswith(b"-UNKNOWN only some of the keys were changed: ")
     writer.write(b"DEL " + b" ".join(b"k%d" % number for number in range(2000)) + b"\r\n")
     assert (await reader.readline()).startswith(b"-UNKNOWN ")
 
@@ -790,7 +652,7 @@ async def test_an_answer_of_too_many_bytes_is_refused(server: Server) -> None:
     server.host.values[b"k"] = (LARGE, 1, 0)
     reader, writer = await server.connect()
     writer.write(b"MGET" + b" k" * 5000 + b"\r\nEXISTS" + b" k" * 5000 + b"\r\n")
-    assert (await reader.readline()).startswith(b"-ERR the answer has more than 67108864 bytes")
+    assert (await reader.readline()).startswith(b"-ERR the reply exceeds the limit of 67108864 bytes")
     assert await reader.readline() == b":5000\r\n"
     assert server.host.submitted <= 256 + 5000
 
@@ -799,28 +661,17 @@ TRANSACTION = b"MULTI\r\nSET a 1\r\nINCR n\r\nEXEC\r\nPING\r\n"
 
 
 @pytest.mark.parametrize("cut", range(0, len(TRANSACTION) + 1, 7))
-async def test_a_transaction_runs_no_commands(server: Server, cut: int) -> None:
+async def test_a_transaction_over_two_keys_runs_no_commands(server: Server, cut: int) -> None:
     reader, writer = await server.connect()
     writer.write(TRANSACTION[:cut])
     await asyncio.sleep(0)
     writer.write(TRANSACTION[cut:])
     assert await reader.readline() == b"+OK\r\n"
-    for _ in range(2):
-        assert (await reader.readline()).startswith(b"-ERR not carried out, and nothing else of this transaction: ")
-    assert (await reader.readline()).startswith(b"-EXECABORT Transaction discarded because of previous errors. ")
+    assert await reader.readline() == b"+QUEUED\r\n"
+    assert b"pipeline(transaction=False)" in await reader.readline()
+    assert (await reader.readline()).startswith(b"-EXECABORT Transaction discarded because of previous errors.")
     assert await reader.readline() == b"+PONG\r\n"
     assert not server.host.submitted
-
-
-async def test_an_unpipelined_transaction_runs_no_commands(server: Server) -> None:
-    """The transaction stays open between reads."""
-    reader, writer = await server.connect()
-    writer.write(b"MULTI\r\n")
-    assert await reader.readline() == b"+OK\r\n"
-    writer.write(b"SET a 1\r\nEXEC\r\nGET a\r\n")
-    assert (await reader.readline()).startswith(b"-ERR not carried out")
-    assert (await reader.readline()).startswith(b"-EXECABORT ")
-    assert await reader.readline() == b"$-1\r\n"
 
 
 @pytest.mark.parametrize(("end", "answer"), [(b"DISCARD", b"+OK"), (b"RESET", b"+RESET")])
@@ -829,7 +680,7 @@ async def test_a_transaction_may_be_long_and_ends_without_exec_too(server: Serve
     writer.write(b"MULTI\r\n" + b"INCR n\r\n" * 10_000 + end + b"\r\nGET n\r\n")
     assert await reader.readline() == b"+OK\r\n"
     for _ in range(10_000):
-        assert (await reader.readline()).startswith(b"-ERR not carried out")
+        assert await reader.readline() == b"+QUEUED\r\n"
     assert await reader.readline() == answer + b"\r\n"
     assert await reader.readline() == b"$-1\r\n"
 
@@ -1093,7 +944,7 @@ async def test_the_fast_path_for_get_and_set_matches_the_general_path(server: Se
     host.key_bytes_max, host.value_bytes_max = 2, 2
     server.sessions.serial = seed % 4 == 3
     others = ("INCR a", "DEL b", "MGET a b", "DBSIZE", "MULTI", "DISCARD", "RESET", "CLIENT REPLY SKIP", "HELLO 9")
-    others += ("SELECT 1", "SELECT 0")
+    others += ("SELECT 1", "SELECT 0", "CLIENT ORDER FULL")
 
     async def course(spelled: Callable[[bytes], bytes]) -> list[object]:
         rng = random.Random(seed)

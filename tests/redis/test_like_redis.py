@@ -269,7 +269,7 @@ def arguments_of(documentation: dict[str, Any]) -> list[Any]:
     return found
 
 
-OURS = {"cas", "getv", "setv", "delv", "client|setinfo", "client|no-touch"}
+OURS = {"client|order", "cas", "getv", "setv", "delv", "client|setinfo", "client|no-touch"}
 
 
 def test_commands_are_described_as_redis_describes_them(both: tuple[Line, Line]) -> None:

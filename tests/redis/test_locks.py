@@ -1,4 +1,4 @@
-"""The locks of client libraries, which are released and prolonged by scripts."""
+"""The locks of client libraries, which are released and extended by scripts."""
 
 import threading
 import time
@@ -93,12 +93,12 @@ def both(redis_client: redis.Redis, real_port: int) -> Iterator[tuple[redis.Redi
 
 
 @pytest.mark.parametrize("name", SCRIPTS)
-def test_scripts_of_locks_do_what_they_do_in_redis(both: tuple[redis.Redis, redis.Redis], name: str) -> None:
-    """Answer, value and time that is left, for each state of the key."""
+def test_lock_scripts_match_redis(both: tuple[redis.Redis, redis.Redis], name: str) -> None:
+    """Compares the reply, value and TTL for each state of the key."""
     for state in ({}, {"value": "token"}, {"value": "token", "px": 60_000}, {"value": "other", "px": 60_000}):
         for values in (("100000", "0"), ("100000", "1"), ("-10", "0"), ("-10", "1"), ("-80000", "0")):
             if "redlock" in name and values[0][0] == "-":
-                continue  # An error, whose text has the number of a line.
+                continue  # SET rejects a negative TTL.
             found = []
             for client in both:
                 client.delete("lock")
@@ -129,9 +129,7 @@ def test_a_lock_of_redis_py_is_acquired_extended_reacquired_and_released(
         assert not redis_client.exists("lock")
 
 
-def test_a_lock_that_has_expired_or_is_somebody_elses_is_left_alone(
-    ports: list[int], redis_client: redis.Redis
-) -> None:
+def test_a_former_holder_cannot_change_the_lock(ports: list[int], redis_client: redis.Redis) -> None:
     with redis.Redis(port=ports[1]) as other:
         late, theirs = redis_client.lock("lock", timeout=0.01), other.lock("lock", timeout=50)
         assert late.acquire()
@@ -170,8 +168,8 @@ async def test_the_lock_of_the_asyncio_client_works(ports: list[int], redis_clie
         assert not redis_client.exists("lock")
 
 
-def test_an_extension_is_not_lost_to_another_that_comes_between(ports: list[int], redis_client: redis.Redis) -> None:
-    """It is a read and a change, and the change is made only to what was read."""
+def test_concurrent_extensions_all_take_effect(ports: list[int], redis_client: redis.Redis) -> None:
+    """Each extension adds to the TTL that it reads."""
     redis_client.set("lock", "token", px=100_000)
 
     def run(port: int) -> None:
@@ -199,33 +197,10 @@ def test_a_script_is_sent_again_to_a_node_that_does_not_know_it(redis_client: re
     assert redis_client.evalsha(script.sha.upper(), 1, "lock", "token") == 0
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        "return 1",
-        RELEASE.replace("ARGV[1]", "ARGV[2]"),
-        RELEASE.replace("==", "~="),
-        RELEASE.replace("KEYS[1]", "keys[1]"),
-        RELEASE.replace("get", "g et"),
-        "--[[ " + RELEASE + " ]]",
-        RELEASE + " return 1",
-        RELEASE.replace("return 0", "-- return 0"),
-    ],
-)
-def test_other_scripts_are_refused_with_a_sentence(redis_client: redis.Redis, text: str) -> None:
-    redis_client.set("lock", "token")
-    for call in (lambda: redis_client.eval(text, 1, "lock", "token"), lambda: redis_client.script_load(text)):
-        with pytest.raises(redis.ResponseError, match="is not supported: there are no scripts here but those that"):
-            call()
-    assert redis_client.get("lock") == b"token"
-
-
 def test_a_lock_is_one_key(redis_client: redis.Redis) -> None:
     redis_client.mset({"a": "token", "b": "token"})
-    with pytest.raises(redis.ResponseError, match="EVAL is not supported for 2 keys"):
+    with pytest.raises(redis.ResponseError, match="over several keys is not supported"):
         redis_client.eval(SCRIPTS["release of redlock"], 2, "a", "b", "token")
-    with pytest.raises(redis.ResponseError, match="this script takes 1 arguments behind its key"):
-        redis_client.eval(RELEASE, 1, "a")
     assert redis_client.mget("a", "b") == [b"token"] * 2
 
 
@@ -241,7 +216,7 @@ INCREMENT = "return redis.call('INCRBY', KEYS[1], ARGV[1])"
     ids=["any", "existing"],
 )
 def test_the_counters_of_django_redis_count_as_in_redis(both: tuple[redis.Redis, redis.Redis], script: str) -> None:
-    """Refused its script, it reads and sets: of 1,000 increments by eight threads, 276 were left."""
+    """If its script fails, django-redis falls back to GET and SET, which loses increments."""
     for client in both:
         client.set("n", 5, ex=100)
         assert client.eval(script, 1, "n", -7) == -2

@@ -21,12 +21,12 @@ def test_a_partial_flush_is_not_a_definite_failure() -> None:
     flush = _Flush(None)
     assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-CLUSTERDOWN no majority")
     flush.deleted = 1
-    assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-UNKNOWN some of the keys were changed")
+    assert (flush.failure(QUORUM_TIMEOUT) or b"").startswith(b"-UNKNOWN only some of the keys were changed")
 
 
 def test_a_partial_write_is_not_a_definite_failure() -> None:
     assert write_failure([Result(OK, None, 1), NO_QUORUM]) == (
-        b"-UNKNOWN some of the keys were changed, and others not: this node is cut off from the majority\r\n"
+        b"-UNKNOWN only some of the keys were changed: this node is cut off from the majority\r\n"
     )
 
 

@@ -160,7 +160,7 @@ def test_a_key_expires(redis_client: redis.Redis) -> None:
 
 
 def test_what_cannot_be_done_atomically_is_refused_with_a_reason(redis_client: redis.Redis) -> None:
-    for command in ("WATCH a", "RENAME a b", "MSETNX a 1", "EVAL x 0"):
+    for command in ("RENAME a b", "MSETNX a 1", "EVAL x 2 a b"):
         with pytest.raises(redis.ResponseError, match="is not supported: "):
             redis_client.execute_command(*command.split())
 
@@ -214,15 +214,6 @@ async def test_the_asyncio_client_has_the_same_commands(ports: list[int], redis_
         pipeline = client.pipeline(transaction=False)
         pipeline.append("b", "!").strlen("b").getrange("b", 0, 0).delete("a", "b", "c")
         assert await pipeline.execute() == [2, 2, "x", 3]
-
-
-def test_a_transaction_changes_nothing_and_says_why(redis_client: redis.Redis) -> None:
-    with pytest.raises(redis.ResponseError, match=r"SET a 1.* transactions are not supported here"):
-        redis_client.pipeline().set("a", 1).incr("n").execute()
-    with pytest.raises(redis.ResponseError, match="WATCH is not supported: there are no transactions here"):
-        redis_client.transaction(lambda pipeline: pipeline.multi(), "a")
-    assert redis_client.mget("a", "n") == [None, None]
-    assert redis_client.set("a", 1)
 
 
 def test_changes_of_one_key_in_pipelines_through_all_nodes_are_made_in_their_order(

@@ -11,7 +11,7 @@ from paxoskv.redis.commands import TABLE
 REFUSED = b"-ERR no database is selected"
 WITHOUT_DATA = {
     *("ping", "echo", "select", "readonly", "auth", "hello", "client", "reset", "quit", "time", "command", "config"),
-    *("info", "multi", "exec", "discard", "script", "function"),
+    *("info", "multi", "exec", "discard", "unwatch", "script", "function"),
 }
 
 
@@ -57,6 +57,6 @@ def test_only_commands_between_a_failed_select_and_recovery_are_refused(
 
 
 def test_select_0_in_an_aborted_transaction_changes_nothing(ports: list[int]) -> None:
-    commands = ("MULTI", "SELECT 0", "EXEC", "SET k v")
+    commands = ("MULTI", "SELECT 0", "UNKNOWN", "EXEC", "SET k v")
     assert pipelined(ports[0], *commands)[-1] == b"+OK"
     assert pipelined(ports[0], "SELECT 1", *commands)[-1].startswith(REFUSED)

@@ -198,6 +198,14 @@ def client_reply(session: Session, arguments: Arguments) -> bytes:
     return replies.OK if mode == ON else b""
 
 
+@command("client|order", 3, _OWN, NO_KEY, "connection", "1.0.0", "Sets how a pipeline is ordered.", "(FULL|KEY)")
+def client_order(session: Session, arguments: Arguments) -> bytes:
+    if arguments[0].upper() not in (b"FULL", b"KEY"):
+        raise CommandError(SYNTAX_ERROR)
+    session.full_order = arguments[0].upper() == b"FULL"
+    return replies.OK
+
+
 def _switch(arguments: Arguments) -> bool:
     if arguments[0].upper() not in (b"ON", b"OFF"):
         raise CommandError(SYNTAX_ERROR)

@@ -117,9 +117,9 @@ for _name, _unit, _is_relative, _since in (
     ("pexpireat", 1, False, "2.6.0"),
 ):
     _units = "milliseconds" if _unit == 1 else "seconds"
-    _when = "in so many" if _is_relative else "at a Unix time in"
+    _when = "after a number of" if _is_relative else "at a Unix time in"
     _syntax = f"key {'' if _is_relative else 'unix-time-'}{_units} [NX|XX|GT|LT]"
-    command(_name, -3, "write fast", ONE_KEY, "generic", _since, f"Lets a key expire {_when} {_units}.", _syntax)(
+    command(_name, -3, "write fast", ONE_KEY, "generic", _since, f"Expires a key {_when} {_units}.", _syntax)(
         _expire(_name, _unit, _is_relative)
     )
 for _name, _unit, _is_relative, _since in (
@@ -129,7 +129,7 @@ for _name, _unit, _is_relative, _since in (
     ("pexpiretime", 1, False, "7.0.0"),
 ):
     _units = "milliseconds" if _unit == 1 else "seconds"
-    _what = "How long a key has left to live" if _is_relative else "The Unix time at which a key expires"
+    _what = "A key's time to live" if _is_relative else "The Unix time at which a key expires"
     command(_name, 2, "readonly fast", ONE_KEY, "generic", _since, f"{_what}, in {_units}.", "key")(
         _remaining(_unit, _is_relative)
     )

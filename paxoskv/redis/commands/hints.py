@@ -43,7 +43,7 @@ _TIPS: Final = {
 _READS_AND_UPDATES: Final = ("RW", "access", "update")
 _DELETES: Final = ("RM", "delete")
 _OVERWRITES: Final = ("OW", "update")
-_LOOKS: Final = ("RO",)
+_READS_METADATA: Final = ("RO",)
 _KEY_FLAGS: Final = {
     "incr": _READS_AND_UPDATES,
     "decr": _READS_AND_UPDATES,
@@ -60,11 +60,12 @@ _KEY_FLAGS: Final = {
     "del": _DELETES,
     "unlink": _DELETES,
     "delv": _DELETES,
-    "exists": _LOOKS,
-    "touch": _LOOKS,
-    "type": _LOOKS,
-    "object|encoding": _LOOKS,
-    "strlen": _LOOKS,
+    "watch": _READS_METADATA,
+    "exists": _READS_METADATA,
+    "touch": _READS_METADATA,
+    "type": _READS_METADATA,
+    "object|encoding": _READS_METADATA,
+    "strlen": _READS_METADATA,
     "setnx": ("OW", "insert"),
     "setex": _OVERWRITES,
     "psetex": _OVERWRITES,
@@ -75,6 +76,7 @@ _KEY_NOTES: Final = {
     "set": "RW and ACCESS due to the optional `GET` argument",
     "getex": "RW and UPDATE because it changes the TTL",
     "eval": "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE",
+    "eval_ro": "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS",
 }
 
 

@@ -201,7 +201,7 @@ def scan(session: Session, arguments: Arguments) -> bytes | Plan:
     if number:
         known = _CURSORS.find(number)
         if known is None:
-            raise CommandError("ERR invalid cursor: this node has not given it, or long ago; scan again from 0")
+            raise CommandError("ERR invalid cursor: it has expired or belongs to another node; scan again from 0")
         start = max(start, known[0])
         count = max(count, known[1])
     matches = matcher(pattern, session.host.key_bytes_max)

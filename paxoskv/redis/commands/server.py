@@ -128,7 +128,6 @@ _NAME_BYTES_MAX: Final = 64
 _PATTERN_BYTES_MAX: Final = 256
 # Maximum number of names or patterns in one command.
 _NAMES_MAX: Final = 256
-_COUNT_DIGITS_MAX: Final = 20
 
 
 @command("command|count", 2, _ANY, NO_KEY, "server", "2.8.13", "Counts the commands.")
@@ -181,11 +180,6 @@ def command_getkeys(session: Session, arguments: Arguments) -> bytes:
         raise CommandError("ERR The command has no key arguments")
     if not found.fits(len(arguments)):
         raise CommandError("ERR Invalid number of arguments specified for command")
-    if "movablekeys" in found.flags:
-        # The number of keys precedes the keys.
-        count, rest = arguments[found.first_key - 1], arguments[found.first_key :]
-        is_right = count.isdigit() and len(count) < _COUNT_DIGITS_MAX and int(count) <= len(rest)
-        return replies.bulks(rest[: int(count)] if is_right else ())
     return replies.bulks(found.keys(arguments[found.words :]))
 
 
@@ -240,7 +234,7 @@ _INTEGERS: Final = frozenset(("maxclients", "timeout"))
 _SET_BY: Final = {
     "bind": "it is the node's client address in cluster.toml",
     "maxclients": "it follows from the node's limit of open files",
-    "maxmemory": "nothing is evicted here; --cache-bytes of the node says how much stays in memory",
+    "maxmemory": "keys are never evicted; --cache-bytes sets the size of the cache",
     "port": "it is the node's client address in cluster.toml",
     "proto-max-bulk-len": "it is value_bytes_max in cluster.toml",
 }

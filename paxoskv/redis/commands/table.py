@@ -19,7 +19,7 @@ Finish = Callable[[list[Result], int], "bytes | Plan"]
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 SYNTAX_ERROR: Final = "ERR syntax error"
 REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
-REPLY_TOO_LARGE: Final = f"ERR the answer has more than {REPLY_BYTES_MAX} bytes; ask for fewer keys at once"
+REPLY_TOO_LARGE: Final = f"ERR the reply exceeds the limit of {REPLY_BYTES_MAX} bytes; request fewer keys"
 WINDOW: Final = 1024
 """Maximum operations in flight for one command. All must finish within the operation timeout."""
 WINDOW_LARGE: Final = 256
@@ -126,6 +126,9 @@ class Command:
         if not self.first_key:
             return ()
         first = self.first_key - self.words
+        if self.has_movable_keys:
+            count = parse_integer(arguments[first - 1]) or 0
+            return arguments[first : first + count] if 0 < count <= len(arguments) - first else ()
         last = first + 1 if self.first_key == self.last_key else None
         return arguments[first : last : self.key_step]
 
@@ -150,8 +153,8 @@ class Command:
         has_fixed_keys = bool(self.first_key) and not self.has_movable_keys
         about_keys = has_fixed_keys or self.covers_all or self.name == "object|help"
         found = {
-            "keyspace": about_keys and self.group not in ("string", "scripting"),
-            "read": "readonly" in flags,
+            "keyspace": about_keys and self.group not in ("string", "scripting", "transactions"),
+            "read": "readonly" in flags and not self.has_movable_keys,
             "write": "write" in flags,
             "string": self.group == "string",
             "admin": "admin" in flags,
@@ -160,7 +163,8 @@ class Command:
             "dangerous": "admin" in flags or self.name in ("flushall", "flushdb", "info", "keys"),
             "scripting": self.group == "scripting" and self.name not in ("script", "function"),
             "transaction": self.group == "transactions",
-            "connection": (self.group in ("connection", "cluster") or parent == "command") and self.name != "client",
+            "connection": (self.group == "connection" or parent in ("command", "readonly", "readwrite"))
+            and self.name != "client",
         }
         return [name for name, holds in found.items() if holds]
 
@@ -223,19 +227,19 @@ def container(
     command(f"{name}|help", 2, "loading stale", NO_KEY, group, help_since, "Prints this help.")(help_)
 
 
+_TWO_KEYS: Final = "commands are atomic on one key only; use separate GET, SET and DEL commands"
+_NO_PUBSUB: Final = "paxoskv has no pub/sub"
 _REFUSED: Final = {
-    "rename": "no command changes two keys at once here; copy and delete, knowing that others see both",
-    "renamenx": "no command changes two keys at once here; copy and delete, knowing that others see both",
-    "copy": "no command touches two keys at once here; GET and SET",
-    "msetnx": "it is atomic over several keys, and every key stands for itself here; use SET with NX for each",
-    "watch": "there are no transactions here; GETV tells a key's version, SETV writes only if it still has it",
-    "unwatch": "there are no transactions here; GETV tells a key's version, SETV writes only if it still has it",
-    "subscribe": "there is no publish and subscribe here",
-    "psubscribe": "there is no publish and subscribe here",
-    "publish": "there is no publish and subscribe here",
-    "swapdb": "there is one database here",
-    "move": "there is one database here",
-    "monitor": "other people's commands are not shown here; see paxoskv status",
+    "rename": _TWO_KEYS,
+    "renamenx": _TWO_KEYS,
+    "copy": _TWO_KEYS,
+    "msetnx": "commands are atomic on one key only; use SET with NX for each key",
+    "subscribe": _NO_PUBSUB,
+    "psubscribe": _NO_PUBSUB,
+    "publish": _NO_PUBSUB,
+    "swapdb": "only database 0 exists",
+    "move": "only database 0 exists",
+    "monitor": "use paxoskv status to see a node's activity",
 }
 
 
@@ -314,7 +318,7 @@ _CODES: Final = {
 
 
 def failure(result: Result) -> bytes | None:
-    """The error that a result stands for, None if the operation was evaluated."""
+    """Return the error reply for a failed result, or None if the operation was evaluated."""
     if result.status < operations.ERROR_STATUS_MIN:
         return None
     return replies.error(f"{_CODES.get(result.status, 'ERR')} {_reason(result)}")
@@ -341,7 +345,7 @@ def write_failure(results: Sequence[Result], changed: bool = False) -> bytes | N
     if changed or any([result.status == operations.OK for result in results]):
         # Drop the retry advice after the cause: it holds for one key, not for the whole command.
         cause = _reason(worst).partition("; ")[0]
-        return replies.error(f"UNKNOWN some of the keys were changed, and others not: {cause}")
+        return replies.error(f"UNKNOWN only some of the keys were changed: {cause}")
     return failed
 
 

@@ -1,0 +1,169 @@
+"""Commits scripts and transactions: read the key, evaluate, and write on condition that the version is unchanged.
+
+A job takes effect at its write, or at its read if nothing is written. It is evaluated again only after a failed
+condition, which proves that the write was not applied, so it takes effect at most once.
+
+Jobs of one node never conflict with each other: those on one key queue up and commit in batches. Between nodes, the
+loser of a conflict has the advantage in the next round. It skips the read, because the failed write returns the current
+state, and it halves its batch to finish sooner.
+"""
+
+import asyncio
+from collections import deque
+from typing import Any, Final, cast
+
+from paxoskv.core import errors
+from paxoskv.core.operations import CAS, CONDITION_FAILED, DELETE, ERROR_STATUS_MIN, GET, OK, PUT, Operation
+from paxoskv.core.results import Result
+from paxoskv.redis import replies
+from paxoskv.redis.atomic.messages import KeyState, Program, Request, Response
+from paxoskv.redis.atomic.process import WorkerFailed, WorkerProcess
+from paxoskv.redis.host import Host
+
+DEFERRED: Final = Result(CONDITION_FAILED, None, 0)
+"""The result of a job that would delete its key and may not yet. Compared by identity."""
+_BATCH_MAX: Final = 64
+_BATCH_BYTES: Final = 1024 * 1024
+_QUEUED_BYTES_MAX: Final = 256 * 1024 * 1024
+_GRACE_S: Final = 1.0
+"""Extra time for an attempt that starts just before a deadline."""
+_YIELD_S_MAX: Final = 0.05
+_TIMED_OUT: Final = Result(errors.Overloaded.status, b"the key or the script worker is busy; nothing was changed", 0)
+_FULL: Final = Result(errors.Overloaded.status, b"too many scripts and transactions are waiting", 0)
+_STOPPING: Final = Result(errors.ShuttingDown.status, b"the node is stopping; use another one", 0)
+
+
+class Job(Operation):
+    """A program, which a pipeline orders like a conditional write. Its result's value is the encoded reply."""
+
+    __slots__ = ("program", "size")
+
+    def __init__(self, key: bytes, program: Program, size: int) -> None:
+        super().__init__(CAS, key, condition=b"")
+        self.program = program
+        self.size = size
+        """Approximate bytes of the program."""
+
+
+class Executor:
+    """Runs the jobs of one node."""
+
+    def __init__(self) -> None:
+        self._worker = WorkerProcess()
+        self._queues: dict[bytes, deque[Job]] = {}
+        self._queued_bytes = 0
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def submit(self, host: Host, job: Job) -> None:
+        """Queue a job. Its result is delivered as for `Host.submit`."""
+        self._queued_bytes += job.size
+        if self._queued_bytes > _QUEUED_BYTES_MAX:
+            asyncio.get_running_loop().call_soon(self._finish, job, _FULL)
+        elif job.key in self._queues:
+            self._queues[job.key].append(job)
+        else:
+            self._queues[job.key] = deque([job])
+            task = asyncio.create_task(self._drain(host, job.key))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+
+    def _finish(self, job: Job, result: Result) -> None:
+        self._queued_bytes -= job.size
+        connection, waiter = cast("tuple[Any, object]", job.reply)
+        job.reply = None
+        if connection.completed(waiter, result):
+            asyncio.get_running_loop().call_soon(connection.flush)
+
+    async def _drain(self, host: Host, key: bytes) -> None:
+        queue = self._queues[key]
+        try:
+            while queue:
+                batch = _Batch(host, self._worker, _next_batch(queue))
+                results = await batch.commit()
+                for result in results:
+                    self._finish(queue.popleft(), result)
+                if batch.yield_s:
+                    await asyncio.sleep(batch.yield_s)
+        finally:
+            del self._queues[key]
+
+
+def _next_batch(queue: deque[Job]) -> list[Job]:
+    jobs: list[Job] = []
+    size = 0
+    for job in queue:
+        jobs.append(job)
+        size += job.size
+        if len(jobs) == _BATCH_MAX or size > _BATCH_BYTES:
+            break
+    return jobs
+
+
+class _Batch:
+    """Jobs on one key. None may join after the read has started, or it could miss a write that preceded it."""
+
+    def __init__(self, host: Host, worker: WorkerProcess, jobs: list[Job]) -> None:
+        self.yield_s = 0.0
+        """How long to leave the key to other nodes afterwards."""
+        self._host = host
+        self._worker = worker
+        self._jobs = jobs
+        self._key = jobs[0].key
+        self._deadline = jobs[0].deadline
+
+    async def commit(self) -> list[Result]:
+        """Return the results of the first jobs, at least one. The others have had no effect."""
+        host = self._host
+        if host.now() >= self._deadline:
+            return [_TIMED_OUT]
+        current = Result(OK, None, 0)
+        if self._key:
+            current = await self._execute(Operation(GET, self._key), self._deadline)
+        if current.status >= ERROR_STATUS_MIN:
+            return [current] * len(self._jobs)
+        while (started_at := host.now()) < self._deadline:
+            try:
+                response = await self._evaluate(current)
+            except TimeoutError:
+                break
+            except WorkerFailed as error:
+                if len(self._jobs) == 1:
+                    return [Result(OK, replies.error(f"{error}; nothing was changed"), 0)]
+                del self._jobs[1:]  # Any of them may be the cause.
+                continue
+            results = [DEFERRED if reply is None else Result(OK, reply, 0) for reply in response.replies]
+            if response.written is None:
+                return results
+            current = await self._execute(self._write(response.written, current), self._deadline + _GRACE_S)
+            if current.status != CONDITION_FAILED:
+                return results if current.status < ERROR_STATUS_MIN else [current] * len(results)
+            del self._jobs[(len(results) + 1) // 2 :]
+            self.yield_s = min(host.now() - started_at, _YIELD_S_MAX)
+        return [_TIMED_OUT]
+
+    async def _evaluate(self, current: Result) -> Response:
+        host, value = self._host, current.value
+        assert not isinstance(value, int)
+        state = KeyState(None, 0, 0) if value is None else KeyState(value, current.expires_at, current.version)
+        request = Request(self._key, state, [job.program for job in self._jobs], host.wall_ms(), host.value_bytes_max)
+        return await asyncio.wait_for(self._worker.evaluate(request), self._deadline + _GRACE_S / 2 - host.now())
+
+    def _write(self, state: KeyState, read: Result) -> Operation:
+        if state.value is None:
+            return Operation(DELETE, self._key, condition=read.version)
+        return Operation(PUT, self._key, state.value, read.version, expiry=state.expires_at)
+
+    async def _execute(self, operation: Operation, deadline: float) -> Result:
+        if self._host.stopping:
+            return _STOPPING
+        operation.deadline = deadline
+        result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        operation.reply = (self, result)
+        self._host.submit([operation])
+        return await result
+
+    def completed(self, future: "asyncio.Future[Result]", result: Result) -> bool:
+        """Receive a result from the host. Nothing needs flushing."""
+        if not future.done():
+            future.set_result(result)
+        return False

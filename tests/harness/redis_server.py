@@ -1,0 +1,143 @@
+"""The Redis API on a real socket, with an in-memory engine whose results a test can delay or replace."""
+
+import asyncio
+import socket
+import time
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from paxoskv.core.operations import Operation, evaluate
+from paxoskv.core.results import Result
+from paxoskv.core.scan import Item, ScanOperation
+from paxoskv.net.output_backlog import OutputBacklog
+from paxoskv.net.partial_requests import PartialRequests
+from paxoskv.redis.connection import RedisConnection
+from paxoskv.redis.session import Sessions
+
+Judge = Callable[[Operation], Result | None]
+
+
+class Host:
+    """A node with the engine of a test: operations are evaluated at once, but for those that `judge` answers."""
+
+    id = 1
+    key_bytes_max = 1024
+    value_bytes_max = 1024 * 1024
+    clients_max = 1000
+    stopping = False
+
+    def __init__(self) -> None:
+        self.unread: set[OutputBacklog] = set()
+        self.unfinished = PartialRequests(lambda reason: None)
+        self.values: dict[bytes, tuple[bytes | None, int, int]] = {}
+        self.held: list[Operation] = []
+        self.held_keys: set[bytes] = set()
+        self.submitted = 0
+        self.ahead_s = 0.0
+        self.limits: list[int | None] = []
+        """Of the pages of scans."""
+        self.page_keys_max: int | None = None
+        self.judge: Judge = lambda operation: None
+
+    def now(self) -> float:
+        return time.monotonic() + self.ahead_s
+
+    def wall_ms(self) -> int:
+        return time.time_ns() // 1_000_000
+
+    def submit(self, operations: Sequence[Operation]) -> None:
+        self.submitted += len(operations)
+        held = [operation for operation in operations if operation.key in self.held_keys]
+        self.held += held
+        self.answer([operation for operation in operations if operation.key not in self.held_keys])
+
+    def answer(self, operations: Sequence[Operation]) -> None:
+        """In the next turn."""
+        asyncio.get_running_loop().call_soon(self._answer, operations)
+
+    def release(self) -> None:
+        """Answer what was held."""
+        held, self.held = self.held, []
+        self.held_keys.clear()
+        self.answer(held)
+
+    def _answer(self, operations: Sequence[Operation]) -> None:
+        waiting = []
+        for operation in operations:
+            connection, identifier = operation.reply  # type: ignore[misc]
+            result = self.judge(operation) or self._evaluate(operation)
+            if connection.completed(identifier, result):
+                waiting.append(connection)
+        for connection in waiting:
+            connection.flush()
+
+    def _evaluate(self, operation: Operation) -> Result:
+        value, version, expires_at = self.values.get(operation.key, (None, 0, 0))
+        done = evaluate(operation, value, 0 if value is None else version, expires_at, self.value_bytes_max)
+        if done.effect:
+            value, version, expires_at = self.values[operation.key] = done.value, version + 1, done.expires_at
+        return Result(done.status, done.result, 0 if value is None else version, expires_at)
+
+    def scan(self, operation: ScanOperation) -> None:
+        self.limits.append(operation.limit)
+        limit = self.page_keys_max if operation.limit is None else operation.limit
+        keys = sorted(key for key in self.values if key >= operation.key)
+        operation.following = keys[limit] if limit is not None and limit < len(keys) else None
+        page = [(key, *self.values[key]) for key in keys[:limit]]
+        operation.items = [Item(*entry) for entry in page if entry[1] is not None]
+        if operation.key in self.held_keys:
+            self.held.append(operation)
+        else:
+            self.answer([operation])
+
+    def status(self) -> dict[str, Any]:
+        return {}
+
+
+class Server:
+    """A RESP server and its clients."""
+
+    def __init__(self, host: Host) -> None:
+        self.host = host
+        self.sessions = Sessions()
+        self.connections: list[RedisConnection] = []
+        self._writers: list[asyncio.StreamWriter] = []
+        self._server: asyncio.Server | None = None
+
+    async def start(self) -> None:
+        self._server = await asyncio.get_running_loop().create_server(self._connection, "127.0.0.1", 0)
+
+    def _connection(self) -> RedisConnection:
+        self.connections.append(RedisConnection(self.host, self.sessions))
+        return self.connections[-1]
+
+    @property
+    def port(self) -> int:
+        assert self._server is not None
+        return int(self._server.sockets[0].getsockname()[1])
+
+    async def connect(self, receive_bytes: int = 0) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        line = socket.socket()
+        if receive_bytes:
+            line.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_bytes)
+        line.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(line, ("127.0.0.1", self.port))
+        reader, writer = await asyncio.open_connection(sock=line, limit=2**16)
+        self._writers.append(writer)
+        return reader, writer
+
+    async def stop(self) -> None:
+        for writer in self._writers:
+            writer.close()
+        for connection in self.connections:
+            connection.close()
+        assert self._server is not None
+        self._server.close()
+        await self._server.wait_closed()
+
+
+async def eventually(condition: Callable[[], bool]) -> None:
+    """Wait until it holds; a minute, at most, for the worst of machines."""
+    async with asyncio.timeout(60):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
