@@ -66,6 +66,8 @@ INTERPRETED = {
     "paxoskv/core/results.py",
     "paxoskv/paxos/messages.py",
     "paxoskv/raft/messages.py",
+    "paxoskv/redis/atomic/messages.py",
+    "paxoskv/redis/atomic/process.py",
 }
 
 

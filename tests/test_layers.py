@@ -17,12 +17,13 @@ ALLOWED = {
     "records": {"core"},
     "paxos": {"core", "cluster", "records"},
     "raft": {"core", "cluster", "records"},
+    "watch": {"core", "records"},
     "check": set(),
     "wire": {"core", "cluster", "paxos", "raft"},
     "storage": {"core", "cluster"},
     "workload": {"core"},
     "trace": {"core"},
-    "sim": {"core", "cluster", "records", "paxos", "raft", "check", "wire", "storage", "workload", "trace"},
+    "sim": {"watch", "core", "cluster", "records", "paxos", "raft", "check", "wire", "storage", "workload", "trace"},
     "net": set(),
     "redis": {"core", "net"},
     "server": {"core", "cluster", "records", "paxos", "raft", "net", "redis", "wire", "storage", "trace"},
@@ -34,7 +35,7 @@ ALLOWED = {
     "sync": {"client"},
 }
 # Nothing here may know what time it is, draw by chance unless it was given a generator, or touch the world.
-PURE = ("core", "cluster", "records", "paxos", "raft")
+PURE = ("core", "cluster", "records", "paxos", "raft", "watch")
 # What may be imported there of others' modules: all of it, or these names.
 HARMLESS = {
     *(

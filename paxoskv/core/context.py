@@ -6,6 +6,7 @@ from typing import Final, Generic, TypeVar
 
 from paxoskv.core import errors
 from paxoskv.core.engine import Effects
+from paxoskv.core.interests import Interest, Interests
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import CONDITION_FAILED, GET, RENEW, Operation, value_bytes
 from paxoskv.core.results import Result
@@ -41,6 +42,9 @@ class EngineContext(Generic[MessageT]):
         """Number of operations refused because of overload."""
         self.refused_values = 0
         """Number of responses refused because the output backlog was full."""
+        self.interests = Interests()
+        """What this node's clients watch."""
+        self.hints: list[Interest] = []
         self.up: set[int] = set()
         """Peers that can be reached."""
         self._no_quorum_since = _UNKNOWN if quorum > 1 else _NEVER
@@ -78,6 +82,15 @@ class EngineContext(Generic[MessageT]):
                     self.refused_values += 1
                     result = _RENEWED if operation.kind == RENEW else _BACKLOG_FULL
             self.answers.append((operation, result))
+
+    def report_changes(self, keys: Sequence[bytes]) -> None:
+        """Add hints for the watched keys among these."""
+        if not self.interests.is_empty:
+            self.hints += self.interests.select(keys)
+
+    def report_lost_changes(self) -> None:
+        """Add a hint for everything that is watched."""
+        self.hints = self.interests.all()
 
     def peer_up(self, peer: int) -> None:
         """Record that a peer is reachable."""
@@ -172,6 +185,8 @@ class EngineContext(Generic[MessageT]):
         """Move this iteration's messages and results into `effects`, which must be empty."""
         effects.sends, self.sends = self.sends, effects.sends
         effects.answers, self.answers = self.answers, effects.answers
+        if self.hints:
+            effects.hints, self.hints = self.hints, []
         self.output_backlog_bytes = 0
 
 

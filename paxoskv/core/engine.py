@@ -6,6 +6,7 @@ An iteration is any number of calls to the engine, followed by one call of `take
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
+from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -59,7 +60,7 @@ class EngineHealth(NamedTuple):
 class Effects(Generic[MessageT]):
     """The I/O that the driver must perform after an iteration. Each list is in order."""
 
-    __slots__ = ("answers", "events", "journal", "loads", "scans", "sends", "sequence")
+    __slots__ = ("answers", "events", "hints", "journal", "loads", "scans", "sends", "sequence")
 
     def __init__(self) -> None:
         self.sequence = 0
@@ -73,6 +74,8 @@ class Effects(Generic[MessageT]):
         """Keys whose records to read from storage and pass to `loaded`."""
         self.scans: list[Scan] = []
         """Key ranges to read from storage and pass to `scanned`."""
+        self.hints: Sequence[Interest] = ()
+        """Followed keys that may have changed, and followed prefixes under which any key may have."""
         self.events: tuple[Event, ...] = ()
 
 
@@ -132,6 +135,13 @@ class Engine(Protocol[MessageT]):
 
     def scan(self, operation: "ScanOperation", now: float) -> None:
         """Submit a client scan. It is answered exactly once, like any operation."""
+
+    def follow(self, interest: Interest, is_watched: bool, now: float) -> None:
+        """Start or stop hints for a key or prefix.
+
+        If a read through this node misses a value that is chosen, `Effects.hints` names the key or prefix at some time
+        after that read began, unless the node loses its quorum.
+        """
 
     def tick(self, now: float) -> None:
         """Process timeouts and background work that are due."""

@@ -4,8 +4,7 @@ from typing import Final
 
 CLUSTER_MAP: Final = "cluster-map"
 RETRYABLE_WRITES: Final = "retryable-writes"
-SCRIPTS: Final = "scripts"
 USERS: Final = "users"
 WATCH: Final = "watch"
 
-ALL: Final = (CLUSTER_MAP, RETRYABLE_WRITES, SCRIPTS, USERS, WATCH)
+ALL: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)

@@ -311,6 +311,10 @@ class Acceptor:
             registers.append(state[2])
         return versions, registers
 
+    def changed_keys(self, sequence: int) -> list[bytes]:
+        """Return the keys changed by the uncommitted rows up to `sequence`."""
+        return [record.key for row, records in self._changes if row <= sequence for record in records]
+
     def committed(self, sequence: int) -> None:
         """Mark rows up to `sequence` as durable and discard the states that they replace."""
         self.durable = sequence

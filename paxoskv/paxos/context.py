@@ -60,6 +60,8 @@ class Timing:
     """Grace period before agreed tombstones are dropped, so that operations in flight end with a known outcome."""
     checkpoint_s: float = 10.000
     """Minimum interval between checkpoints requested by tombstone collection."""
+    feed_s: float = 0.250
+    """Interval between the heartbeats of a node that has watches."""
     map_status_s: float = 0.100
     """Interval at which nodes report their progress during a move."""
     sync_grace_s: float = 10.000

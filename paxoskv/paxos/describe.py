@@ -107,6 +107,8 @@ def message(said: Message) -> list[Description]:
         return [{"kind": "Owner", "batch": said.number, "ballot": show_ballot(ballot)} for ballot in said.ballots]
     if isinstance(said, messages.MapStatus | messages.MapState | messages.Purged):
         return [{"kind": type(said).__name__, "epoch": said.epoch}]
+    if isinstance(said, messages.Subscribe | messages.Hints):
+        return [{"kind": type(said).__name__, "batch": said.session, "index": said.sequence}]
     if isinstance(said, messages.Listening):
         return [{"kind": "Listening"}]
     if isinstance(said, messages.Missed):

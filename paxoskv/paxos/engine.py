@@ -9,6 +9,7 @@ from paxoskv.cluster.placement import Placement
 from paxoskv.cluster.reconfiguration import MoveProgress
 from paxoskv.core import errors, operations
 from paxoskv.core.engine import Effects, EngineHealth, Scan
+from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -22,6 +23,8 @@ from paxoskv.paxos.admission.pending_loads import PendingLoads
 from paxoskv.paxos.context import Context, Timing
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.failure_detector import FailureDetector
+from paxoskv.paxos.feed.publisher import Publisher
+from paxoskv.paxos.feed.subscriber import Subscriber
 from paxoskv.paxos.forward.owner_service import OwnerService
 from paxoskv.paxos.maintain.anti_entropy import AntiEntropy
 from paxoskv.paxos.maintain.bootstrap import Bootstrap
@@ -39,6 +42,7 @@ from paxoskv.paxos.messages import (
     FindOwners,
     Forgets,
     Forgotten,
+    Hints,
     Listening,
     MapState,
     MapStatus,
@@ -55,6 +59,7 @@ from paxoskv.paxos.messages import (
     Registers,
     RelayAnswers,
     Relays,
+    Subscribe,
     Versions,
 )
 from paxoskv.paxos.move.coordinator import MoveCoordinator
@@ -165,6 +170,8 @@ class PaxosEngine:
         self.purge = Purge(*storage, self.pages)
         self.mover = MoveCoordinator(self.context, self.maps, self.sync, self._submit_internal, self._install_map)
         self.fence = Fence(self.context, self.mover.exchange_maps)
+        self.publisher = Publisher(self.context)
+        self.subscriber = Subscriber(self.context, self.detector)
         self._effects: Effects[Message] = Effects()
         self._tick_at = _NEVER
         """Cached result of `_next_tick`."""
@@ -194,6 +201,8 @@ class PaxosEngine:
             MapStatus: self.mover.on_status,
             MapState: self._ignore,
             Purged: self.purge.apply,
+            Subscribe: self.publisher.on_subscribe,
+            Hints: self.subscriber.on_hints,
         }
 
     # Client and internal requests.
@@ -209,6 +218,11 @@ class PaxosEngine:
         self.counters["operations"] += 1
         if context.admit(operation):
             self.scanner.submit(operation)
+
+    def follow(self, interest: Interest, is_watched: bool, now: float) -> None:
+        self.context.advance(now)
+        self.context.interests.update(interest, is_watched)
+        self.subscriber.updates[interest] = is_watched
 
     def _get(self, operation: Operation) -> None:
         """Start an internal get."""
@@ -348,6 +362,7 @@ class PaxosEngine:
         self.scanner.restart()
         self.sync.restart()
         self.purge.restart()
+        self.subscriber.restart()
         if self.anti_entropy is not None:
             self.anti_entropy.restart()
 
@@ -447,6 +462,8 @@ class PaxosEngine:
             self.context.sends.pop(peer, None)
             self.proposer.peer_restarted(peer)
             self.scanner.peer_restarted(peer)
+            self.publisher.peer_restarted(peer)
+            self.subscriber.end_session(peer)
         self.context.peer_up(peer)
         self.mover.peer_up(peer)
         self._refresh_map()
@@ -464,6 +481,7 @@ class PaxosEngine:
         self.proposer.peer_lost(peer)
         self.write_back.peer_lost(peer)
         self.handoff.peer_lost(peer)
+        self.subscriber.end_session(peer)
         self._refresh_map()
 
     # Storage.
@@ -477,6 +495,8 @@ class PaxosEngine:
 
     def committed(self, sequence: int, now: float) -> None:
         self.context.advance(now)
+        if self.publisher.subscriptions or not self.context.interests.is_empty:
+            self.publisher.publish(self.acceptor.changed_keys(sequence))
         self.durability.committed(sequence)
         if self.maps.committed(sequence) and self.context.serving:
             for sender, request in self.fence.release():
@@ -533,6 +553,7 @@ class PaxosEngine:
         self.sync.tick()
         self.purge.tick()
         self.mover.tick()
+        self.subscriber.tick()
         if self.gc_scheduler is not None:
             self.gc_scheduler.tick()
         if self.anti_entropy is not None:
@@ -569,6 +590,7 @@ class PaxosEngine:
         soonest = max(self.gc_scheduler.deadline(), self.context.now) if self.gc_scheduler is not None else _NEVER
         if self.anti_entropy is not None:
             soonest = min(soonest, self.anti_entropy.deadline())
+        soonest = min(soonest, self.subscriber.deadline())
         if self.context.epoch:
             moves = min(self.sync.deadline(), self.purge.deadline(), self.mover.deadline())
             soonest = min(soonest, max(moves, self.context.now))
@@ -604,6 +626,8 @@ class PaxosEngine:
             or self.pages.ready
         ):
             self._flush_components()
+        if self.subscriber.updates:
+            self.subscriber.flush()
         if self.owner_service.requests:
             self.owner_service.flush()
         if proposer.forward_outbox.items or proposer.forward_outbox.answers:

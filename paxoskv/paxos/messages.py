@@ -9,6 +9,7 @@
     Forgets    Forgotten                    tombstone collection
     Copies     Copied                       sync and bootstrap
     FindOwners Owners                       find where a non-replica can forward writes
+    Subscribe  Hints                        watches
 
 A request's `epoch` is that of the cluster map under which it was built. MapState and Purged occur only in the journal.
 The other messages have no reply. A reply repeats its request's `number`, which is unique within the
@@ -19,6 +20,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from paxoskv.core.interests import Interest
 from paxoskv.core.message import Fields, Key, Number
 from paxoskv.core.operations import GET, KIND_NAMES, Argument, Condition, Expiry
 from paxoskv.core.results import Result
@@ -325,6 +327,23 @@ class Purged(Fields, tag=34):
     following: bytes | None
 
 
+class Subscribe(Fields, tag=35):
+    """Adds or removes interests, or is a heartbeat. `sequence` counts a session's messages from 0."""
+
+    session: Number
+    sequence: Number
+    updates: tuple[tuple[Interest, bool], ...]
+
+
+class Hints(Fields, tag=36):
+    """Interests that may have changed. `acknowledged` is the number of `Subscribe` messages received."""
+
+    session: Number
+    sequence: Number
+    acknowledged: Number
+    hints: tuple[Interest, ...]
+
+
 class Metadata(Fields):
     """The acceptor's state besides its records and floor, as a checkpoint stores it."""
 
@@ -362,4 +381,6 @@ Message = (
     | MapStatus
     | MapState
     | Purged
+    | Subscribe
+    | Hints
 )

@@ -59,6 +59,8 @@ class Applier:
                 return
             for number, results in found:
                 self._origin.applied(number, results)
+            if not self._context.interests.is_empty:
+                self._context.report_changes([key for batch in log.at(index).batches for key in batch.keys])
             log.applied(index)
 
     def records_loaded(self) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from paxoskv.core.engine import Effects, EngineHealth, Scan
+from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import LocalPages, ScanOperation
@@ -145,6 +146,9 @@ class RaftEngine:
 
     def scan(self, operation: ScanOperation, now: float) -> None:
         self.submit([operation], now)
+
+    def follow(self, interest: Interest, is_watched: bool, now: float) -> None:
+        self.context.interests.update(interest, is_watched)
 
     def _get(self, operation: Operation) -> None:
         """Submit an internal read, whose result is not sent to a client."""

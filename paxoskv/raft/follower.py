@@ -189,6 +189,7 @@ class Follower:
             # The log was discarded, so only its applied prefix still counts as durable.
             self._journal.rewind(self._machine.applied)
         self._machine.rebase(base)
+        self._context.report_lost_changes()
 
     def committed(self, sequence: int) -> None:
         """Acknowledge the snapshot messages in journal rows up to `sequence`, which are now durable."""

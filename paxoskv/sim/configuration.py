@@ -176,6 +176,8 @@ class Configuration:
     """Paxos: the initial replication factor, or 0 for full replication."""
     moves: bool = False
     """Whether membership changes online. A fault's node numbers then select among the nodes running at the time."""
+    watchers: int = 0
+    """Number of extra clients that each watch one key or all keys."""
     sync_grace_s: float = 0.0
     """Paxos: how long a move waits for a new replica beyond the majority."""
 
@@ -256,6 +258,7 @@ def draw(
         window_messages=0,
         lease_reads=False,
         faults=(),
+        moves=False,
     )
     if configuration.workload == "register":
         # In this workload only puts set an expiry and no operation preserves one, so each version's expiry is known.
@@ -416,7 +419,7 @@ def _draw_power_cuts(rng: random.Random, configuration: Configuration) -> tuple[
     return tuple(found)
 
 
-def _draw_capacity(seed: int, mode: str) -> dict[str, int]:
+def _draw_capacity(seed: int, mode: str) -> dict[str, Any]:
     """Generate resource limits: usually the defaults, occasionally very small."""
     rng = random.Random(f"{seed} capacity")
     usual = Capacity()

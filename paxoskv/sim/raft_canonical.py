@@ -58,6 +58,7 @@ _IGNORED: Final = frozenset(
         "_handlers",
         "_journal",
         "_lag",
+        "interests",
         "_load",
         "_loads",
         "_log",

@@ -3,7 +3,7 @@
 import math
 import random
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 import msgpack
@@ -11,6 +11,7 @@ import msgpack
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects
+from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
@@ -58,6 +59,7 @@ class Replica:
         self.engine: ClusterEngine[Any] | None = None
         self.epoch = 1
         """The epoch of the node's cluster.toml."""
+        self.on_hints: Callable[[Sequence[Interest]], None] = lambda hints: None
         self.on_map: Callable[[ClusterMap], None] = lambda installed: None
         self.peers: dict[int, Replica] = {}
         self.crashes = 0
@@ -305,6 +307,12 @@ class Replica:
         self._schedule()
         return True
 
+    def follow(self, interest: Interest, is_watched: bool) -> None:
+        """Start or stop hints for a watched key or prefix."""
+        assert self.engine is not None
+        self.engine.follow(interest, is_watched, self.clock())
+        self._schedule()
+
     def command(self, name: str, argument: Any) -> None:
         """Pass an admin command to the engine, which may reject it."""
         if self.engine is not None:
@@ -379,6 +387,8 @@ class Replica:
         if self._joining and self.engine.caught_up:
             self._joining = False
             self.disk.joined(self._joined)
+        if effects.hints:
+            self.on_hints(effects.hints)
         if effects.loads:
             self.disk.load(effects.loads, self._loaded)
         for scan in effects.scans:

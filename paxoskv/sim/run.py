@@ -3,6 +3,7 @@
 import gc
 import math
 import multiprocessing
+import random
 import signal
 import typing
 from collections import Counter
@@ -110,6 +111,7 @@ class Simulations:
     def configuration(self, seed: int) -> Configuration:
         """Return the configuration for `seed`. Raises ValueError if the overrides are invalid for it."""
         drawn = (draw_swarm if self.swarm else draw)(seed, self.mode, self.nodes, self.operations)
+        drawn = replace(drawn, watchers=random.Random(f"{seed} watchers").choice((0, 0, 0, 0, 1, 3)))
         if self.moves or self.replicas:
             drawn = add_moves(drawn, self.nodes, self.replicas)
         return change(drawn, self.changes)

@@ -18,7 +18,7 @@ from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Argument, Operation
 from paxoskv.core.results import Result
-from paxoskv.core.scan import ScanOperation
+from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.core.slots import key_slot
 from paxoskv.sim import configuration as configurations
 from paxoskv.sim.configuration import Configuration, Fault
@@ -30,6 +30,7 @@ from paxoskv.sim.network import Network
 from paxoskv.sim.replica import Replica
 from paxoskv.sim.timeline import Timeline
 from paxoskv.sim.trace import Trace
+from paxoskv.sim.watchers import Watcher, WatchHost
 from paxoskv.workload import Request, Workload
 
 OK: Final = "ok"
@@ -152,6 +153,8 @@ class Simulation:
         """Number of clients that have finished."""
         self._clients: list[_Client] = [_Client(self, number) for number in range(configuration.clients)]
         self._clients += [_Scanner(self, configuration.clients + number) for number in range(configuration.scanners)]
+        self._watch_hosts: dict[int, WatchHost] = {}
+        self._watchers = [self._build_watcher(number) for number in range(configuration.watchers)]
 
     def _build(self, number: int) -> Replica:
         replica = Replica(
@@ -183,6 +186,7 @@ class Simulation:
             self._heal()
             if self.configuration.moves:
                 self._wait_for_moves()
+            self._wait_for_watchers()
             if self.configuration.sweeps:
                 self._wait_for_repair()
             self._probe()
@@ -287,8 +291,11 @@ class Simulation:
         self.timeline.after(timeout_s + _CLIENT_GRACE_S, lambda: self._complete(call, UNKNOWN))
         return call
 
-    def _answered(self, reply: Call, result: Result) -> None:
-        self.timeline.after(_CLIENT_DELAY_S, lambda: self._record_result(reply, result))
+    def _answered(self, reply: Call | Callable[[Result], None], result: Result) -> None:
+        if isinstance(reply, Call):
+            self.timeline.after(_CLIENT_DELAY_S, self._record_result, reply, result)
+        else:
+            reply(result)
 
     def _record_result(self, call: Call, result: Result) -> None:
         if self._waiting.get(call.process) is not call:
@@ -338,6 +345,47 @@ class Simulation:
 
     def _deliver_part(self, source: int, target: int) -> None:
         self._members.everybody[target].receive_partial_frame(source)
+
+    # Watchers.
+
+    def _build_watcher(self, number: int) -> Watcher:
+        rng = self._rng(f"watcher {number}")
+        interest = rng.choice(((b"", True), (rng.choice(self._workload.keys), False)))
+        return Watcher(interest, self.timeline, rng, self._watch_host, self._record_event)
+
+    def _watch_host(self, rng: random.Random) -> WatchHost | None:
+        replica = rng.choice(list(self._replicas.values()))
+        if not replica.up:
+            return None
+        host = self._watch_hosts.get(replica.number)
+        if host is None or not host.is_alive:
+            host = self._watch_hosts[replica.number] = WatchHost(replica, self._mode.leads is not None)
+        return host
+
+    def _record_event(self, node: int, event: Item, start: float) -> None:
+        request: Request = (operations.GET, event.key, None, None)
+        call = Call(self.new_process(0), node, request, start, self.timeline.now, OK, operations.OK)
+        call.value, call.version = event.value, event.version
+        self.calls.append(call)
+        if self._trace is not None:
+            self._trace.called(call)
+            self._trace.completed(call)
+
+    def _wait_for_watchers(self) -> None:
+        """Require every watcher to reach each key's final state, without any further write."""
+        until = self.timeline.now + _CATCHING_UP_S_MAX
+        for key in self._workload.keys:
+            watchers = [watcher for watcher in self._watchers if watcher.covers(key)]
+            while watchers:
+                call = self._wait(self._ask(min(self._replicas), (operations.GET, key, None, None)))
+                seen = {watcher.view.versions.get(key, 0) for watcher in watchers}
+                if call.outcome == OK and seen == {call.version}:
+                    break
+                if self.timeline.now >= until:
+                    raise LivenessError(f"watchers of {key!r} stay at versions {sorted(seen)}, not {call.version}")
+                self.timeline.run(self.timeline.now + _PROBE_PAUSE_S)
+        for watcher in self._watchers:
+            watcher.stop()
 
     # Faults.
 

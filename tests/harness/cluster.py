@@ -99,6 +99,7 @@ class Cluster:
         """Number of records that one storage scan returns."""
         self.packets: list[Packet] = []
         self.answers: list[tuple[Operation, Result]] = []
+        self.hints: dict[int, list] = {}
         self.watch = Watch(nodes) if watched else None
         self.nodes = {number: Node(number) for number in range(1, nodes + 1)}
         for number in self.nodes:
@@ -225,6 +226,8 @@ class Cluster:
             self.answers.append((operation, result))
             self.trace("{} answers {} {}", number, operation, result)
         assert not node.engine.records.resident.keys() & set(effects.loads), "what is in memory is newer than storage"
+        if effects.hints:
+            self.hints.setdefault(number, []).extend(effects.hints)
         node.loads.extend(effects.loads)
         node.scans.extend(effects.scans)
 

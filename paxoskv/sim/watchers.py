@@ -1,0 +1,118 @@
+"""Simulated watchers, on the same hub and view as the server and the clients.
+
+Every event enters the history as a read, so the checker proves that it is chosen and in order. The simulation also
+requires each view to reach the final state.
+"""
+
+import random
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.core.interests import Interest
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import Item
+from paxoskv.sim.replica import Replica
+from paxoskv.sim.timeline import Timeline
+from paxoskv.watch.hub import TICK_S, Hub, Watch
+from paxoskv.watch.view import Batch, View
+
+# Small enough for prefix watches to overflow.
+_DIRTY_KEYS_MAX: Final = 3
+
+
+class WatchHost:
+    """Connects a hub to one incarnation of a node. Implements `watch.hub.Host`."""
+
+    def __init__(self, replica: Replica, probes: bool) -> None:
+        self.hub = Hub(self, probes, _DIRTY_KEYS_MAX)
+        self.replica = replica
+        self._engine = replica.engine
+        replica.on_hints = self.hub.on_hints
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the incarnation is still running."""
+        return self._engine is self.replica.engine
+
+    def now(self) -> float:
+        return self.replica.clock()
+
+    def wall_ms(self) -> int:
+        return self.replica.wall_ms()
+
+    def follow(self, interest: Interest, is_watched: bool) -> None:
+        if self.is_alive:
+            self.replica.follow(interest, is_watched)
+
+    def read(self, operation: Operation, then: Callable[[Result], None]) -> None:
+        if self.is_alive:
+            operation.reply = then
+            self.replica.submit(operation)
+
+
+class Watcher:
+    """Watches a key or prefix, and moves to another node after a failure.
+
+    `connect` returns a running node, if any. `record` gets each event with its node and the start of its read.
+    """
+
+    def __init__(
+        self,
+        interest: Interest,
+        timeline: Timeline,
+        rng: random.Random,
+        connect: Callable[[random.Random], WatchHost | None],
+        record: Callable[[int, Item, float], None],
+    ) -> None:
+        self.interest = interest
+        self.view = View(*interest)
+        self._timeline = timeline
+        self._rng = rng
+        self._connect = connect
+        self._record = record
+        self._think_s = rng.choice((0.0002, 0.0002, 0.05))
+        self._open: tuple[WatchHost, Watch] | None = None
+        self._scan_began_at = 0.0
+        self._stopped = False
+        timeline.after(rng.uniform(0, TICK_S), self._tick)
+
+    def covers(self, key: bytes) -> bool:
+        """Whether the key is watched."""
+        return key.startswith(self.interest[0]) if self.interest[1] else key == self.interest[0]
+
+    def stop(self) -> None:
+        """End the watch."""
+        self._stopped = True
+        self._close()
+
+    def _close(self) -> None:
+        if self._open is not None:
+            self._open[0].hub.close(self._open[1])
+            self._open = None
+
+    def _tick(self) -> None:
+        if self._stopped:
+            return
+        self._timeline.after(TICK_S, self._tick)
+        if self._open is not None and self._open[0].is_alive:
+            self._open[0].hub.tick()
+        elif (host := self._connect(self._rng)) is not None:
+            self._open = host, host.hub.open(self.interest)
+            self._poll(*self._open)
+
+    def _poll(self, host: WatchHost, watch: Watch) -> None:
+        polled_at = self._timeline.now
+
+        def reply(outcome: Batch | Result) -> None:
+            if not isinstance(outcome, Batch):
+                self._close()
+                return
+            if outcome.begins_scan:
+                self._scan_began_at = polled_at
+            for event in self.view.apply(outcome):
+                self._record(host.replica.number, event, polled_at if event in outcome.items else self._scan_began_at)
+            self._timeline.after(self._rng.uniform(0, 2 * self._think_s), self._poll, host, watch)
+
+        if self._open == (host, watch):
+            host.hub.poll(watch, reply)

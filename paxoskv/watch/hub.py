@@ -1,0 +1,199 @@
+"""A node's side of its watches.
+
+A hint only marks a key as dirty. Dirty keys are read when the watcher polls, and it polls once it has consumed the last
+batch. Its reads therefore follow each other, which keeps events in order, and a slow watcher costs only its dirty set.
+"""
+
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import Final, Protocol
+
+from paxoskv.core.interests import Interest, Interests
+from paxoskv.core.operations import GET, OK, Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import Item, ScanOperation, prefix_end
+from paxoskv.core.system_keys import MAP_KEY, is_system_key
+from paxoskv.records.timer_wheel import TimerWheel
+from paxoskv.watch.view import Batch
+
+TICK_S: Final = 0.05
+DIRTY_KEYS_MAX: Final = 1024
+"""With more dirty keys than this, a watch forgets them and scans its prefix again."""
+_READ_TIMEOUT_S: Final = 2.0
+_PROBE_S: Final = 1.0
+_BATCH_BYTES: Final = 256 * 1024
+# Concurrent reads of one watch. Values may be large, so the number starts low and grows fourfold.
+_READS_MIN: Final = 4
+_READS_MAX: Final = 256
+_EXPIRIES_BYTES: Final = 16 * 1024 * 1024
+
+Reply = Callable[[Batch | Result], None]
+"""Receives a batch, or the error of a read. After an error the watch must be closed."""
+
+
+class Host(Protocol):
+    """The node on which a hub runs."""
+
+    def now(self) -> float:
+        """Monotonic seconds."""
+
+    def wall_ms(self) -> int:
+        """Wall-clock milliseconds."""
+
+    def follow(self, interest: Interest, is_watched: bool) -> None:
+        """Pass a change of interest to the engine."""
+
+    def read(self, operation: Operation, then: Callable[[Result], None]) -> None:
+        """Run a get or a `ScanOperation` through this node's engine. `then` is called later."""
+
+
+class Watch:
+    """One watcher's pending work."""
+
+    __slots__ = ("cursor", "dirty", "interest", "is_reading", "needs_scan", "reply", "window")
+
+    def __init__(self, interest: Interest) -> None:
+        self.interest = interest
+        self.needs_scan = interest[1]
+        self.dirty: dict[bytes, None] = {} if self.needs_scan else {interest[0]: None}
+        self.cursor: bytes | None = None
+        """Where the scan in progress continues."""
+        self.reply: Reply | None = None
+        self.is_reading = False
+        self.window = _READS_MIN
+
+
+class Hub:
+    """Serves polls. `probes` is for an engine whose hints stop silently when its node is cut off."""
+
+    def __init__(self, host: Host, probes: bool, dirty_keys_max: int = DIRTY_KEYS_MAX) -> None:
+        self._host = host
+        self._dirty_keys_max = dirty_keys_max
+        self._interests = Interests()
+        self._watches: dict[Interest, dict[Watch, None]] = {}
+        self._expiries = TimerWheel(TICK_S, _EXPIRIES_BYTES)
+        """Reading a key when it expires deletes it, even if the node that should do so has failed."""
+        self._probe_at = 0.0 if probes else float("inf")
+
+    def open(self, interest: Interest) -> Watch:
+        """Start a watch. Its first batches are the current state."""
+        if interest not in self._watches:
+            self._watches[interest] = {}
+            self._interests.update(interest, True)
+            self._host.follow(interest, True)
+        watch = Watch(interest)
+        self._watches[interest][watch] = None
+        return watch
+
+    def close(self, watch: Watch) -> None:
+        """End a watch, without answering its poll."""
+        watch.reply = None
+        del self._watches[watch.interest][watch]
+        if not self._watches[watch.interest]:
+            del self._watches[watch.interest]
+            self._interests.update(watch.interest, False)
+            self._host.follow(watch.interest, False)
+
+    def poll(self, watch: Watch, reply: Reply) -> None:
+        """Call `reply` once, when something may have changed."""
+        assert watch.reply is None
+        watch.reply = reply
+        self._serve(watch)
+
+    def end_poll(self, watch: Watch) -> None:
+        """Answer an idle poll with an empty batch."""
+        if not watch.is_reading:
+            self._answer(watch, Batch([]))
+
+    def on_hints(self, hints: Iterable[Interest]) -> None:
+        """Handle `Effects.hints`."""
+        touched: dict[Watch, None] = {}
+        for key, is_prefix in hints:
+            if is_system_key(key):
+                continue
+            for interest in [(key, True)] if is_prefix else self._interests.covering(key):
+                for watch in self._watches.get(interest, ()):
+                    touched[watch] = None
+                    if is_prefix or (interest[1] and len(watch.dirty) >= self._dirty_keys_max):
+                        watch.needs_scan, watch.dirty = True, {}
+                    elif not watch.needs_scan:
+                        watch.dirty[key] = None
+        for watch in touched:
+            self._serve(watch)
+
+    def tick(self) -> None:
+        """Handle expiries and probe the cluster. Call this every `TICK_S` while there are watches."""
+        now = self._host.now()
+        self.on_hints([(key, False) for key in self._expiries.take(now, DIRTY_KEYS_MAX)])
+        if self._probe_at <= now and self._watches:
+            self._probe_at = now + _PROBE_S
+            self._host.read(Operation(GET, MAP_KEY, deadline=now + _PROBE_S), self._on_probe)
+
+    def _on_probe(self, result: Result) -> None:
+        if result.status != OK:
+            self.on_hints(self._interests.all())  # These reads fail too, and their watchers move to another node.
+
+    def _serve(self, watch: Watch) -> None:
+        if watch.reply is None or watch.is_reading:
+            return
+        # A scan always runs to its end. Restarting it under steady overflow would starve the last keys.
+        if watch.cursor is not None:
+            self._scan(watch, watch.cursor, False)
+        elif watch.needs_scan:
+            watch.needs_scan, watch.dirty = False, {}
+            self._scan(watch, watch.interest[0], True)
+        elif watch.dirty:
+            self._read_dirty(watch)
+
+    def _scan(self, watch: Watch, start: bytes, is_first: bool) -> None:
+        page = ScanOperation(start, prefix_end(watch.interest[0]), deadline=self._host.now() + _READ_TIMEOUT_S)
+
+        def on_result(result: Result) -> None:
+            watch.cursor = page.following
+            items = [item for item in page.items if not is_system_key(item.key)]
+            self._answer(watch, Batch(items, is_first, page.following is None) if result.status == OK else result)
+
+        watch.is_reading = True
+        self._host.read(page, on_result)
+
+    def _read_dirty(self, watch: Watch) -> None:
+        keys = list(islice(watch.dirty, watch.window))
+        results: dict[bytes, Result] = {}
+
+        def read(key: bytes) -> None:
+            def on_result(result: Result) -> None:
+                results[key] = result
+                if len(results) == len(keys):
+                    self._answer(watch, self._pack(watch, results))
+
+            # Cleared before the read, so that a hint that arrives during it causes another.
+            del watch.dirty[key]
+            self._host.read(Operation(GET, key, deadline=self._host.now() + _READ_TIMEOUT_S), on_result)
+
+        watch.is_reading = True
+        for key in keys:
+            read(key)
+
+    def _pack(self, watch: Watch, results: dict[bytes, Result]) -> Batch | Result:
+        """Build a batch of bounded size. Keys that do not fit are read again."""
+        items: list[Item] = []
+        room = _BATCH_BYTES
+        for key, result in results.items():
+            if result.status != OK or isinstance(result.value, int):
+                return result
+            if room < 0:
+                watch.dirty[key] = None
+            else:
+                items.append(Item(key, result.value, result.version, result.expires_at))
+                room -= len(key) + len(result.value or b"")
+        watch.window = len(items) if room < 0 else min(_READS_MIN * len(items), _READS_MAX)
+        return Batch(items)
+
+    def _answer(self, watch: Watch, outcome: Batch | Result) -> None:
+        reply, watch.reply, watch.is_reading = watch.reply, None, False
+        if isinstance(outcome, Batch):
+            for item in outcome.items:
+                if item.expires_at:
+                    self._expiries.add(item.key, self._host.now() + (item.expires_at - self._host.wall_ms()) / 1000)
+        if reply is not None:
+            reply(outcome)

@@ -1,0 +1,42 @@
+"""A watcher's side of a watch: what it has seen, and which events a batch of reads adds to that."""
+
+from typing import NamedTuple
+
+from paxoskv.core.scan import Item
+
+
+class Batch(NamedTuple):
+    """The reply to a poll: results of reads that began after the poll arrived."""
+
+    items: list[Item]
+    """An absent key has the value None and version 0."""
+    begins_scan: bool = False
+    ends_scan: bool = False
+    """The batches since the last `begins_scan` list all keys of the prefix."""
+
+
+class View:
+    """The last delivered version of each existing key. It carries over when the watcher changes nodes."""
+
+    def __init__(self, key: bytes, is_prefix: bool) -> None:
+        # No key has version -1, so a single key's first state is an event even if the key is absent.
+        self.versions: dict[bytes, int] = {} if is_prefix else {key: -1}
+        self._unlisted: set[bytes] = set()
+        """The known keys that the current scan has not listed yet."""
+
+    def apply(self, batch: Batch) -> list[Item]:
+        """Return the changes in a batch."""
+        items = batch.items
+        if batch.begins_scan:
+            self._unlisted = set(self.versions)
+        self._unlisted.difference_update([item.key for item in items])
+        if batch.ends_scan:
+            items = items + [Item(key, None, 0, 0) for key in sorted(self._unlisted)]
+            self._unlisted = set()
+        changes = [item for item in items if item.version != self.versions.get(item.key, 0)]
+        for item in changes:
+            if item.version:
+                self.versions[item.key] = item.version
+            else:
+                del self.versions[item.key]
+        return changes
