@@ -47,6 +47,7 @@ class Applier:
                 self.has_backlog = True
                 return
             index = machine.applied + 1
+            batches = log.at(index).batches  # Applying releases them.
             found = machine.apply(index, log.at(index))
             if found is None and machine.bytes_left < 0:
                 self.has_backlog = True
@@ -60,7 +61,7 @@ class Applier:
             for number, results in found:
                 self._origin.applied(number, results)
             if not self._context.interests.is_empty:
-                self._context.report_changes([key for batch in log.at(index).batches for key in batch.keys])
+                self._context.report_changes([key for batch in batches for key in batch.keys])
             log.applied(index)
 
     def records_loaded(self) -> None:
