@@ -91,6 +91,18 @@ class ShuttingDown(PaxosKVError):
     code, status, retryable = "shutting-down", 19, True
 
 
+class AuthenticationFailed(PaxosKVError):
+    """The cluster requires a login, and the user name or password is missing or wrong. Nothing changed."""
+
+    code, status = "authentication-failed", 24
+
+
+class PermissionDenied(PaxosKVError):
+    """The user lacks a right that the request needs, or the key is reserved for the cluster. Nothing changed."""
+
+    code, status = "permission-denied", 25
+
+
 class NotReached(PaxosKVError):
     """The client could not connect to any node. The operation was not sent."""
 

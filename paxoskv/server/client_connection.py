@@ -5,12 +5,16 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any, Final, cast
 
+from msgspec.structs import replace
+
 from paxoskv.core import errors, operations
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.net.output_backlog import OutputBacklog
+from paxoskv.security.session import Session
+from paxoskv.server.call_runner import CallRunner
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import client as wire
@@ -56,7 +60,8 @@ class ClientConnection(asyncio.Protocol):
         self._client_hello: wire.ClientHello | None = None
         self._node_hello: wire.NodeHello | None = None
         self._version = 0
-        self._pinned_id = ""
+        self._session = Session()
+        self._calls = CallRunner(context, dispatcher, self._session, self._write)
         self._look_timer: asyncio.TimerHandle | None = None
         self._quiet_looks = 0
         """Checks since the last bytes of a partial frame arrived."""
@@ -75,6 +80,7 @@ class ClientConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._on_closed(self)
         self._transport = None
+        self._calls.shut_down()
         if self._look_timer is not None:
             self._look_timer.cancel()
         if self._frames:
@@ -148,6 +154,12 @@ class ClientConnection(asyncio.Protocol):
         kind = body[0]
         if kind == wire.SCAN:
             self._scan(validate(body[1:], wire.ScanRequest, "SCAN"))
+        elif kind == wire.CALL:
+            self._calls.start(validate(body[1:], wire.CallRequest, "CALL"))
+        elif kind == wire.CANCEL and len(body) == 2 and type(body[1]) is int:
+            self._calls.cancel(body[1])
+        elif kind == wire.PING and len(body) == 2 and type(body[1]) is int:
+            self._write(framing.pack((wire.PING, body[1], self._dispatcher.wall_ms())))
         elif kind == wire.HELLO:
             self._handshake(wire.parse_hello(body))
         elif kind == wire.STATUS and len(body) == 2 and type(body[1]) is int:
@@ -164,14 +176,14 @@ class ClientConnection(asyncio.Protocol):
     def _handshake(self, hello: wire.ClientHello) -> None:
         self._version = hello.negotiate_version()
         self._client_hello = hello
-        self._pinned_id = self._pinned_id or hello.cluster_id
+        self._session.cluster_id = self._session.cluster_id or hello.cluster_id
         self._send_hello(self._dispatcher.hello_for(hello))
         if self._dispatcher.leader_hint:
             self.send_leader_hint()
 
     def _send_hello(self, hello: wire.NodeHello) -> None:
         self._node_hello = hello
-        self._write(wire.pack_node_hello(hello, self._version))
+        self._write(wire.pack_node_hello(replace(hello, wall_ms=self._dispatcher.wall_ms()), self._version))
 
     def refresh_hello(self) -> None:
         """Send HELLO again if the cluster id or the features have changed since the last one."""
@@ -189,13 +201,14 @@ class ClientConnection(asyncio.Protocol):
         """Have the client send nothing more, and close the connection when it has all answers."""
         if self._client_hello is not None:
             self._write(framing.pack((wire.LEAVING,)))
+            self._calls.shut_down()
         else:
             self.close()
 
     def _submit(self, requests: list[wire.Request]) -> None:
         dispatcher = self._dispatcher
         key_max, value_max = dispatcher.key_bytes_max, dispatcher.value_bytes_max
-        rejection = dispatcher.rejection(self._pinned_id)
+        rejection = dispatcher.rejection(self._session.cluster_id)
         now, wall_ms = dispatcher.now(), dispatcher.wall_ms()
         accepted = []
         for request in requests:
@@ -213,7 +226,11 @@ class ClientConnection(asyncio.Protocol):
                 # Fix the expiry now, by this node's clock, because the operation may be forwarded.
                 expiry = request.expiry if request.lifetime_ms is None else wall_ms + request.lifetime_ms
                 deadline = now + request.timeout_ms / 1000
-                accepted.append(Operation(request.kind, key, argument, condition, deadline, (self, identifier), expiry))
+                accepted.append(
+                    Operation(
+                        request.kind, key, argument, condition, deadline, (self, identifier), expiry, request.retry
+                    )
+                )
         if accepted:
             self._in_flight += len(accepted)
             dispatcher.submit(accepted)
@@ -222,7 +239,7 @@ class ClientConnection(asyncio.Protocol):
             self.flush()
 
     def _scan(self, request: wire.ScanRequest) -> None:
-        rejection = self._dispatcher.rejection(self._pinned_id)
+        rejection = self._dispatcher.rejection(self._session.cluster_id)
         if rejection is not None:
             self._write_page(request.id, rejection.status, cast(bytes, rejection.value))
             return

@@ -4,15 +4,19 @@ Connections parse requests and encode replies. They reach the node only through 
 to all requests belongs here.
 """
 
+import asyncio
 import time
 from collections.abc import Sequence
 from typing import Any, Final, Protocol, cast
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors
-from paxoskv.core.operations import Operation
+from paxoskv.core.operations import ERROR_STATUS_MIN, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.net.partial_requests import PartialRequests
+from paxoskv.security.session import Session
+from paxoskv.server.calls import Access, Call, Caller, CallTable
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
@@ -20,6 +24,7 @@ from paxoskv.server.resources import clients_max
 from paxoskv.wire import client as wire
 
 _REFUSAL_LOG_INTERVAL_S: Final = 10.0
+_INTERNAL_TIMEOUT_S: Final = 5.0
 
 
 class ReplyTarget(Protocol):
@@ -45,6 +50,27 @@ class Admin(Protocol):
         """Run an engine command. Return an error message, or an empty string."""
 
 
+class _FutureTarget:
+    """A reply target whose tokens are futures."""
+
+    def completed(self, future: "asyncio.Future[Result]", result: Result) -> bool:
+        if future.cancelled():
+            return False
+        if result.status >= ERROR_STATUS_MIN:
+            future.set_exception(_error_of(result))
+        else:
+            future.set_result(result)
+        return False
+
+    def flush(self) -> None:
+        """Do nothing: results are not buffered."""
+
+
+def _error_of(result: Result) -> errors.PaxosKVError:
+    reason = result.value.decode(errors="replace") if isinstance(result.value, bytes) else ""
+    return errors.BY_STATUS[result.status](reason)
+
+
 class Dispatcher:
     """The node as client connections see it. Implements `redis.host.Host`."""
 
@@ -60,6 +86,50 @@ class Dispatcher:
         self._cluster = cluster
         self._next_refusal_log_at = 0.0
         self.unfinished = PartialRequests(self.log_refusal)
+        self.calls = CallTable()
+        self.calls.register("map", type(None), self._encoded_map, Access.USER)
+
+    @property
+    def cluster_map(self) -> ClusterMap:
+        """The newest cluster map that this node knows."""
+        return self._context.cluster_map
+
+    async def _encoded_map(self, _caller: Caller, _request: None) -> bytes:
+        return self.cluster_map.encode()
+
+    async def admit_call(self, name: str, session: Session) -> Call:
+        """Look up a call, or raise the error that refuses it."""
+        call = self.calls.by_name.get(name)
+        if call is None:
+            raise errors.BadRequest(f"unknown call {name!r}; the node may run an older release")
+        if (rejection := self.rejection(session.cluster_id)) is not None:
+            raise _error_of(rejection)
+        return call
+
+    async def execute(self, operation: Operation) -> Result:
+        """Run an operation for the node itself, without rights or size checks.
+
+        A failed condition is returned, and an error status is raised. The default deadline is five seconds.
+        """
+        future = self._expect_result(operation)
+        self._driver.submit([operation])
+        return await future
+
+    async def read_page(self, operation: ScanOperation) -> ScanOperation:
+        """Fill in `items` and `following` for the node itself, system keys included. Raises as `execute` does."""
+        future = self._expect_result(operation)
+        self._driver.scan(operation)
+        await future
+        return operation
+
+    def _expect_result(self, operation: Operation) -> "asyncio.Future[Result]":
+        if (rejection := self.rejection("")) is not None:
+            raise _error_of(rejection)
+        if operation.deadline == float("inf"):
+            operation.deadline = self.now() + _INTERNAL_TIMEOUT_S
+        future: asyncio.Future[Result] = self._context.loop.create_future()
+        operation.reply = (_FutureTarget(), future)
+        return future
 
     @property
     def stopping(self) -> bool:
@@ -84,7 +154,13 @@ class Dispatcher:
         available = (wire.CLUSTER_ID, *self._cluster.features)
         common = tuple([name for name in available if name in client.capabilities])
         return wire.NodeHello(
-            self._context.config.cluster, self.id, self.key_bytes_max, self.value_bytes_max, self._cluster.id, common
+            self._context.config.cluster,
+            self.id,
+            self.key_bytes_max,
+            self.value_bytes_max,
+            self._cluster.id,
+            common,
+            self.cluster_map.epoch,
         )
 
     def rejection(self, pinned_id: str) -> Result | None:

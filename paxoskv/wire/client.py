@@ -1,25 +1,23 @@
-"""What clients and nodes say to each other on the client port.
+"""The native client protocol. Every frame is an array that starts with its type.
 
-Every frame is an array whose first element is its type:
+    Client sends                    Node replies
+    [HELLO, *ClientHello]           [HELLO, version, *NodeHello], and again when the id, features or map change
+    [REQUESTS, [Request, ...]]      [ANSWERS, [Answer, ...]], in any order and grouping
+    [SCAN, *ScanRequest]            [PAGE, *Page]
+    [CALL, *CallRequest]            [REPLY, *CallReply]
+    [CANCEL, call id]               nothing
+    [PING, id]                      [PING, id, wall-clock milliseconds]
+    [STATUS, id]                    [STATUS, id, JSON]
+    [FAULT, id, name, argument]     [FAULT, id, error or ""]
+    [COMMAND, *Command]             [COMMAND, id, error or ""]
 
-- client to node: ``[HELLO, *ClientHello]``, ``[REQUESTS, [request, ...]]``, ``[STATUS, id]``,
-  ``[FAULT, id, name, argument]``, ``[SCAN, id, start, end, cursor, keys_only, timeout_ms, limit]``,
-  ``[COMMAND, id, name, argument]``
-- node to client: ``[HELLO, version, *NodeHello]``,
-  ``[ANSWERS, [answer, ...]]``, ``[STATUS, id, json]``, ``[FAULT, id, error or ""]``, ``[GOODBYE, reason]``,
-  ``[PAGE, id, status, reason, [[key, value, version, expires_at], ...], cursor]``, ``[COMMAND, id, error or ""]``,
-  ``[WRITES_TO, node]``, ``[LEAVING]``
+    Node sends unprompted           Meaning
+    [WRITES_TO, node]               The best node for writes, or 0 for any.
+    [LEAVING]                       The node is stopping. Send nothing more, and close after the last reply.
+    [GOODBYE, reason]               The node closes the connection.
 
-A `Request` and an `Answer` are arrays of their fields, of which those with a default may be left out; answers come in
-any order. WRITES_TO comes after HELLO, and again when it changes: the id of the node that takes writes with the least
-detour, 0 when that is any, or not known. GOODBYE says why the node closes the connection. LEAVING says that the node is
-about to stop: the client sends nothing more, and closes the connection when it has all answers; so none is lost.
-
-Version 4 adds the version range, capabilities and the cluster id to HELLO. A node that has no cluster id yet reports an
-empty one, and sends HELLO again once it has one. A client may repeat its HELLO to pin an id on an open connection.
-
-A page is made of at most `limit` keys, if that is not nil. It may have fewer, even none, and a cursor all the same:
-those that were deleted count.
+Trailing fields that have a default may be omitted. Version 4 adds negotiation, the cluster id, CALL, CANCEL and PING.
+A node reports an empty cluster id until it has one. A client may repeat HELLO to pin an id on an open connection.
 """
 
 import hashlib
@@ -30,7 +28,7 @@ from msgspec import Meta
 from msgspec.msgpack import Decoder
 from msgspec.structs import astuple
 
-from paxoskv.core import operations
+from paxoskv.core import features, operations
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.message import Fields, Number
 from paxoskv.core.operations import Argument, Condition, Expiry
@@ -45,7 +43,7 @@ LEGACY_REFUSAL: Final = "this node speaks version 3 of the client protocol"
 """Part of the GOODBYE with which a version 3 node rejects a newer HELLO. Reconnect with `pack_legacy_hello`."""
 
 CLUSTER_ID: Final = "cluster-id"
-CAPABILITIES: Final = (CLUSTER_ID,)
+CAPABILITIES: Final = (CLUSTER_ID, *features.ALL)
 """The features that this release's client can use."""
 
 HELLO: Final = 0
@@ -59,6 +57,10 @@ PAGE: Final = 7
 COMMAND: Final = 8
 WRITES_TO: Final = 9
 LEAVING: Final = 10
+CALL: Final = 11
+REPLY: Final = 12
+CANCEL: Final = 13
+PING: Final = 14
 
 ID_MAX: Final = 2**32 - 1
 TIMEOUT_MS_MAX: Final = 3_600_000
@@ -84,6 +86,8 @@ class Request(Fields):
     expiry: Expiry = None
     lifetime_ms: Annotated[int, Meta(ge=0, le=LIFETIME_MS_MAX)] | None = None
     """An alternative to `expiry`, relative to when the node receives the request."""
+    retry: bytes = b""
+    """The encoded operation id of a retryable write. Send it only if the node's HELLO lists that feature."""
 
 
 class Answer(Fields):
@@ -109,6 +113,33 @@ class ScanRequest(Fields):
     keys_only: bool
     timeout_ms: int
     limit: int | None
+
+
+class Page(Fields):
+    """One page of a scan. Deleted and hidden keys count towards the limit, so even an empty page can have a cursor."""
+
+    id: int
+    status: Number
+    reason: bytes
+    items: tuple[tuple[bytes, bytes | None, int, int], ...]
+    """Key, value, version and expiry."""
+    cursor: bytes | None
+
+
+class CallRequest(Fields):
+    """A named call; see `server.calls`. The payload is its request as msgpack."""
+
+    id: int
+    name: Annotated[str, Meta(max_length=64)]
+    payload: bytes
+
+
+class CallReply(Fields):
+    """With status 0 the payload is the result as msgpack. Otherwise it is an error message in UTF-8."""
+
+    id: int
+    status: Number
+    payload: bytes
 
 
 class Command(Fields):
@@ -159,6 +190,10 @@ class NodeHello(Extensible, frozen=True):
     """Empty until the node learns the id. None in version 3, which has no cluster ids."""
     capabilities: Capabilities = ()
     """The features that the client offered and the cluster has enabled."""
+    map_epoch: int = 0
+    """The epoch of the cluster map that the call "map" returns."""
+    wall_ms: int = 0
+    """The node's wall clock when it sent this message."""
 
 
 def make_cursor(cluster: str, mode: str, start: bytes, end: bytes | None, following: bytes) -> bytes:
@@ -258,13 +293,16 @@ def parse_answers(body: bytes) -> list[Answer]:
         raise ProtocolError(f"malformed ANSWERS, of which each is {_shape(Answer)}: {error}") from error
 
 
-def parse_page(body: tuple[Any, ...]) -> tuple[int, int, Any, tuple[Any, ...], bytes | None]:
-    """The id, status, reason, items and cursor of a PAGE frame."""
-    if len(body) != 6 or type(body[1]) is not int or type(body[2]) is not int or type(body[4]) is not tuple:
-        raise ProtocolError("malformed PAGE")
-    _, identifier, status, reason, items, cursor = body
-    if status < 0 or not (cursor is None or type(cursor) is bytes):
-        raise ProtocolError("malformed PAGE")
-    if not all([type(item) is tuple and len(item) == 4 and type(item[0]) is bytes for item in items]):
-        raise ProtocolError("malformed PAGE")
-    return identifier, status, reason, items, cursor
+def parse_page(body: tuple[Any, ...]) -> tuple[int, int, bytes, tuple[Any, ...], bytes | None]:
+    """Return the id, status, reason, items and cursor of a PAGE frame. Raises ProtocolError."""
+    return astuple(validate(body[1:], Page, "PAGE"))
+
+
+def pack_call(identifier: int, name: str, request: object) -> bytes:
+    """Encode a CALL frame."""
+    return framing.pack((CALL, identifier, name, framing.encode(request)))
+
+
+def parse_reply(body: tuple[Any, ...]) -> CallReply:
+    """Decode a REPLY frame. Raises ProtocolError."""
+    return validate(body[1:], CallReply, "REPLY")

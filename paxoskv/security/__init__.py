@@ -1,0 +1,1 @@
+"""TLS, certificates, users and rights."""
