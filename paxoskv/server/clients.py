@@ -13,8 +13,6 @@ from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 
-# A Redis command starts with printable ASCII or whitespace. The length prefix of a native frame never does.
-_REDIS_FIRST_BYTES: Final = frozenset(b"\t\r\n\v\f" + bytes(range(0x20, 0x7F)))
 # A few connections over the limit get time to reveal their protocol, so that the error can be sent in it.
 _EXCESS_GRACE_S: Final = 1.0
 _EXCESS_MAX: Final = 32
@@ -37,6 +35,11 @@ class Clients:
     def count(self) -> int:
         """The number of open connections."""
         return len(self.undetected) + len(self._native) + len(self._redis.connections)
+
+    @property
+    def free_connections(self) -> int:
+        """How many more connections the node has file descriptors for."""
+        return self._dispatcher.clients_max + _EXCESS_MAX - self.count
 
     def accept(self) -> "ProtocolDetector":
         """Create the protocol for a new connection."""
@@ -118,7 +121,7 @@ class ProtocolDetector(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         transport = self._transport
         assert transport is not None
-        is_redis = data[0] in _REDIS_FIRST_BYTES
+        is_redis = data[0] in wire.REDIS_FIRST_BYTES
         if self._clients.count > self._dispatcher.clients_max:
             self._refuse(is_redis)
             return

@@ -62,6 +62,9 @@ REPLY: Final = 12
 CANCEL: Final = 13
 PING: Final = 14
 
+REDIS_FIRST_BYTES: Final = frozenset(b"\t\r\n\v\f" + bytes(range(0x20, 0x7F)))
+"""A Redis command starts with printable ASCII or whitespace. The length prefix of a native frame never does."""
+
 ID_MAX: Final = 2**32 - 1
 TIMEOUT_MS_MAX: Final = 3_600_000
 LIFETIME_MS_MAX: Final = 2**62

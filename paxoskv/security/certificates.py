@@ -1,0 +1,138 @@
+"""A small certificate authority for one cluster."""
+
+import ipaddress
+import os
+import secrets
+import tempfile
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from paxoskv.core.address import Address
+from paxoskv.core.errors import ConfigurationError
+from paxoskv.security import tls
+
+CA_KEY_FILE: Final = "ca.key"
+CA_LIFETIME: Final = timedelta(days=3650)
+_CLOCK_SKEW: Final = timedelta(hours=1)
+_PEM: Final = serialization.Encoding.PEM
+
+
+class Authority:
+    """The CA in a directory, which is created if there is none. All methods raise ConfigurationError."""
+
+    def __init__(self, directory: Path) -> None:
+        certificate_path, key_path = directory / tls.CA_FILE, directory / CA_KEY_FILE
+        try:
+            self.is_new = not certificate_path.exists() and not key_path.exists()
+            if self.is_new:
+                _create_authority(certificate_path, key_path)
+            # During a CA rotation the file also lists the other CA, after this one.
+            self._trusted = certificate_path.read_bytes()
+            self._certificate = x509.load_pem_x509_certificate(self._trusted)
+            key = serialization.load_pem_private_key(key_path.read_bytes(), None)
+        except OSError as error:
+            raise ConfigurationError(f"cannot read {error.filename}: {error.strerror}") from None
+        except (ValueError, TypeError):
+            raise ConfigurationError(f"{certificate_path} and {key_path} must be unencrypted PEM files") from None
+        if not isinstance(key, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
+            raise ConfigurationError(f"{key_path} must be an ECDSA or RSA key")
+        if key.public_key() != self._certificate.public_key():
+            raise ConfigurationError(f"{key_path} is not the key of {certificate_path}")
+        self._key = key
+
+    def issue(
+        self, directory: Path, cluster: str, node: int, peer: Address, hosts: Sequence[str], lifetime: timedelta
+    ) -> None:
+        """Write a node's certificate directory. `node` is 0 for a node that gets its id when it joins."""
+        uris = [tls.address_uri(cluster, str(peer)), *([tls.node_uri(cluster, node)] if node else [])]
+        names = [*map(_host_name, dict.fromkeys([*hosts, peer.host])), *map(x509.UniformResourceIdentifier, uris)]
+        usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+        key = ec.generate_private_key(ec.SECP256R1())
+        certificate = (
+            _builder(_subject("paxoskv node"), key, lifetime, is_ca=False)
+            .issuer_name(self._certificate.subject)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
+            .add_extension(x509.SubjectAlternativeName(names), critical=False)
+            .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
+            .sign(self._key, hashes.SHA256())
+        )
+        write_file(directory / tls.CA_FILE, self._trusted, 0o644)
+        write_file(directory / tls.KEY_FILE, _encode_key(key), 0o600)
+        write_file(directory / tls.CERTIFICATE_FILE, certificate.public_bytes(_PEM), 0o644)
+
+
+def write_file(path: Path, content: bytes, mode: int) -> None:
+    """Replace a file atomically. Its permissions are never wider than `mode`. Raises ConfigurationError."""
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=path.parent) as private, Path(private, path.name).open("wb") as file:
+            os.fchmod(file.fileno(), mode)
+            file.write(content)
+            file.flush()
+            os.fsync(file.fileno())
+            os.replace(file.name, path)
+    except OSError as error:
+        raise ConfigurationError(f"cannot write {path}: {error.strerror}") from None
+
+
+def _create_authority(certificate_path: Path, key_path: Path) -> None:
+    key, name = ec.generate_private_key(ec.SECP256R1()), _subject(f"paxoskv CA {secrets.token_hex(4)}")
+    certificate = _builder(name, key, CA_LIFETIME, is_ca=True).issuer_name(name).sign(key, hashes.SHA256())
+    write_file(key_path, _encode_key(key), 0o600)
+    write_file(certificate_path, certificate.public_bytes(_PEM), 0o644)
+
+
+def _builder(
+    subject: x509.Name, key: ec.EllipticCurvePrivateKey, lifetime: timedelta, is_ca: bool
+) -> x509.CertificateBuilder:
+    now = datetime.now(UTC)
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        key_cert_sign=is_ca,
+        crl_sign=is_ca,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    return (
+        x509.CertificateBuilder()
+        .subject_name(subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(now - _CLOCK_SKEW)
+        .not_valid_after(now + lifetime)
+        .add_extension(x509.BasicConstraints(ca=is_ca, path_length=0 if is_ca else None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+    )
+
+
+def _subject(common_name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common_name)])
+
+
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        pass
+    try:
+        if host and not set(host) & set(" :/,"):
+            return x509.DNSName(host.encode("idna").decode())
+    except UnicodeError:
+        pass
+    raise ConfigurationError(f"{host!r} is not a host name or IP address")
+
+
+def _encode_key(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
