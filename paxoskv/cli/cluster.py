@@ -201,6 +201,11 @@ def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
 
 
 def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int, options: list[str]) -> None:
+    if number in launcher.departed_nodes(local.config):
+        _say(
+            as_json, f"node {number} was removed from the cluster and has exited", event="ended", node=number, code=code
+        )
+        return
     how = launcher.describe_exit(code) + ("" if code < 0 else f" ({local.nodes[number].log_tail})")
     # Probe the ports, because a node may have been restarted from another shell.
     nodes = local.config.nodes

@@ -2,33 +2,76 @@
 
 import os
 import signal
+from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
 from typing import NoReturn
 
 import click
+import msgspec
 
 from paxoskv.cli import check_asserts, json_option
 from paxoskv.cli.params import Keyword, Size, UserPath
 from paxoskv.cli.streams import warn
+from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.net import loops
 from paxoskv.paxos.ballot import STEP_MAX
 from paxoskv.server import config
 from paxoskv.server.logs import LEVELS
 from paxoskv.server.signals import shutdown_signals
+from paxoskv.wire import members
+
+
+def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -> str:
+    try:
+        return str(msgspec.convert(text.strip(), members.Zone))
+    except (msgspec.ValidationError, UnicodeError):
+        raise click.BadParameter("use up to 64 letters, digits and . : / _ -") from None
 
 
 @click.command(short_help="Run one node of a cluster.")
 @click.option(
     "--config",
     "config_path",
-    required=True,
     envvar="PAXOSKV_CONFIG",
     type=UserPath(dir_okay=False),
     help="Path of the cluster.toml shared by all nodes.",
 )
 @click.option(
-    "--node", type=int, metavar="ID", required=True, envvar="PAXOSKV_NODE", help="This node's id in cluster.toml."
+    "--node",
+    metavar="ID",
+    envvar="PAXOSKV_NODE",
+    help="This node's id in cluster.toml, or its host name, such as paxoskv-0.",
+)
+@click.option(
+    "--join",
+    metavar="HOST:PORT",
+    envvar="PAXOSKV_JOIN",
+    help="Join the running cluster with these client addresses. Ignored once the node has joined.",
+)
+@click.option(
+    "--zone",
+    metavar="NAME",
+    default="",
+    envvar="PAXOSKV_ZONE",
+    callback=_check_zone,
+    help="With --join: the node's failure domain. A key's replicas are in different zones.",
+)
+@click.option(
+    "--replace",
+    type=click.IntRange(1, 255),
+    metavar="ID",
+    envvar="PAXOSKV_REPLACE",
+    help="With --join: take the place of this member.",
+)
+@click.option(
+    "--standby", is_flag=True, envvar="PAXOSKV_STANDBY", help="With --join: wait for `paxoskv member replace`."
+)
+@click.option(
+    "--rejoin",
+    is_flag=True,
+    envvar="PAXOSKV_REJOIN",
+    help="If the data directory was lost, replace the member at this address under a new id.",
 )
 @click.option("--data", envvar="PAXOSKV_DATA", metavar="DIR", help="Data directory.  [default: from cluster.toml]")
 @click.option(
@@ -39,13 +82,13 @@ from paxoskv.server.signals import shutdown_signals
     "--advertise-client",
     envvar="PAXOSKV_ADVERTISE_CLIENT",
     metavar="HOST:PORT",
-    help="Client address that this node reports. Also set it in the other nodes' cluster.toml.",
+    help="Address at which clients reach this node.",
 )
 @click.option(
     "--advertise-peer",
     envvar="PAXOSKV_ADVERTISE_PEER",
     metavar="HOST:PORT",
-    help="Peer address shown in logs and status. Peers dial the address in their own cluster.toml.",
+    help="Address at which peers reach this node, unless their own cluster.toml gives one.",
 )
 @click.option(
     "--cache-bytes",
@@ -117,10 +160,16 @@ from paxoskv.server.signals import shutdown_signals
     help="Maximum trace size. The file is rotated at half this size, and one old file is kept.",
 )
 @click.option("--stop-with-stdin", is_flag=True, hidden=True, help="Stop when standard input ends.")
+@click.option("--peer-route", type=(str, str), multiple=True, hidden=True, help="A peer address and its proxy.")
 @json_option("Report an error as one JSON object.")
 def serve(
-    config_path: Path,
-    node: int,
+    config_path: Path | None,
+    node: str | None,
+    join: str | None,
+    zone: str,
+    replace: int | None,
+    standby: bool,
+    rejoin: bool,
     data: str | None,
     listen_client: str | None,
     listen_peer: str | None,
@@ -136,16 +185,20 @@ def serve(
     trace: Path | None,
     trace_bytes: int,
     stop_with_stdin: bool,
+    peer_route: tuple[tuple[str, str], ...],
     as_json: bool,
 ) -> None:
     """Run one node in the foreground until SIGTERM or Ctrl-C.
 
-    All nodes read the same cluster.toml. `paxoskv cluster` generates one that you can adapt.
+    The first nodes read the same cluster.toml; `paxoskv cluster` generates one that you can adapt. Later nodes use
+    --join. A restart needs only --data.
 
     \b
     Examples:
         paxoskv serve --config cluster.toml --node 2
         PAXOSKV_CONFIG=cluster.toml PAXOSKV_NODE=2 paxoskv serve
+        paxoskv serve --join 127.0.0.1:7401 --data node-4 --listen-client 127.0.0.1:7404 --listen-peer 127.0.0.1:7504
+        paxoskv serve --data node-4
 
     Every option has an environment variable: --cache-bytes 1g is PAXOSKV_CACHE_BYTES=1g.
 
@@ -153,11 +206,30 @@ def serve(
     can safely be restarted.
     """
     # Until the node installs its own handlers, there is nothing to clean up.
-    for number in shutdown_signals():
-        signal.signal(number, _leave)
+    for each in shutdown_signals():
+        signal.signal(each, _leave)
     check_asserts()
     # This import is slow, so it follows the signal handlers.
     from paxoskv.server import resources, run
+    from paxoskv.server.startup import Startup, find_node
+
+    if config_path and join:
+        raise click.UsageError("give either --config or --join; a joining node gets its settings from the cluster")
+    if not (node if config_path else data):
+        raise click.UsageError("give --config and --node, or --data to restart a node, or --join and --data to add one")
+    if (zone or replace or standby) and not join:
+        raise click.UsageError("--zone, --replace and --standby need --join")
+    if bool(replace) + standby + rejoin > 1:
+        raise click.UsageError("give only one of --replace, --standby and --rejoin")
+    if rejoin and not (config_path or join):
+        raise click.UsageError("--rejoin needs --config or --join to find the cluster")
+    file = config.load(config_path) if config_path else None
+    try:
+        number = int(node or 0)
+    except ValueError:
+        if file is None:
+            raise click.UsageError("--node must be a number unless --config is given") from None
+        number = find_node(file, str(node).strip())
 
     given = {
         "data": data,
@@ -172,20 +244,34 @@ def serve(
         operations_max,
         log_level,
         fault_injection,
-        {name: value for name, value in given.items() if value is not None},
         stop_with_stdin,
         lease_reads,
         trace,
         trace_bytes,
         redis_serial,
+        rejoin=rejoin,
+        peer_routes=dict(peer_route),
     )
-    cluster = config.load(config_path)
-    if warning := config.override(cluster.node(node), options.overrides).data_setting.expand().warning:
+    overrides = {name: value for name, value in given.items() if value is not None}
+    endpoints = [str(address) for address in parse_endpoints(join)] if join else []
+    startup = Startup(file, number, overrides, endpoints, zone, replace or 0, standby, rejoin)
+    if join and not startup.must_join():
+        warn(f"--join is ignored, because {startup.data} already holds a node")
+    if warning := startup.data_setting.expand().warning:
         warn(warning)
     # Closing the loop also starts a thread, so this wraps the whole run.
     with resources.threads_explained():
-        code = loops.run(lambda: run.serve(cluster, node, options))
+        code = loops.run(lambda: run.serve(startup, options, _ask_to_join))
     raise SystemExit(code)
+
+
+async def _ask_to_join(endpoints: Sequence[str], request: members.JoinRequest) -> members.JoinReply:
+    """Send a join request. TLS settings and credentials come from the client's environment variables."""
+    from paxoskv import connect
+    from paxoskv.client.members import request_join
+
+    async with connect(list(endpoints)) as kv:
+        return await request_join(kv, request)
 
 
 def _leave(number: int, frame: FrameType | None) -> NoReturn:

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 # Above this CPU utilization, this process distorts the latencies that it measures.
 _BUSY = 0.7
-_FAULTS = ("kill", "pause", "partition", "slow-link", "disk-stall", "clock")
+_DEFAULT_FAULTS = ("kill", "pause", "partition", "slow-link", "disk-stall", "clock")
+_FAULTS = (*_DEFAULT_FAULTS, "membership")
 _KEYS_SHOWN_MAX = 3
 _EXIT_CODES = {"ok": 0, "illegal": 1, "unknown": 3}
 
@@ -44,6 +45,7 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
     help="New directory for the history, report and summary.  [default: verify, verify-2, ...]",
 )
 @click.option("--nodes", type=click.IntRange(1, 9), default=3, show_default=True, help="Number of nodes.")
+@click.option("--replicas", type=click.IntRange(1, 9), help="Paxos only: nodes that store each key.  [default: all]")
 @click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
 @click.option("--duration", type=Number(0.5), default=30.0, show_default=True, help="Seconds of load and faults.")
 @click.option(
@@ -65,10 +67,10 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
 )
 @click.option(
     "--faults",
-    default=",".join(_FAULTS),
+    default=",".join(_DEFAULT_FAULTS),
     show_default=True,
     callback=_faults,
-    help="Comma-separated faults to inject, or none.",
+    help="Comma-separated faults to inject, or none. Add membership to remove, replace and add nodes throughout.",
 )
 @click.option("--seed", type=int, default=1, show_default=True, help="Random seed for the workload and faults.")
 @click.option(
@@ -84,6 +86,7 @@ def _faults(context: click.Context, parameter: click.Parameter, text: str) -> tu
 def verify(
     out: Path | None,
     nodes: int,
+    replicas: int | None,
     mode: str,
     duration: float,
     clients: int,
@@ -109,6 +112,7 @@ def verify(
     Examples:
         paxoskv verify
         paxoskv verify --seed 7 --faults kill,partition --out verify-7
+        paxoskv verify --nodes 7 --replicas 3 --faults membership,kill,pause,partition
         paxoskv verify --endpoints 127.0.0.1:7401,127.0.0.1:7402 --faults none
 
     kill is SIGKILL followed by a restart, and pause is SIGSTOP. Proxies between the nodes add delays, resets and
@@ -118,7 +122,7 @@ def verify(
     from paxoskv.verify.run import HISTORY_NAME, Plan, judge, record
 
     if endpoints:
-        for name in ("nodes", "mode", "base_port"):
+        for name in ("nodes", "replicas", "mode", "base_port"):
             if is_given(name):
                 option = f"--{name.replace('_', '-')}"
                 raise click.UsageError(f"{option} is about a cluster that is started; omit it with --endpoints")
@@ -131,6 +135,8 @@ def verify(
             )
         if trace:
             raise click.UsageError("a running cluster writes its own traces: `paxoskv serve --trace`")
+    if "membership" in faults and nodes == 1:
+        raise click.UsageError("the membership fault needs at least two nodes")
     out = out or _free_folder()
     make_folder(out, "another --out")
     plan = Plan(
@@ -146,6 +152,7 @@ def verify(
         list(map(str, parse_endpoints(endpoints))) if endpoints else (),
         base_port,
         trace,
+        replicas,
     )
     began = time.monotonic()
 

@@ -1,6 +1,7 @@
 """A cluster of real node processes on loopback: for `paxoskv cluster`, the demo, tests and benchmarks."""
 
 import contextlib
+import dataclasses
 import errno
 import os
 import random
@@ -18,8 +19,9 @@ from pathlib import Path
 from typing import Final
 
 from paxoskv.cluster.membership import Identity
+from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
-from paxoskv.server import config
+from paxoskv.server import config, node_files
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.storage import datafile
 from paxoskv.wire import client, framing
@@ -46,6 +48,11 @@ _ONE_NODE_VARIABLES: Final = frozenset(
         "ADVERTISE_CLIENT",
         "ADVERTISE_PEER",
         "TRACE",
+        "JOIN",
+        "REJOIN",
+        "REPLACE",
+        "STANDBY",
+        "ZONE",
     )
 )
 
@@ -70,6 +77,7 @@ def prepare(
         ) from None
     found = config.load(path)
     check_is_as_asked(found, nodes, base_port, mode, replicas)
+    found = _without_departed(found)
     missing = _without_data(found)
     # A replacement node may not have been started yet.
     lost = [number for number in missing if found.epoch == 1 or _log_path(found, number).exists()]
@@ -80,6 +88,24 @@ def prepare(
             f"would break the promises that it made; bring the folder back, or {_remedy(found, lost)}"
         )
     return found
+
+
+def departed_nodes(found: ClusterConfig) -> set[int]:
+    """Return the nodes in cluster.toml that have been removed or replaced online."""
+    departed: set[int] = set()
+    for node in found.nodes.values():
+        with contextlib.suppress(StorageError):  # The node reports this itself.
+            departed.update(node_files.departed_nodes(node.data))
+    return departed.intersection(found.nodes)
+
+
+def _without_departed(found: ClusterConfig) -> ClusterConfig:
+    departed = departed_nodes(found)
+    if departed == set(found.nodes):
+        raise ConfigurationError(
+            f"all nodes in {found.path} were removed; start the others with `paxoskv serve --data`"
+        )
+    return dataclasses.replace(found, nodes={node.id: node for node in found.nodes.values() if node.id not in departed})
 
 
 def _named(numbers: Collection[int]) -> str:
@@ -134,6 +160,11 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
     path = folder / CONFIG_NAME
     found = config.load(path)
     lost = sorted({found.node(number).id for number in numbers})
+    if departed_nodes(found):
+        raise ConfigurationError(
+            f"the members have changed since {path} was written; start the remaining nodes with `paxoskv serve "
+            "--data`, and the new one with `paxoskv serve --join ... --replace ID`"
+        )
     LocalCluster(found).check_ports()
     new = {number: max(found.nodes) + place for place, number in enumerate(lost, 1)}
     nodes = tuple(sorted([new.get(number, number) for number in found.nodes]))
@@ -260,18 +291,21 @@ class LocalCluster:
         self,
         configuration: ClusterConfig,
         options: Sequence[str] = (),
-        views: Mapping[int, Path] | None = None,
+        routes: Mapping[tuple[int, int], str] | None = None,
     ) -> None:
-        """`views` gives nodes separate configuration files, for example to route peer traffic through proxies."""
+        """`routes` has, by pair of nodes, the address that the first dials to reach the second, such as a proxy."""
         self.config = configuration
         self._options = list(options)
-        self._views = views or {}
+        self._routes = routes or {}
+        self._joined: dict[int, tuple[NodeConfig, list[str]]] = {}
+        """The settings and arguments of the nodes that `join` added."""
         self.nodes: dict[int, NodeProcess] = {}
 
     @property
     def endpoints(self) -> list[str]:
         """The client addresses of all nodes."""
-        return [str(node.client) for node in self.config.nodes.values()]
+        nodes = self.config.nodes | {number: node for number, (node, _) in self._joined.items()}
+        return [str(node.client) for node in nodes.values()]
 
     def check_ports(self) -> None:
         """Raise ConfigurationError for the first port that is taken, before anything is started."""
@@ -293,13 +327,35 @@ class LocalCluster:
                             "begin a cluster on another --base-port"
                         ) from None
 
-    def start(self, number: int) -> NodeProcess:
-        """Start one node; it is not ready yet."""
-        node = self.config.node(number)
+    def join(self, number: int, *options: str, directory: str = "") -> NodeProcess:
+        """Start `serve --join` on the ports of node `number`, by which it is known here. The cluster chooses its id."""
+        host, first_port = min([node.client for node in self.config.nodes.values()])
+        port = first_port - 1 + number
+        clients, peers = Address(host, port), Address(host, port + PEER_PORT_OFFSET)
+        data = config.DataSetting(directory or f"node-{number}", self.config.path.parent, "--data")
+        node = NodeConfig(0, clients, peers, clients, peers, data)
+        contacts = ",".join([endpoint for endpoint in self.endpoints if endpoint != str(clients)])
+        addresses = ["--listen-client", str(clients), "--listen-peer", str(peers)]
+        self._joined[number] = (node, ["--join", contacts, "--data", str(node.data), *addresses, *options])
+        return self.start(number)
+
+    def start(self, number: int, arguments: Sequence[str] = ()) -> NodeProcess:
+        """Start one node without waiting for it. `arguments` replace those that identify it."""
+        from_file = ["--config", str(self.config.path), "--node", str(number)]
+        node, identity = self._joined.get(number) or (self.config.node(number), from_file)
         log_path = _log_path(self.config, number)
-        view = self._views.get(number, self.config.path)
-        command = [*own_python(), "-m", "paxoskv", "serve", "--config", str(view)]
-        command += ["--node", str(number), "--stop-with-stdin", *self._options]
+        command = [
+            *own_python(),
+            "-m",
+            "paxoskv",
+            "serve",
+            *(arguments or identity),
+            "--stop-with-stdin",
+            *self._options,
+        ]
+        for (source, target), route in self._routes.items():
+            if source == number:
+                command += ["--peer-route", str(self.config.node(target).peer), route]
         environment = {name: value for name, value in os.environ.items() if name not in _ONE_NODE_VARIABLES}
         log_path.touch(mode=0o600)
         with log_path.open("ab") as log:
@@ -382,7 +438,7 @@ class LocalCluster:
 
 
 def answers(node: NodeConfig, cluster: str) -> bool:
-    """Whether the expected node completes a handshake on its client port."""
+    """Whether the expected node completes a handshake on its client port. Id 0 matches any node."""
     try:
         with socket.create_connection((node.client.host, node.client.port), timeout=1.0) as connection:
             connection.sendall(client.pack_legacy_hello())  # Nodes of every release accept it.
@@ -390,7 +446,7 @@ def answers(node: NodeConfig, cluster: str) -> bool:
             while data := connection.recv(65536):
                 for body in frames.feed(data):
                     hello = client.parse_node_hello(framing.unpack(body))
-                    return hello.cluster == cluster and hello.node == node.id
+                    return hello.cluster == cluster and node.id in (0, hello.node)
     except (OSError, ProtocolError):
         return False
     return False

@@ -94,8 +94,6 @@ class Options:
     operations_max: int = 65_536
     log_level: str = "info"
     fault_injection: bool = False
-    overrides: dict[str, str] = field(default_factory=dict)
-    """Addresses and the data directory that replace the settings of the same names in cluster.toml."""
     stop_with_stdin: bool = False
     """Stop when standard input closes, so that the node does not outlive its launcher."""
     lease_reads: bool = False
@@ -106,6 +104,10 @@ class Options:
     """Maximum size of the trace, including the rotated file."""
     redis_serial: bool = False
     """Run the commands of each Redis connection one at a time."""
+    rejoin: bool = False
+    """Join under a new id if the peers know this id with another data directory, and this one has never voted."""
+    peer_routes: dict[str, str] = field(default_factory=dict)
+    """By peer address: a proxy to dial instead. `paxoskv verify` injects network faults there."""
 
     @property
     def capacity(self) -> Capacity:
@@ -209,11 +211,16 @@ _OPTIONS = {
 }
 
 
+def flag_address(setting: str, text: str) -> Address:
+    """Parse the flag that overrides an address setting. Raises ConfigurationError."""
+    return _address(text, f"--{_OPTIONS[setting]}")
+
+
 def override(node: NodeConfig, overrides: dict[str, str]) -> NodeConfig:
     """Apply the process's address and data directory flags."""
 
     def address(name: str, default: Address) -> Address:
-        return _address(overrides[name], f"--{_OPTIONS[name]}") if name in overrides else default
+        return flag_address(name, overrides[name]) if name in overrides else default
 
     if overrides.get("data") == "":
         # Usually an unset shell variable. Using the working directory would start an old id on an empty disk.

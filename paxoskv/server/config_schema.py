@@ -12,11 +12,11 @@ from msgspec import Meta, Struct
 
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.limits import Limits
+from paxoskv.wire.members import Zone
 
 NODE_MAX = 255
 EPOCH_MAX = 2**63 - 1
 
-Zone = Annotated[str, Meta(pattern=r"\A[\w.:/-]{0,64}\Z")]
 Table = TypeVar("Table", bound=Struct)
 
 

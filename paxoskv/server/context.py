@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.server.config import ClusterConfig, Options
+from paxoskv.server.exits import Exit
 from paxoskv.server.logs import NodeLog
 from paxoskv.wire import peer
 
@@ -34,6 +35,7 @@ class NodeContext:
         self.log = log
         self.data_path = config.node(number).data
         self.loop = asyncio.get_running_loop()
+        self.exit: asyncio.Future[Exit] = self.loop.create_future()
         self.stopped = False
         """Storage is about to close, so no more input may be processed."""
         self.clock_offset = 0.0
@@ -52,6 +54,11 @@ class NodeContext:
     def uptime_s(self) -> float:
         """Seconds since the node started."""
         return time.monotonic() - self._started_at
+
+    def request_exit(self, reason: Exit) -> None:
+        """Begin a graceful shutdown. The first reason counts."""
+        if not self.exit.done():
+            self.exit.set_result(reason)
 
     def spawn(self, coroutine: Any) -> asyncio.Task[None]:
         """Run a background task until the node stops. An exception in it terminates the node."""

@@ -9,7 +9,7 @@ import math
 from collections.abc import Sequence
 from typing import Any, Protocol
 
-from paxoskv.core.engine import Engine
+from paxoskv.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
@@ -34,7 +34,7 @@ class Output(Protocol):
 class Driver:
     """Implements the driver's side of the `Engine` contract."""
 
-    def __init__(self, context: NodeContext, storage: Storage, engine: Engine[Any], output: Output) -> None:
+    def __init__(self, context: NodeContext, storage: Storage, engine: ClusterEngine[Any], output: Output) -> None:
         self.engine = engine
         self.backlogs: set[OutputBacklog] = set()
         """Client connections with unread replies, which count against the engine's memory budget."""

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxoskv.core.engine import Engine
+from paxoskv.cluster.reconfiguration import ClusterEngine
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.server.config import ClusterConfig, Options
@@ -19,7 +19,7 @@ class Mode:
     """An engine and its message codec."""
 
     codec: peer.Codec[Any]
-    build: Callable[[ClusterConfig, int, Options, Storage], Engine[Any]]
+    build: Callable[[ClusterConfig, int, Options, Storage], ClusterEngine[Any]]
     own_bytes: int
     """Measured memory use outside the record cache, with small values (docs/guides/tune.md)."""
 
@@ -28,7 +28,7 @@ class Mode:
         return cache_bytes + cache_bytes // 8 + self.own_bytes
 
 
-def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storage) -> Engine[Any]:
+def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storage) -> ClusterEngine[Any]:
     return PaxosEngine(
         number,
         storage.incarnation,
@@ -44,7 +44,7 @@ def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storag
     )
 
 
-def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage) -> Engine[Any]:
+def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage) -> ClusterEngine[Any]:
     return RaftEngine(
         number,
         storage.incarnation,

@@ -11,8 +11,10 @@ import asyncio
 import contextlib
 from typing import Any, Final
 
+import msgspec
+
+from paxoskv.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.build import COMPILED
-from paxoskv.core.engine import Engine
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.server.clients import Clients
@@ -21,11 +23,13 @@ from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
-from paxoskv.server.first_map import first_map
 from paxoskv.server.logs import NodeLog
+from paxoskv.server.member_calls import MemberCalls
+from paxoskv.server.members import Members
 from paxoskv.server.monitor import Monitor
 from paxoskv.server.peer_link import PeerLink
 from paxoskv.server.peers import Peers
+from paxoskv.server.reconciler import Reconciler
 from paxoskv.server.recovery import replay_journal
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
@@ -42,37 +46,47 @@ class Node:
         number: int,
         options: Options,
         storage: Storage,
-        engine: Engine[Any],
+        engine: ClusterEngine[Any],
         codec: peer.Codec[Any],
         log: NodeLog,
     ) -> None:
         self._storage = storage
         self._drained = asyncio.Event()
-        self.context = context = NodeContext(config, number, options, codec, log, first_map(config, storage.membership))
+        self.context = context = NodeContext(config, number, options, codec, log, engine.cluster_map)
         self.cluster = ClusterState(context, storage, self._on_cluster_change)
         self.driver = Driver(context, storage, engine, self)
-        self.peers = Peers(context, storage, self.driver, self.cluster)
+        self.peers = Peers(context, storage, self.driver, self.cluster, self._on_map_change)
+        self.members = Members(context, storage, self.driver, self.peers, self.cluster)
+        self._reconciler = Reconciler(context, self.peers, self.members, self._release_clients)
         self.dispatcher = Dispatcher(context, self.driver, self.cluster, self)
         self.clients = Clients(context, self.dispatcher)
         self.monitor = Monitor(context, storage, self.driver, self.peers)
+        MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)
 
     # Lifecycle.
 
     async def recover(self) -> int:
         """Replay the journal and return the number of rows. Raises StorageError if it is damaged."""
-        return await replay_journal(self.context, self._storage, self.driver.engine)
+        rows = await replay_journal(self.context, self._storage, self.driver.engine)
+        self.peers.follow_map()
+        return rows
 
     def start(self) -> None:
         """Connect to peers and start the background tasks."""
         self.peers.start()
         self.context.spawn(self.cluster.run())
         self.context.spawn(self.monitor.run())
+        self.context.spawn(self._reconciler.run())
         self.driver.start()
+
+    def _release_clients(self) -> None:
+        if not self.driver.draining:
+            self.driver.begin_drain()
+        self.clients.announce_shutdown()
 
     async def drain(self, timeout_s: float) -> int:
         """Reject new operations and finish those in flight. Return how many remain unfinished."""
-        self.driver.begin_drain()
-        self.clients.announce_shutdown()
+        self._release_clients()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 await self._drained.wait()
@@ -90,7 +104,9 @@ class Node:
 
     def send(self, target: int, messages: list[Any]) -> None:
         """Send engine messages to a peer."""
-        self.peers.links[target].send(messages)
+        link = self.peers.links.get(target)
+        if link is not None:
+            link.send(messages)
 
     def finish_iteration(self, answers: list[tuple[Operation, Result]]) -> None:
         """Deliver results to clients and react to the engine's new state."""
@@ -98,6 +114,7 @@ class Node:
         if answers:
             self.dispatcher.deliver(answers)
         self.clients.announce_leader(driver.engine.leader_hint)
+        self.peers.follow_map()
         self.peers.join_if_ready()
         if driver.draining and (
             self.peers.is_isolated() or (driver.engine.retired and not driver.operations_in_flight())
@@ -108,6 +125,10 @@ class Node:
         self.peers.send_heartbeats()
         self.peers.join_if_ready()
         self.clients.announce_cluster_state()
+
+    def _on_map_change(self) -> None:
+        self.clients.announce_cluster_state()
+        self._reconciler.wake()
 
     # Administration.
 
@@ -162,7 +183,8 @@ class Node:
             **engine,
             "disk": self.monitor.disk_state(),
             "storage": storage.status(),
-            "peers": {str(number): self._peer_status(link) for number, link in self.peers.links.items()},
+            "peers": {str(number): self._peer_status(link) for number, link in self.peers.member_links().items()},
+            "membership": msgspec.to_builtins(self.members.describe()),
             "batches": {
                 "turns": driver.batches,
                 "operations_per_turn": round(driver.batched_operations / max(driver.batches, 1), 1),

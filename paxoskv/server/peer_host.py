@@ -26,6 +26,9 @@ class PeerHost(Protocol):
     def on_accepted(self, hello: peer.PeerHello) -> None:
         """An incoming connection completed its handshake."""
 
+    def on_id_taken(self) -> None:
+        """A peer knows this node's id with another data directory."""
+
     def on_reachable(self, node: int) -> None:
         """A silent peer is sending again."""
 

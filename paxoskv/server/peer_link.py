@@ -4,12 +4,12 @@ import asyncio
 import contextlib
 import os
 import random
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
+from paxoskv.core.address import Address
 from paxoskv.core.errors import ProtocolError
 from paxoskv.net.names import Name
 from paxoskv.net.sockets import give_up_soon, keep_alive, keep_little
-from paxoskv.server.config import NodeConfig
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peer_host import PeerHost
 from paxoskv.wire import framing, peer
@@ -40,10 +40,17 @@ _UNACKNOWLEDGED: Final = (
 )
 
 
+class PeerTarget(NamedTuple):
+    """A peer's id and the address to dial."""
+
+    id: int
+    peer: Address
+
+
 class PeerLink:
     """Maintains the outgoing connection to one peer."""
 
-    def __init__(self, context: NodeContext, host: PeerHost, target: NodeConfig) -> None:
+    def __init__(self, context: NodeContext, host: PeerHost, target: PeerTarget) -> None:
         self._context = context
         self._host = host
         self.target = target
@@ -167,6 +174,12 @@ class PeerLink:
         """Connect now instead of waiting for the backoff."""
         self._wakeup.set()
 
+    def set_address(self, address: Address) -> None:
+        """Use this address for later connections."""
+        if address != self.target.peer:
+            self.target, self._name = PeerTarget(self.target.id, address), Name(address.host)
+            self.wake()
+
     def record_restart(self, incarnation: int) -> None:
         """Drop connections and attempts that predate the peer's restart. After a power cut they would hang for
         seconds."""
@@ -177,7 +190,7 @@ class PeerLink:
             self._dialing.reschedule(0)
 
     async def run(self) -> None:
-        """Keep the link up, for ever."""
+        """Connect and reconnect until cancelled."""
         backoff = _BACKOFF_S_MIN
         while True:
             self._wakeup.clear()
@@ -187,7 +200,7 @@ class PeerLink:
                 connection = await self._dial()
                 async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                     self.version, hello = await connection.handshake
-                self._host.check_hello(hello, expected=self.target.id)
+                self._check_reply(hello)
                 self._connection = connection
                 backoff = _BACKOFF_S_MIN
                 self._connected(hello)
@@ -197,6 +210,8 @@ class PeerLink:
             except peer.Refused as error:
                 refusal = str(error)
                 reason = f"the peer refused: {refusal}"
+                if isinstance(error, peer.IdTaken):
+                    self._host.on_id_taken()
             except ProtocolError as error:
                 reason = str(error)
             except OSError as error:
@@ -223,6 +238,12 @@ class PeerLink:
                 async with asyncio.timeout(backoff * random.uniform(0.5, 1.0)):
                     await self._wakeup.wait()
             backoff = min(backoff * 2, _BACKOFF_S_MAX)
+
+    def _check_reply(self, hello: peer.PeerHello) -> None:
+        try:
+            self._host.check_hello(hello, expected=self.target.id)
+        except peer.Refused as error:
+            raise ProtocolError(str(error)) from None  # This node refuses the peer, not the reverse.
 
     def _connected(self, hello: peer.PeerHello) -> None:
         self._incarnation, self._unheard_checks = hello.incarnation, None

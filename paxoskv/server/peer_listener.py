@@ -61,6 +61,12 @@ class PeerListener:
             self._logged_refusals[sender] = reason
             self._context.log.warning("peer refused", peer=sender, reason=reason)
 
+    def disconnect(self, node: int) -> None:
+        """Close the connections of a node that is no longer a peer."""
+        for connection in list(self._connections):
+            if connection.is_from(node):
+                connection.abort()
+
     def close(self) -> None:
         """Close all connections."""
         for connection in list(self._connections):
@@ -82,6 +88,10 @@ class PeerConnection(asyncio.Protocol):
         """When the incomplete frame began or was last reported; 0 if there is none."""
         self._remote_host = "?"
         self._timer: asyncio.TimerHandle | None = None
+
+    def is_from(self, node: int) -> bool:
+        """Whether this node has completed the handshake."""
+        return self._hello is not None and self._hello.node == node
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -114,7 +124,7 @@ class PeerConnection(asyncio.Protocol):
                 else:
                     self._receive(self._hello, body)
         except ProtocolError as error:
-            self._refuse(str(error))
+            self._refuse(str(error), isinstance(error, peer.IdTaken))
 
     def _report_partial_frame(self) -> None:
         now = self._context.now()
@@ -158,11 +168,11 @@ class PeerConnection(asyncio.Protocol):
         sender = self._hello.node if self._hello else "unknown"
         self._listener.log_refusal(f"{sender}@{self._remote_host}", reason)
 
-    def _refuse(self, reason: str) -> None:
+    def _refuse(self, reason: str, is_id_taken: bool = False) -> None:
         self._log_refusal(reason)
         self._frames.clear()
         if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(framing.pack((peer.GOODBYE, reason)))
+            self._transport.write(framing.pack((peer.GOODBYE, reason, True) if is_id_taken else (peer.GOODBYE, reason)))
             self._transport.close()
 
     def close(self) -> None:

@@ -6,6 +6,7 @@ A node cannot tell that its own disk was replaced or restored from a copy, and h
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.errors import ProtocolError
 from paxoskv.wire import framing, peer
 
@@ -31,7 +32,10 @@ class PeerRegistry:
         self.commits: dict[int, int] = {}
         """Each peer's last reported commit count."""
         self.voters = set(voters)
-        self._own = own
+        self.own = own
+        self._members = own.nodes
+        self._last_id = 0
+        """Ids up to this one that are not members belong to removed nodes."""
         self._others = frozenset(own.nodes) - {own.node}
         self._uuids = dict(uuids)
         self._nonces: dict[int, int] = {}
@@ -44,9 +48,14 @@ class PeerRegistry:
         self._vouched_s = float("inf")
         """This node's uptime when it first connected to such a peer."""
 
-    def check(self, hello: peer.PeerHello, expected: int | None = None) -> None:
-        """Raise ProtocolError unless the peer has this cluster's configuration and its known disk."""
-        own = self._own
+    def follow(self, cluster_map: ClusterMap) -> None:
+        """Take the members and their disks from a chosen map."""
+        self._members, self._last_id = cluster_map.ids, cluster_map.last_id if cluster_map.epoch else 0
+        self._uuids.update({member.id: member.disk for member in cluster_map.members if member.disk})
+
+    def check_cluster(self, hello: peer.PeerHello) -> None:
+        """Raise ProtocolError unless the peer has this cluster's name, mode and limits."""
+        own = self.own
         if hello.cluster != own.cluster:
             raise ProtocolError(
                 f"node {hello.node} belongs to cluster {framing.shown(hello.cluster)}, node {own.node} to "
@@ -54,7 +63,40 @@ class PeerRegistry:
             )
         if hello.mode != own.mode:
             raise ProtocolError(f"it runs in {hello.mode} mode, this cluster in {own.mode} mode")
-        if hello.epoch != own.epoch:
+        for name in ("key_bytes_max", "value_bytes_max"):
+            theirs, ours = getattr(hello, name), getattr(own, name)
+            if theirs != ours:
+                # A value within the larger limit would exceed the other node's frame limit and break the connection.
+                raise ProtocolError(
+                    f"its cluster.toml has {name} = {theirs}, this node's {ours}; give both the same file, and start "
+                    "them again"
+                )
+
+    def check(self, hello: peer.PeerHello, expected: int | None = None) -> None:
+        """Raise ProtocolError unless the peer is a member with its known disk, or a removed node that is leaving."""
+        own = self.own
+        is_removed = hello.node <= self._last_id and hello.node not in self._members
+        if is_removed and hello.joining:
+            raise peer.IdTaken(f"node {hello.node} was removed; add a new node with `paxoskv serve --join`")
+        self._check_configuration(hello)
+        if expected is not None and hello.node != expected:
+            raise ProtocolError(f"node {hello.node} answers at the address of node {expected}; check cluster.toml")
+        if hello.node == own.node:
+            raise ProtocolError(f"another process runs as node {own.node}; every node needs an id of its own")
+        if hello.node not in self._members and not is_removed:
+            raise ProtocolError(f"node {hello.node} is not in this node's cluster.toml")
+        self._check_disk(hello)
+        if hello.layout != own.layout and not (hello.map_epoch or own.map_epoch):
+            raise ProtocolError(
+                f"nodes {hello.node} and {own.node} place keys differently; start a new cluster with the same "
+                "replicas, zones and paxoskv release on all nodes"
+            )
+
+    def _check_configuration(self, hello: peer.PeerHello) -> None:
+        own = self.own
+        if own.pinned and hello.joining:
+            self._check_disk(hello)  # A lost disk is the real problem if the file has also changed.
+        if hello.epoch != own.epoch and not (hello.pinned or own.pinned):
             raise ProtocolError(
                 f"its configuration has epoch {hello.epoch}, this node's {own.epoch}; give both the same cluster.toml"
             )
@@ -64,27 +106,12 @@ class PeerRegistry:
                 f"its cluster.toml has the nodes {format_nodes(hello.nodes)}, this node's "
                 f"{format_nodes(own.nodes)}; give both the same"
             )
-        for name in ("key_bytes_max", "value_bytes_max"):
-            theirs, ours = getattr(hello, name), getattr(own, name)
-            if theirs != ours:
-                # A value within the larger limit would exceed the other node's frame limit and break the connection.
-                raise ProtocolError(
-                    f"its cluster.toml has {name} = {theirs}, this node's {ours}; give both the same file, and start "
-                    "them again"
-                )
-        if expected is not None and hello.node != expected:
-            raise ProtocolError(f"node {hello.node} answers at the address of node {expected}; check cluster.toml")
-        if hello.node == own.node:
-            raise ProtocolError(f"another process runs as node {own.node}; every node needs an id of its own")
-        if hello.node not in self._others:
-            raise ProtocolError(f"node {hello.node} is not in this node's cluster.toml")
-        self._check_disk(hello)
 
     def _check_disk(self, hello: peer.PeerHello) -> None:
         number = hello.node
         known = self._uuids.get(number)
         if known is not None and known != hello.storage_uuid:
-            raise ProtocolError(
+            raise peer.IdTaken(
                 f"node {number} has another disk than the one this cluster knows (storage {hello.storage_uuid}, not "
                 f"{known}). A node that lost its disk would break its promises: bring the old disk back, or put a new "
                 "node with an id of its own in its place (docs/guides/replace-a-node.md)"
@@ -123,7 +150,8 @@ class PeerRegistry:
 
     def record_connection(self, hello: peer.PeerHello) -> None:
         """Record that a peer has accepted this node and its disk."""
-        self._founding[hello.node] = hello.founding
+        if hello.node in self._others:
+            self._founding[hello.node] = hello.founding
 
     def record_heartbeat(self, number: int, commits: int, votes: bool, founder: bool) -> bool:
         """Record a peer's heartbeat. Return True if the peer was not known to vote before."""
@@ -153,10 +181,8 @@ class PeerRegistry:
         """Whether a joining node may start voting. Call this periodically."""
         if self.is_new_cluster:
             return True
-        if not all(self._founding.values()):
-            return caught_up
         if self._founders.isdisjoint(self._founding):
-            return caught_up and uptime_s > _BEGIN_S
-        # Some peer is unreachable. A peer that connected to all nodes before voting has seen this very disk.
+            return caught_up and (uptime_s > _BEGIN_S or not all(self._founding.values()))
+        # A peer that connected to all nodes before voting has seen this very disk, which has never voted.
         self._vouched_s = min(self._vouched_s, uptime_s)
         return uptime_s > self._vouched_s + _LINKS_S

@@ -4,33 +4,53 @@ Each node connects to every other node and sends on that connection (`peer_link`
 the others open (`peer_listener`). One connection per direction needs no rule about who dials.
 """
 
+import asyncio
 import random
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Final
 
 from msgspec.structs import replace
 
+from paxoskv.core.errors import ProtocolError
 from paxoskv.server.clocks import Clocks
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
+from paxoskv.server.exits import Superseded
+from paxoskv.server.first_map import layout_digest
+from paxoskv.server.map_exchange import MapExchange
 from paxoskv.server.peer_link import PeerLink
+from paxoskv.server.peer_links import PeerLinks
 from paxoskv.server.peer_listener import PeerListener
 from paxoskv.server.peer_registry import PeerRegistry
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
 
+_SWEEP_S: Final = 1.0
+
 
 class Peers:
     """Owns the peer connections and reports their events to the engine. Implements `PeerHost`."""
 
-    def __init__(self, context: NodeContext, storage: Storage, driver: Driver, cluster: ClusterState) -> None:
+    def __init__(
+        self,
+        context: NodeContext,
+        storage: Storage,
+        driver: Driver,
+        cluster: ClusterState,
+        on_map_change: Callable[[], None],
+    ) -> None:
         config = context.config
         self._context = context
         self._storage = storage
         self._driver = driver
         self._cluster = cluster
-        self._first_map = context.cluster_map
-        self._majority = len(config.nodes) // 2 + 1
+        self._on_map_change = on_map_change
+        self.maps = MapExchange(context, storage, driver, cluster, self.send_heartbeats)
+        self.heartbeats: dict[int, peer.Heartbeat] = {}
+        """Each peer's latest heartbeat."""
+        self.newest_config_epoch = config.epoch
+        """The highest epoch in the cluster.toml of this node or a peer."""
         self._waiting_to_join = storage.membership.joining
         self._hello = peer.PeerHello(
             mode=config.mode,
@@ -39,24 +59,60 @@ class Peers:
             node=context.id,
             incarnation=storage.incarnation,
             process_nonce=random.getrandbits(63),
-            storage_uuid=storage.uuid,
+            storage_uuid=self.maps.disk,
             commits=storage.boundary(),
             founding=storage.membership.founding,
-            nodes=tuple(sorted(config.nodes)),
+            nodes=storage.membership.nodes,
             key_bytes_max=config.limits.key_bytes_max,
             value_bytes_max=config.limits.value_bytes_max,
             capabilities=cluster.capabilities,
+            address=str(config.node(context.id).peer),
+            layout=layout_digest(context.cluster_map),
         )
         self.registry = PeerRegistry(self._hello, storage.peers, storage.membership.voters)
         self.clocks = Clocks(context.log)
         self.listener = PeerListener(context, self)
-        self.links = {node.id: PeerLink(context, self, node) for node in config.nodes.values() if node.id != context.id}
+        self._links = PeerLinks(context, self)
+        self._apply_map()
+
+    @property
+    def links(self) -> dict[int, PeerLink]:
+        """The outgoing links, including those to removed nodes that are still running."""
+        return self._links.by_node
+
+    def member_links(self) -> dict[int, PeerLink]:
+        """Return the links to the current members."""
+        return {node: self.links[node] for node in self._context.cluster_map.ids if node in self.links}
+
+    def follow_map(self) -> None:
+        """Catch up with the engine's cluster map."""
+        context, current = self._context, self._driver.engine.cluster_map
+        if current.epoch > context.cluster_map.epoch:
+            context.cluster_map = current
+            self.maps.pin()
+            self._apply_map()
+            self.send_heartbeats()
+            self._on_map_change()
+
+    def _apply_map(self) -> None:
+        current = self._context.cluster_map
+        if current.epoch:
+            self._hello = replace(self._hello, map_epoch=current.epoch, cluster_map=current.encode())
+        self.registry.follow(current)
+        self._links.follow_map()
 
     def start(self) -> None:
         """Start connecting to all peers."""
-        for link in self.links.values():
-            self._context.spawn(link.run())
+        self._links.start()
+        self._context.spawn(self._forget_departed())
         self._enable_features()
+
+    async def _forget_departed(self) -> None:
+        while True:
+            await asyncio.sleep(_SWEEP_S)
+            for node in self._links.close_departed():
+                self.listener.disconnect(node)
+                self.heartbeats.pop(node, None)
 
     def close(self) -> None:
         """Close all connections."""
@@ -67,7 +123,8 @@ class Peers:
     def send_heartbeats(self) -> None:
         """Send this node's current state to every connected peer."""
         membership, cluster = self._storage.membership, self._cluster
-        for link in self.links.values():
+        progress, members = self._driver.engine.move_progress(), self._context.cluster_map.ids
+        for node, link in self.links.items():
             heartbeat = peer.Heartbeat(
                 commits=self._storage.boundary(),
                 votes=not membership.joining,
@@ -77,31 +134,44 @@ class Peers:
                 cluster_id=cluster.id,
                 id_vote=cluster.vote,
                 features=cluster.features,
+                pinned=membership.pinned,
+                progress=progress,
+                cluster_map=b"" if node in members else self._hello.cluster_map,
             )
             link.send_heartbeat(framing.pack(heartbeat))
 
     def _enable_features(self) -> None:
-        self._cluster.enable_common_features([link.capabilities for link in self.links.values() if link.up])
+        self._cluster.enable_common_features([link.capabilities for link in self.member_links().values() if link.up])
 
     # Reachability.
 
+    def reachable(self) -> list[int]:
+        """List this node and the peers that respond."""
+        return [self._context.id, *[node for node, link in self.links.items() if link.up]]
+
+    def reachable_voters(self) -> list[int]:
+        """List the reachable nodes that are known to vote."""
+        own = [] if self._storage.membership.joining else [self._context.id]
+        return own + [node for node, link in self.links.items() if link.up and node in self.registry.voters]
+
     def is_isolated(self) -> bool:
-        """Whether too few peers are connected to finish any operation."""
-        return 1 + sum([link.up for link in self.links.values()]) < self._majority
+        """Whether too few peers are connected to finish an operation on any key."""
+        up = set(self.reachable())
+        return all([2 * len(up.intersection(each.old)) <= len(each.old) for each in self._context.cluster_map.ranges])
 
     def missing_voters(self) -> list[int]:
-        """List the peers that are unreachable or not known to vote."""
-        return [node for node, link in self.links.items() if not (link.up and node in self.registry.voters)]
+        """List the other members that are unreachable or not known to vote."""
+        present = [self._context.id, *self.reachable_voters()]
+        return [node for node in self._context.cluster_map.ids if node not in present]
 
     def has_quorum(self) -> bool:
-        """Whether this node reaches a majority of voters, or follows a leader that it reaches."""
-        missing, leader = self.missing_voters(), self._driver.engine.leader_hint
-        voters = len(self.links) - len(missing) + (0 if self._storage.membership.joining else 1)
-        return voters >= self._majority or (leader in self.links and leader not in missing)
+        """Whether this node reaches a majority of every replica set, or follows a leader that it reaches."""
+        voters, leader = self.reachable_voters(), self._driver.engine.leader_hint
+        return self._context.cluster_map.tolerated_failures(voters) >= 0 or (leader in self.links and leader in voters)
 
     def refusal(self) -> str:
         """If a peer refuses this node and the rest are no quorum, return the reason and remedy; else nothing."""
-        for node, link in self.links.items():
+        for node, link in self.member_links().items():
             if link.refusal and not self.has_quorum():
                 return f"refused by node {node}: {link.refusal}"
         return ""
@@ -121,7 +191,7 @@ class Peers:
     async def _join(self) -> None:
         founding = self.registry.is_new_cluster
         # A sharded layout is stored before the first vote, so that nothing recomputes it under existing data.
-        layout = self._first_map.encode() if self._first_map.replicas else b""
+        layout = self.maps.first_map.encode() if self.maps.first_map.replicas else b""
         await self._storage.remember(lambda membership: membership.joined(founding).pin(layout))
         self._driver.engine.joined(founding, self._context.now())
         self._driver.wake()
@@ -133,12 +203,27 @@ class Peers:
 
     def hello(self) -> peer.PeerHello:
         """Return this node's current handshake."""
-        return replace(self._hello, cluster_id=self._cluster.id, features=self._cluster.features)
+        membership = self._storage.membership
+        return replace(
+            self._hello,
+            cluster_id=self._cluster.id,
+            features=self._cluster.features,
+            joining=membership.joining,
+            pinned=membership.pinned,
+        )
 
     def check_hello(self, hello: peer.PeerHello, expected: int | None = None) -> None:
-        """Check a peer's cluster id, features, configuration and disk. Raises ProtocolError."""
+        """Learn a peer's map and address, and check its cluster, configuration and disk. Raises ProtocolError."""
         self._cluster.check_peer(hello, hello.cluster_id, hello.features)
+        self.registry.check_cluster(hello)
+        if not self._context.stopped:
+            self.maps.record_hello(hello)
+            self.follow_map()
+        self.registry.own = self.hello()
         self.registry.check(hello, expected)
+        self._links.open(hello.node, hello.address)
+        if hello.node not in self.links:
+            raise ProtocolError(f"node {hello.node} advertises no valid peer address")
 
     def incarnation_of(self, node: int) -> int:
         """Return a peer's latest known incarnation, or 0."""
@@ -146,8 +231,15 @@ class Peers:
 
     def can_skip(self, node: int) -> bool:
         """Paxos can skip a peer while a majority keeps up. A Raft log cannot have gaps."""
-        others = sum([link.is_writable for number, link in self.links.items() if number != node])
-        return self._context.config.mode == "paxos" and 1 + others >= self._majority
+        context = self._context
+        others = [number for number, link in self.links.items() if number != node and link.is_writable]
+        return context.config.mode == "paxos" and context.cluster_map.tolerated_failures([context.id, *others]) >= 0
+
+    def on_id_taken(self) -> None:
+        """Give up the id if that is allowed and loses no votes."""
+        if self._context.options.rejoin and self._waiting_to_join:
+            self._waiting_to_join = False
+            self._context.request_exit(Superseded())
 
     def on_connected(self, hello: peer.PeerHello) -> None:
         """Record that a peer has accepted this node."""
@@ -166,6 +258,7 @@ class Peers:
 
     def _record_hello(self, hello: peer.PeerHello) -> None:
         is_new_disk, is_new_incarnation = self.registry.record_hello(hello)
+        self.newest_config_epoch = max(self.newest_config_epoch, hello.epoch)
         if is_new_disk:
             self._context.spawn(self._storage.remember_peer(hello.node, hello.storage_uuid))
         link = self.links[hello.node]
@@ -204,6 +297,8 @@ class Peers:
             return
         node = hello.node
         self._cluster.record_heartbeat(hello, heartbeat)
+        self.heartbeats[node] = heartbeat
+        self.maps.record_heartbeat(heartbeat)
         self._enable_features()
         self.links[node].record_heartbeat(heartbeat.hears_recipient)
         self.clocks.record_peer_clock(node, heartbeat.wall_ms, self._context.wall_ms())

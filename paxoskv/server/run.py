@@ -1,35 +1,35 @@
 """Startup and shutdown of a node process."""
 
 import asyncio
-import errno
-import ipaddress
 import os
-import socket
 import sys
 import time
-from collections.abc import Callable, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core.address import Address
 from paxoskv.core.engine import Engine
-from paxoskv.core.errors import ConfigurationError, StorageError
+from paxoskv.core.errors import StorageError
 from paxoskv.net import loops
 from paxoskv.net.collector import Collector, give_back_memory
-from paxoskv.server import resources
-from paxoskv.server.cluster_state import enable_founding_features
-from paxoskv.server.config import ClusterConfig, Options, override
+from paxoskv.server import join, node_files, resources
+from paxoskv.server.cluster_state import enable_founding_features, store_cluster_state
+from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import TASK_FAILED
+from paxoskv.server.exits import Adopted, Exit, Removed, Superseded
+from paxoskv.server.listening import is_hidden, listen
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES, Mode
 from paxoskv.server.node import Node
+from paxoskv.server.settings_file import SettingsFile
 from paxoskv.server.signals import shutdown_signals
+from paxoskv.server.startup import Startup
 from paxoskv.server.tracing import TracedNode
 from paxoskv.storage.sqlite import SqliteStorage
 
 DRAIN_S_MAX: Final = 10.0
-_BACKLOG: Final = 1024
 _COLLECT_S: Final = 0.5
 _CALM_S: Final = 20.0
 _CLOSE_S_MAX: Final = 5.0
@@ -38,25 +38,48 @@ _EXIT_LOG_TIMEOUT_S: Final = 0.5
 EXIT_FAILED_COMMIT: Final = 70
 
 
-async def serve(config: ClusterConfig, number: int, options: Options) -> int:
-    """Run one node until SIGTERM or SIGINT and return the exit code. Raises ConfigurationError and StorageError."""
+async def serve(startup: Startup, options: Options, ask: join.Ask) -> int:
+    """Run one node until it is stopped or removed, and return the exit code. Raises PaxosKVError."""
     # Install the handlers first, so that startup can be interrupted.
     stop = _Stop(options.stop_with_stdin)
     resources.check_threads()
-    log = NodeLog(number, options.log_level)
+    while not stop.wanted.is_set():
+        if startup.must_join():
+            await _join(startup, options, ask, stop)
+            continue
+        config, settings = startup.resolve()
+        log = NodeLog(settings.node, options.log_level)
+        try:
+            if isinstance(await _serve_with(log, config, settings, options, stop), Removed):
+                break
+        finally:
+            log.flush()
+    return 0
+
+
+async def _join(startup: Startup, options: Options, ask: join.Ask, stop: "_Stop") -> None:
+    log = NodeLog(0, options.log_level)
+    joining = asyncio.ensure_future(join.join(startup, ask, log))
     try:
-        return await _serve_with(log, config, number, options, stop)
+        if await stop.wait_for(joining):
+            await joining
+        else:
+            joining.cancel()
+            await asyncio.wait([joining])
+            log.warning("join interrupted", effect="the cluster may count on this node; repeat the command to finish")
     finally:
         log.flush()
 
 
-async def _serve_with(log: NodeLog, config: ClusterConfig, number: int, options: Options, stop: "_Stop") -> int:
+async def _serve_with(
+    log: NodeLog, config: ClusterConfig, settings: node_files.SavedSettings, options: Options, stop: "_Stop"
+) -> Exit | None:
     started = time.monotonic()
-    own = override(config.node(number), options.overrides)
-    config.nodes[number] = own
+    number = settings.node
+    own = config.node(number)
     identity = Identity(config.cluster, number, config.mode, tuple(sorted(config.nodes)), config.epoch)
     opening = asyncio.ensure_future(SqliteStorage.open(own.data, identity, fault_injection=options.fault_injection))
-    if not await stop.holds_off_for(opening):
+    if not await stop.wait_for(opening):
         try:
             # Do not cancel it: storage may be writing and must be closed cleanly.
             async with asyncio.timeout(_CLOSE_S_MAX):
@@ -71,7 +94,10 @@ async def _serve_with(log: NodeLog, config: ClusterConfig, number: int, options:
 
     storage.on_failed = failed
     try:
-        left = await _serve_from(storage, config, number, options, log, stop, started)
+        saved = SettingsFile(own.data, settings, log)
+        await saved.save()
+        left, cause = await _serve_from(storage, config, number, options, log, stop, started, saved)
+        await _record_exit(cause, storage, own.data, log)
     finally:
         try:
             async with asyncio.timeout(_CLOSE_S_MAX):
@@ -80,7 +106,20 @@ async def _serve_with(log: NodeLog, config: ClusterConfig, number: int, options:
             reason = "is full" if storage.disk_full else "hangs"
             _die(log, f"stopped without a last commit: the disk {reason}", path=own.data)
     log.info("stopped", operations_unfinished=left)
-    return 0
+    return cause
+
+
+async def _record_exit(cause: Exit | None, storage: SqliteStorage, directory: Path, log: NodeLog) -> None:
+    """Prepare the data directory of a stopped node for its next start."""
+    match cause:
+        case Superseded():
+            assert storage.membership.joining
+            log.warning("rejoining", reason="this id belongs to a lost data directory")
+            join.issue_ticket(directory)
+        case Adopted(first_map, source):
+            log.info("restarting", reason=f"node {source.node} has supplied the cluster map")
+            await store_cluster_state(storage, source.cluster_id, source.features)
+            await storage.remember(lambda membership: membership.admitted(first_map.encode(), source.nodes))
 
 
 def _die(log: NodeLog, event: str, **fields: Any) -> NoReturn:
@@ -98,8 +137,9 @@ async def _serve_from(
     log: NodeLog,
     stop: "_Stop",
     started: float,
-) -> int:
-    """Serve until shutdown. Return the number of operations left unfinished."""
+    saved: SettingsFile,
+) -> tuple[int, Exit | None]:
+    """Serve until shutdown. Return the number of unfinished operations, and the cause if the node stopped itself."""
     own = config.node(number)
     mode = MODES[config.mode]
     await enable_founding_features(storage)
@@ -107,11 +147,11 @@ async def _serve_from(
     make = Node if options.trace is None else TracedNode
     node = make(config, number, options, storage, engine, mode.codec, log)
     recovering = asyncio.ensure_future(node.recover())
-    if not await stop.holds_off_for(recovering):
+    if not await stop.wait_for(recovering):
         recovering.cancel()
         await asyncio.wait([recovering])
         log.info("stopping before it is ready")
-        return 0
+        return 0, None
     rows = await recovering
 
     def on_exception(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -128,8 +168,8 @@ async def _serve_from(
 
     asyncio.get_running_loop().set_exception_handler(on_exception)
     servers = [
-        await _listen(own.listen_client, node.clients.accept, "client"),
-        await _listen(own.listen_peer, node.peers.listener.accept, "peer"),
+        await listen(own.listen_client, node.clients.accept, "client"),
+        await listen(own.listen_peer, node.peers.listener.accept, "peer"),
     ]
     bound = [[Address(*each.getsockname()[:2]) for each in server.sockets] for server in servers]
     if is_hidden(config, number, bound[1]):
@@ -140,6 +180,7 @@ async def _serve_from(
             "--listen-client",
         )
     node.start()
+    node.context.spawn(saved.follow(node.context))
     node.context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))
     node.context.spawn(_give_back_memory())
     _warn_of_little_memory(log, options.cache_bytes, MODES[config.mode])
@@ -157,13 +198,15 @@ async def _serve_from(
         start_s=time.monotonic() - started,
     )
     node.context.spawn(node.monitor.report_readiness(log_ready))
-    await stop.wanted.wait()
+    await stop.wait_for(node.context.exit)
     log.info("stopping", operations_in_flight=engine.health().operations_in_flight)
     servers[0].close()
     left = await node.drain(DRAIN_S_MAX)
     servers[1].close()
     await node.stop()
-    return left
+    cause = node.context.exit.result() if node.context.exit.done() else None
+    await saved.record_departures(node.context, is_removed=isinstance(cause, Removed))
+    return left, cause
 
 
 def _warn_of_little_memory(log: NodeLog, cache_bytes: int, mode: Mode) -> None:
@@ -193,52 +236,12 @@ class _Stop:
             self._loop.remove_reader(sys.stdin.fileno())
             self.wanted.set()
 
-    async def holds_off_for(self, work: "asyncio.Future[Any]") -> bool:
+    async def wait_for(self, work: "asyncio.Future[Any]") -> bool:
         """Wait for `work`. Return False, leaving it running, if shutdown is requested first."""
         wanted = self._loop.create_task(self.wanted.wait())
         await asyncio.wait({work, wanted}, return_when=asyncio.FIRST_COMPLETED)
         wanted.cancel()
         return not self.wanted.is_set()
-
-
-def is_hidden(config: ClusterConfig, number: int, bound: Sequence[Address]) -> bool:
-    """Whether this node's host name resolves only to loopback, as on Debian, while its peers are on other hosts."""
-    name = config.node(number).listen_peer.host
-    return (
-        name not in ("localhost", *[address.host for address in bound])
-        and all([ipaddress.ip_address(address.host).is_loopback for address in bound])
-        and any([node.peer.host != name for node in config.nodes.values()])
-    )
-
-
-async def _listen(address: Address, factory: Callable[[], asyncio.Protocol], what: str) -> asyncio.Server:
-    loop = asyncio.get_running_loop()
-    try:
-        if address.host == "::" and socket.has_dualstack_ipv6():
-            # asyncio would listen on IPv6 only.
-            both = socket.create_server(address, family=socket.AF_INET6, dualstack_ipv6=True)
-            # asyncio's own loop turns Nagle's algorithm off only where the protocol is named.
-            both = socket.socket(proto=socket.IPPROTO_TCP, fileno=both.detach())
-            return await loop.create_server(factory, sock=both, backlog=_BACKLOG)
-        return await loop.create_server(factory, address.host, address.port, backlog=_BACKLOG)
-    except OSError as error:
-        # Resolver error codes are not errno values.
-        if isinstance(error, socket.gaierror):
-            wait = "start it again when a name server answers, or " if error.errno == socket.EAI_AGAIN else ""
-            raise ConfigurationError(
-                f"the {what} port {address} cannot be listened on: {error.strerror}; {wait}give an address of this "
-                f"machine, in cluster.toml or with --listen-{what}"
-            ) from None
-        reason = os.strerror(error.errno) if error.errno else error.strerror or str(error)
-        remedy = {
-            errno.EADDRINUSE: "stop what uses it, or give another address",
-            errno.EADDRNOTAVAIL: "where others reach this machine at an address that it does not have, say what it is "
-            f"to bind with listen_{what} in cluster.toml, or --listen-{what}",
-        }
-        raise ConfigurationError(
-            f"the {what} port {address} cannot be listened on: {reason}; "
-            + remedy.get(error.errno or 0, "give another address")
-        ) from None
 
 
 async def _collect_garbage(collector: Collector, engine: Engine[Any]) -> None:

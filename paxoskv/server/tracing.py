@@ -16,8 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, cast
 
+from paxoskv.cluster.reconfiguration import ClusterEngine
 from paxoskv.core import errors, operations
-from paxoskv.core.engine import Effects, Engine
+from paxoskv.core.engine import Effects
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.core.operations import KIND_NAMES, Operation
 from paxoskv.core.results import Result
@@ -183,7 +184,7 @@ class TracedNode(Node):
         number: int,
         options: Options,
         storage: Storage,
-        engine: Engine[Any],
+        engine: ClusterEngine[Any],
         codec: peer.Codec[Any],
         log: NodeLog,
     ) -> None:
@@ -192,7 +193,7 @@ class TracedNode(Node):
         begin = {
             "mode": config.mode,
             "cluster": config.cluster,
-            "nodes": sorted(config.nodes),
+            "nodes": sorted({number, *engine.cluster_map.ids}),
             "node": number,
             "incarnation": storage.incarnation,
         }
@@ -202,7 +203,7 @@ class TracedNode(Node):
             reason = error.strerror or error
             raise ConfigurationError(f"the trace {options.trace} cannot be written: {reason}") from None
         super().__init__(config, number, options, storage, engine, codec, log)
-        self.driver.engine = cast(Engine[Any], Watched(engine, self, self.recorder))
+        self.driver.engine = cast(ClusterEngine[Any], Watched(engine, self, self.recorder))
 
     async def stop(self) -> None:
         await super().stop()
@@ -223,10 +224,10 @@ class TracedNode(Node):
 class Watched:
     """An engine proxy that records inputs and effects. Other attributes are delegated."""
 
-    def __init__(self, engine: Engine[Any], node: Node, recorder: TraceRecorder) -> None:
+    def __init__(self, engine: ClusterEngine[Any], node: Node, recorder: TraceRecorder) -> None:
         self._engine = engine
         self._codec = node.context.codec
-        self._links = node.peers.links
+        self._peers = node.peers
         self._recorder = recorder
         self._events = recorder.events
         self._node = node.context.id
@@ -333,7 +334,8 @@ class Watched:
                 frame = frames[identity] = (self._name(messages), size, said)
                 self._touch(messages)
             name, size, said = frame
-            self._left.append((name, target, self._links[target].dropped_frames))
+            link = self._peers.links.get(target)
+            self._left.append((name, target, link.dropped_frames if link else 0))
             events.frame(name, self._node, target, size, said)
         if effects.journal:
             size = sum(len(encode(message)) for message in effects.journal)
@@ -379,9 +381,9 @@ class Watched:
     def _note_drops(self) -> None:
         left, self._left = self._left, []
         for name, target, dropped in left:
-            link = self._links[target]
-            if link.dropped_frames > dropped:
-                self._events.dropped(name, self._node, target, "lost" if link.up else "down")
+            link = self._peers.links.get(target)
+            if link is None or link.dropped_frames > dropped:
+                self._events.dropped(name, self._node, target, "lost" if link and link.up else "down")
 
     def _name(self, messages: Sequence[Any]) -> str:
         checksum = 0

@@ -10,8 +10,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.client.connection import Connection
-from paxoskv.core.errors import ConfigurationError, NotReached, ProtocolError
+from paxoskv.core.errors import ConfigurationError, NotReached, PaxosKVError, ProtocolError
 from paxoskv.local.launcher import LocalCluster
+from paxoskv.verify.membership import MembershipChanges
 from paxoskv.verify.proxy import Links
 
 KILL: Final = "kill"
@@ -20,7 +21,9 @@ PARTITION: Final = "partition"
 SLOW_LINK: Final = "slow-link"
 DISK_STALL: Final = "disk-stall"
 CLOCK: Final = "clock"
+MEMBERSHIP: Final = "membership"
 FAULTS: Final = (KILL, PAUSE, PARTITION, SLOW_LINK, DISK_STALL, CLOCK)
+"""The default faults."""
 # Faults that need only a client connection, and so work on an external cluster.
 WITHOUT_PROCESSES: Final = (DISK_STALL, CLOCK)
 
@@ -65,7 +68,7 @@ class Nemesis:
         self.incidents: list[Incident] = []
         self.unmended: list[str] = []
         """Descriptions of faults that could not be healed, such as a node that did not restart."""
-        self._kinds = list(kinds)
+        self._kinds = [kind for kind in kinds if kind != MEMBERSHIP]
         self._rng = random.Random(f"{seed} nemesis")
         self._endpoints = endpoints
         self._cluster = cluster
@@ -73,6 +76,7 @@ class Nemesis:
         self._say = say
         self._active: dict[asyncio.Task[None], None] = {}
         self._down: set[int] = set()
+        self._changes = MembershipChanges(cluster, seed, self._down) if cluster and MEMBERSHIP in kinds else None
         self._begin: dict[str, Callable[[Incident], Awaitable[Undo]]] = {
             KILL: self._kill,
             PAUSE: self._pause,
@@ -96,6 +100,32 @@ class Nemesis:
 
     async def run(self, until: float) -> None:
         """Inject faults until the given monotonic time, then wait for all to heal."""
+        async with asyncio.TaskGroup() as group:
+            if self._changes is not None:
+                group.create_task(self._change_members(self._changes, until))
+            await self._inject_faults(until)
+
+    async def _change_members(self, changes: MembershipChanges, until: float) -> None:
+        """Make one change after another, so that the other faults strike during moves."""
+        made: list[Incident] = []
+
+        def announce(text: str, position: int) -> None:
+            made.append(Incident(MEMBERSHIP, text, (position,), time.monotonic()))
+            self.incidents.append(made[-1])
+            self._say(text)
+
+        while time.monotonic() < until:
+            try:
+                await changes.change(announce)
+            except PaxosKVError as error:
+                self.unmended.append(f"after {made[-1].text}: {error}")
+                self._say(self.unmended[-1])
+                return
+            if made:
+                made.pop().finish = time.monotonic()
+            await asyncio.sleep(_PAUSE_S[0])
+
+    async def _inject_faults(self, until: float) -> None:
         rng = self._rng
         try:
             while self._kinds and time.monotonic() < until:
@@ -247,6 +277,8 @@ class Nemesis:
                         break
                     await asyncio.sleep(_FAULT_REQUEST_S / 10)
                 else:
+                    if self._changes is not None and self._changes.replacing == number:
+                        continue
                     raise ConfigurationError(f"node {number} could not be told that its disk works again; see its log")
 
         return undo

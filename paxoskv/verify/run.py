@@ -18,8 +18,6 @@ from paxoskv.core.errors import ConfigurationError
 from paxoskv.local import launcher
 from paxoskv.local.launcher import LocalCluster
 from paxoskv.net import collector
-from paxoskv.server import config
-from paxoskv.server.config import ClusterConfig
 from paxoskv.trace import merging, reading
 from paxoskv.trace.reading import Event
 from paxoskv.verify import nemesis, proxy
@@ -58,6 +56,7 @@ class Plan:
     base_port: int | None = None
     trace: bool = False
     """Whether the nodes write traces, to be merged into one."""
+    replicas: int | None = None
 
 
 @dataclass(slots=True)
@@ -107,6 +106,7 @@ class Report:
             "seed": plan.seed,
             "mode": recording.mode,
             "nodes": len(plan.endpoints) or plan.nodes,
+            "replicas": plan.replicas,
             "clients": plan.clients,
             "keys": plan.keys,
             "workload": plan.workload,
@@ -268,8 +268,8 @@ def _write_trace(out: Path, incidents: Sequence[Incident]) -> None:
 
 
 def _fault_events(incident: Incident) -> Iterator[Event]:
-    # These faults are injected inside the node.
-    if incident.kind in (nemesis.DISK_STALL, nemesis.CLOCK):
+    # These faults are recorded by the nodes themselves.
+    if incident.kind in (nemesis.DISK_STALL, nemesis.CLOCK, nemesis.MEMBERSHIP):
         return
     # Only the description distinguishes full isolation from a partial partition.
     kind = "network" if incident.kind == nemesis.PARTITION and "alone" not in incident.text else incident.kind
@@ -284,16 +284,16 @@ async def _start(plan: Plan) -> tuple[LocalCluster, proxy.Links]:
     """A fresh cluster, whose nodes reach each other through proxies."""
     folder = plan.out / CLUSTER_NAME
     configuration = launcher.prepare(
-        folder, plan.nodes, plan.base_port or launcher.free_base_port(plan.nodes), plan.mode
+        folder, plan.nodes, plan.base_port or launcher.free_base_port(plan.nodes), plan.mode, plan.replicas
     )
     addresses = {number: (node.peer.host, node.peer.port) for number, node in configuration.nodes.items()}
     links = await proxy.between(addresses, plan.seed)
-    views = {number: _write_view(configuration, number, links) for number in configuration.nodes}
+    routes = {pair: f"127.0.0.1:{link.port}" for pair, link in links.items()}
     options = ["--fault-injection"]
     if plan.trace:
         (plan.out / _TRACES_NAME).mkdir(exist_ok=True)
         options += ["--trace", str(plan.out / _TRACES_NAME)]
-    cluster = LocalCluster(configuration, options, views)
+    cluster = LocalCluster(configuration, options, routes)
     try:
         await asyncio.to_thread(cluster.start_all)
     except BaseException:
@@ -305,14 +305,3 @@ async def _start(plan: Plan) -> tuple[LocalCluster, proxy.Links]:
             shutil.rmtree(plan.out / _TRACES_NAME, ignore_errors=True)
         raise
     return cluster, links
-
-
-def _write_view(configuration: ClusterConfig, number: int, links: proxy.Links) -> Path:
-    """Write one node's cluster.toml, with each peer address replaced by that of its proxy."""
-    entries = []
-    for other, node in configuration.nodes.items():
-        peer = str(node.peer) if other == number else f"127.0.0.1:{links[number, other].port}"
-        entries.append((other, str(node.client), peer, str(node.data.absolute())))
-    path = configuration.path.with_name(f"cluster-{number}.toml")
-    path.write_text(config.render(configuration.cluster, configuration.mode, entries), encoding="utf-8")
-    return path

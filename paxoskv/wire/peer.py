@@ -27,6 +27,7 @@ CAPABILITIES: tuple[str, ...] = features.ALL
 PEER_HELLO: Final = 16
 FRAME: Final = 17
 HEARTBEAT: Final = 18
+PROBE: Final = 19
 GOODBYE: Final = 5
 
 _HEADER_BYTES: Final = 128
@@ -41,26 +42,30 @@ class Refused(ProtocolError):
     """The peer closed the connection with GOODBYE. The message is the peer's reason."""
 
 
+class IdTaken(Refused):
+    """A node's id belongs to another data directory. Sent as ``[GOODBYE, reason, true]``."""
+
+
 @dataclass(frozen=True, slots=True)
 class Codec(Generic[MessageT]):
     """One engine's messages as bytes, for the wire and for the journal."""
 
     encode: Callable[[MessageT], bytes]
     decode: Callable[[bytes], MessageT]
-    """Takes bytes from anywhere; raises ProtocolError and nothing else."""
+    """Accepts untrusted input, and raises only ProtocolError."""
     shared: type
     """The kind of message that goes to all peers, and to the journal."""
 
 
 class Header(Fields):
-    """What every frame between peers says of itself."""
+    """The sender and recipient of a frame."""
 
     cluster: str
     epoch: int
     sender: int
     incarnation: int
     recipient_incarnation: int
-    """Which the answers in the frame are for: a receiver of another one drops the frame (protocol.md, B9)."""
+    """Any other incarnation of the recipient drops the frame (protocol.md, B9)."""
 
 
 class _VersionOffer(Extensible, frozen=True):
@@ -87,7 +92,7 @@ class PeerHello(Extensible, frozen=True):
     founding: bool
     """The node knows of no membership change."""
     nodes: tuple[_NodeId, ...]
-    """All members, in ascending order."""
+    """The members at map epoch 0, in ascending order."""
     key_bytes_max: int
     value_bytes_max: int
     cluster_id: Token = ""
@@ -95,6 +100,16 @@ class PeerHello(Extensible, frozen=True):
     """The features that the node supports."""
     features: Capabilities = ()
     """The features that it has enabled."""
+    joining: bool = False
+    pinned: bool = False
+    """As in `cluster.membership.Membership`."""
+    address: Annotated[str, Meta(max_length=300)] = ""
+    """The node's peer address, which may be newer than the one in the map."""
+    layout: Token = ""
+    """A hash of the placement. It is compared at map epoch 0, which each founder computes for itself."""
+    map_epoch: Number = 0
+    cluster_map: bytes = b""
+    """The node's current map, from epoch 1 on."""
 
     def header_for(self, recipient_incarnation: int) -> Header:
         """Return the header of this node's frames."""
@@ -102,7 +117,7 @@ class PeerHello(Extensible, frozen=True):
 
 
 class Frame(Fields, tag=FRAME):
-    """Messages of one turn, each as the mode's codec has packed it."""
+    """The encoded engine messages of one iteration."""
 
     header: Header
     messages: list[bytes]
@@ -121,6 +136,11 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     id_vote: tuple[Number, Number, Token]
     """A `cluster.id_agreement.Vote`."""
     features: Capabilities
+    pinned: bool = False
+    progress: tuple[Number, bool, Number, Annotated[float, Meta(ge=0, le=1)], bool] = (0, True, 0, 1.0, False)
+    """A `cluster.reconfiguration.MoveProgress`."""
+    cluster_map: bytes = b""
+    """The sender's map, if the recipient is no longer in it."""
 
 
 _DECODER: Final[msgspec.msgpack.Decoder[Frame | Heartbeat]] = msgspec.msgpack.Decoder(Frame | Heartbeat)
@@ -133,8 +153,10 @@ def pack_hello(hello: PeerHello) -> bytes:
 
 def parse_hello(body: tuple[Any, ...]) -> tuple[int, PeerHello]:
     """Return the negotiated version and the peer's handshake. Raises ProtocolError, or Refused for a GOODBYE."""
-    if body[0] == GOODBYE and len(body) == 2 and type(body[1]) is str:
+    if body[0] == GOODBYE and len(body) >= 2 and type(body[1]) is str:
         reason = body[1][:_REASON_CHARACTERS_MAX]
+        if body[2:3] == (True,):
+            raise IdTaken(reason)
         # Nodes without negotiation name no remedy.
         raise Refused(f"{reason}; {_UPGRADE}" if reason.startswith("the peer speaks version") else reason)
     if body[0] != PEER_HELLO:
@@ -148,7 +170,7 @@ def parse_hello(body: tuple[Any, ...]) -> tuple[int, PeerHello]:
 
 
 def pack_frames(header: Header, encoded: Sequence[bytes], frame_bytes_max: int) -> list[bytes]:
-    """Frames of these messages, as few as the limit on their length allows, in order."""
+    """Pack the messages, in order, into as few frames as the size limit allows."""
     frames = []
     part: list[bytes] = []
     size = _HEADER_BYTES
@@ -163,7 +185,7 @@ def pack_frames(header: Header, encoded: Sequence[bytes], frame_bytes_max: int) 
 
 
 def parse_frame(body: bytes) -> Frame | Heartbeat:
-    """What a peer sends after its HELLO. Raises ProtocolError."""
+    """Decode a frame that follows the handshake. Raises ProtocolError."""
     try:
         return _DECODER.decode(body)
     except framing.MALFORMED as error:
@@ -171,7 +193,7 @@ def parse_frame(body: bytes) -> Frame | Heartbeat:
 
 
 def open_frame(frame: bytes) -> tuple[Header, list[bytes]]:
-    """The inverse of `pack_frames`, for one of them."""
+    """Return the header and messages of one frame from `pack_frames`."""
     parsed = parse_frame(frame[framing.LENGTH_BYTES :])
     assert isinstance(parsed, Frame)
     return parsed.header, parsed.messages

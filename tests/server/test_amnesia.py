@@ -109,13 +109,9 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_pa
 
 async def test_a_cluster_begins_although_two_of_its_nodes_cannot_reach_each_other(tmp_path: Path) -> None:
     """Who had met all began by itself, and what it was told to keep nobody else could read."""
-    found = prepare(tmp_path, 3, free_base_port(3), None)
-    text = found.path.read_text()
-    views = {}
-    for number, other in ((2, 3), (3, 2)):
-        views[number] = tmp_path / f"view-{number}.toml"
-        views[number].write_text(text.replace(str(found.node(other).peer), f"127.0.0.{number}:9"))
-    cluster = LocalCluster(found, views=views)
+    found = prepare(tmp_path, 3, free_base_port(4), None)
+    closed = f"127.0.0.1:{found.node(3).peer.port + 1}"
+    cluster = LocalCluster(found, routes={(2, 3): closed, (3, 2): closed})
     cluster.start_all()
     try:
         async with paxoskv.connect(cluster.endpoints) as kv:

@@ -167,3 +167,20 @@ async def test_a_peer_without_an_enabled_feature_is_refused(cluster: Cluster) ->
     old = await cluster.start(2)
     await until(old.peers.refusal)
     assert "upgrade paxoskv on node 2" in old.peers.refusal()
+
+
+async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypatch):
+    nodes = [await cluster.start(number, "cluster-map") for number in (1, 2, 3)]
+    await until(lambda: all(node.cluster.features and not node.peers.missing_voters() for node in nodes))
+    requests = []
+    for node in nodes[1:]:
+        monkeypatch.setattr(node.peers.maps, "pin", lambda: requests.append(1))
+    raising = asyncio.create_task(nodes[0].members.raise_version_floor(1 << 45))
+    await until(lambda: len(requests) >= 6)  # One for each heartbeat of node 1.
+    assert [node.context.cluster_map.epoch for node in nodes] == [0, 0, 0]
+    monkeypatch.undo()
+    await raising
+    result = await nodes[1].dispatcher.execute(
+        operations.Operation(operations.PUT, b"k", b"v", deadline=nodes[1].context.now() + 30)
+    )
+    assert result.version > 1 << 45

@@ -1,7 +1,6 @@
 """What a node decides by itself."""
 
 import asyncio
-import dataclasses
 import socket
 import sys
 import threading
@@ -25,14 +24,14 @@ from paxoskv.paxos import ballot, register
 from paxoskv.paxos.context import NUMBERS
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Fetched, Proposals, Registers
-from paxoskv.server import client_connection, config, monitor, peer_link, run
+from paxoskv.server import client_connection, config, listening, monitor, peer_link
 from paxoskv.server.checkpointer import slice_limits
 from paxoskv.server.client_connection import ClientConnection
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES
 from paxoskv.server.monitor import HANGS
 from paxoskv.server.node import Node
-from paxoskv.server.peer_link import PeerLink
+from paxoskv.server.peer_link import PeerLink, PeerTarget
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
@@ -221,9 +220,7 @@ def name_server(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
 
 
 def link_by_name(node: Node, port: int) -> PeerLink:
-    return PeerLink(
-        node.context, node.peers, dataclasses.replace(node.context.config.node(2), peer=Address("peer.example", port))
-    )
+    return PeerLink(node.context, node.peers, PeerTarget(2, Address("peer.example", port)))
 
 
 async def test_a_name_server_that_hangs_is_asked_once_and_named(node: Node, name_server: NameServer) -> None:
@@ -256,7 +253,7 @@ async def test_an_address_that_leads_nowhere_leaves_time_for_the_next(node: Node
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
 async def test_all_addresses_are_those_of_ipv4_too() -> None:
     port = free_base_port(1) + 1
-    async with await run._listen(Address("::", port), asyncio.Protocol, "peer") as server:
+    async with await listening.listen(Address("::", port), asyncio.Protocol, "peer") as server:
         assert server.sockets[0].proto == socket.IPPROTO_TCP
         socket.create_connection(("127.0.0.1", port)).close()
 
@@ -277,7 +274,7 @@ def test_a_name_that_binds_loopback_alone_is_noticed(
     entries = [(number, f"{host}:{number}", f"{host}:1{number}", f"{number}") for number, host in enumerate(hosts, 1)]
     path = tmp_path / "cluster.toml"
     path.write_text(config.render("c", "paxos", entries))
-    assert run.is_hidden(config.load(path), 1, [Address(bound, 11)]) is is_hidden
+    assert listening.is_hidden(config.load(path), 1, [Address(bound, 11)]) is is_hidden
 
 
 def test_a_checkpoint_that_does_not_keep_up_writes_more_at_a_time() -> None:

@@ -3,9 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
+from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.peer_registry import PeerRegistry
-from paxoskv.wire.peer import PeerHello
+from paxoskv.wire.peer import IdTaken, PeerHello
 
 OWN = PeerHello("paxos", "c", 1, 1, 1, 100, "disk 1", 0, True, (1, 2, 3), 1024, 1 << 20)
 
@@ -82,3 +83,27 @@ def test_a_process_that_a_copy_of_its_disk_has_overtaken_is_not_said_to_have_for
     meet(known, hello(2, incarnation=2, process_nonce=7, commits=5))
     with pytest.raises(ProtocolError, match="node 2 is started twice: another process has come as incarnation 2"):
         known.check(hello(2))
+
+
+def test_a_founder_vouches_even_after_another_vouched_node_has_restarted():
+    nodes = (1, 2, 3, 4, 5)
+    known = PeerRegistry(replace(OWN, nodes=nodes), {}, ())
+    meet(known, hello(2, nodes=nodes), hello(3, nodes=nodes, founding=False))
+    known.record_heartbeat(2, 1, votes=True, founder=True)
+    assert not known.may_vote(caught_up=False, uptime_s=0)
+    assert known.may_vote(caught_up=False, uptime_s=3)
+
+
+def test_founders_must_agree_on_the_layout(known):
+    with pytest.raises(ProtocolError, match="place keys differently"):
+        known.check(hello(2, layout="other"))
+
+
+def test_the_map_identifies_the_disks_of_members_that_were_never_connected(known):
+    joint = ClusterMap.of((1, 2, 3)).begin_move([Member(1), Member(2), Member(4, disk="disk 4")], 0)
+    known.follow(joint.finish_move())
+    known.check(hello(4))
+    known.check(hello(3))  # A removed node may connect in order to learn the map.
+    for empty in (hello(4, storage_uuid="empty"), hello(3, joining=True)):
+        with pytest.raises(IdTaken):
+            known.check(empty)

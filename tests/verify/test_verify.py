@@ -212,11 +212,14 @@ def test_a_cluster_that_runs_already_can_be_verified_twice_and_its_keys_are_left
     assert any("initial" in json.loads(line) for line in lines), "the second round found what the first one left"
 
 
-def test_the_nodes_of_a_relative_folder_keep_their_data_beside_their_cluster_toml(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It was taken for relative to the view of each node, and lay in vq/cluster/vq/cluster/node-1."""
-    monkeypatch.chdir(tmp_path)
-    found = launcher.prepare(Path("vq"), 1, launcher.free_base_port(1), "paxos")
-    view = config.load(run._write_view(found, 1, {}))
-    assert view.node(1).data == tmp_path / "vq" / "node-1"
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [("--nodes", "4", "--replicas", "3"), ("--mode", "raft")], ids=["paxos", "raft"])
+def test_membership_changes_under_faults_are_linearizable(tmp_path, options):
+    faults = "membership,kill,pause,partition"
+    done = verify(
+        *options, "--faults", faults, "--duration", "4", "--clients", "6", "--out", str(tmp_path), "--trace", "--json"
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    summary = json.loads(done.stdout)
+    assert summary["unread"] == 0
+    assert any(fault["kind"] == "membership" and fault["finish"] for fault in summary["faults"])

@@ -1,0 +1,78 @@
+"""Changes a cluster's members and follows the resulting moves."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.client.calls import call
+from paxoskv.client.client import Client
+from paxoskv.core.errors import OutcomeUnknown, PaxosKVError, Unavailable
+from paxoskv.wire import members as wire
+
+_POLL_S: Final = 0.2
+# Longer than a node takes to give up on a probe and a proposal.
+_CHANGE_TIMEOUT_S: Final = 15.0
+_OUTAGE_S_MAX: Final = 60.0
+
+
+async def list_members(kv: Client) -> wire.MemberList:
+    """Return one node's view of the members."""
+    return await call(kv, wire.LIST, None, wire.MemberList)
+
+
+async def request_join(kv: Client, request: wire.JoinRequest) -> wire.JoinReply:
+    """Ask once for a waiting node to be admitted."""
+    return await call(kv, wire.JOIN, request, wire.JoinReply, timeout=_CHANGE_TIMEOUT_S)
+
+
+async def begin_change(
+    kv: Client, change: wire.Change, dry_run: bool = False, on_busy: Callable[[str], None] = lambda _: None
+) -> wire.ChangeReply:
+    """Begin a change, after any move in progress. Raises BadRequest or Unavailable if the cluster refuses it."""
+    request = wire.ChangeRequest(change, dry_run)
+    is_in_doubt = False
+    while True:
+        try:
+            reply = await call(kv, wire.CHANGE, request, wire.ChangeReply, timeout=_CHANGE_TIMEOUT_S)
+            if reply.outcome == "accepted":
+                return reply
+            if reply.outcome == "refused" or dry_run:
+                raise Unavailable(reply.reason)
+        except OutcomeUnknown as error:
+            is_in_doubt = not dry_run
+            reply = wire.ChangeReply("busy", str(error))
+        except PaxosKVError as error:
+            if is_in_doubt:
+                raise OutcomeUnknown(f"{error}; an earlier attempt may still take effect") from None
+            raise
+        on_busy(reply.reason)
+        await asyncio.sleep(_POLL_S)
+
+
+async def wait_for_move(
+    kv: Client, epoch: int, on_progress: Callable[[wire.MemberList], None] = lambda _: None
+) -> wire.MemberList:
+    """Return the members once the move of this map epoch, if it has one, has finished or was aborted."""
+    answered_at = time.monotonic()
+    while True:
+        try:
+            members = await list_members(kv)
+        except PaxosKVError as error:
+            if time.monotonic() - answered_at > _OUTAGE_S_MAX or (error.definite and not error.retryable):
+                raise OutcomeUnknown(f"the move has begun, but cannot be followed: {error}") from None
+        else:
+            answered_at = time.monotonic()
+            if members.epoch > epoch or (members.epoch == epoch and not members.moving):
+                return members
+            if members.epoch == epoch:
+                on_progress(members)
+        await asyncio.sleep(_POLL_S)
+
+
+def is_applied(change: wire.Remove | wire.Replace | wire.SetReplicas, members: wire.MemberList) -> bool:
+    """Whether the members reflect a change whose move has ended."""
+    if isinstance(change, wire.SetReplicas):
+        return members.replicas == change.replicas
+    gone = change.nodes if isinstance(change, wire.Remove) else (change.node,)
+    return not any(member.id in gone for member in members.members)

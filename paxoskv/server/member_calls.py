@@ -1,0 +1,122 @@
+"""Serves the calls behind `paxoskv member` and `paxoskv serve --join`."""
+
+from functools import partial
+
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.errors import BadRequest, Unavailable
+from paxoskv.server import move_plan, standby
+from paxoskv.server.calls import Access, Caller, CallTable
+from paxoskv.server.cluster_state import ClusterState
+from paxoskv.server.config import RAFT_IS_NOT_SHARDED
+from paxoskv.server.context import NodeContext
+from paxoskv.server.members import Members, Planner
+from paxoskv.storage.contract import Storage
+from paxoskv.wire import members as wire
+
+
+class MemberCalls:
+    """The handlers of the membership calls."""
+
+    def __init__(self, context: NodeContext, storage: Storage, cluster: ClusterState, members: Members) -> None:
+        self._context = context
+        self._storage = storage
+        self._cluster = cluster
+        self._members = members
+
+    def register(self, calls: CallTable) -> None:
+        """Add the handlers to a node's calls."""
+        calls.register(wire.LIST, type(None), self._list, Access.USER)
+        calls.register(wire.CHANGE, wire.ChangeRequest, self._change, Access.ADMIN)
+        calls.register(wire.JOIN, wire.JoinRequest, self._join, Access.ADMIN)
+
+    def _check_informed(self) -> None:
+        if self._storage.membership.joining and not self._cluster.id:
+            raise Unavailable(f"node {self._context.id} has not joined its cluster")
+
+    async def _list(self, caller: Caller, request: None) -> wire.MemberList:
+        self._check_informed()
+        return self._members.describe()
+
+    async def _change(self, caller: Caller, request: wire.ChangeRequest) -> wire.ChangeReply:
+        self._check_informed()
+        try:
+            if isinstance(request.change, wire.Abort):
+                await self._members.abort(request.change.epoch, request.dry_run)
+                return wire.ChangeReply("accepted", epoch=self._context.cluster_map.epoch)
+            planner = await self._planner(request.change)
+            if request.dry_run:
+                joint = self._members.preview(planner) or self._context.cluster_map
+            else:
+                joint = await self._members.begin(planner)
+        except Unavailable as error:
+            return wire.ChangeReply("busy" if isinstance(error, move_plan.Busy) else "refused", str(error))
+        return wire.ChangeReply("accepted", "", joint.epoch, move_plan.transfers(joint), move_plan.warnings(joint))
+
+    async def _planner(self, change: wire.Remove | wire.Replace | wire.SetReplicas) -> Planner:
+        if isinstance(change, wire.Remove):
+            return partial(move_plan.without_nodes, nodes=change.nodes)
+        if isinstance(change, wire.SetReplicas):
+            if self._context.config.mode == "raft" and change.replicas:
+                raise BadRequest(RAFT_IS_NOT_SHARDED)
+            return partial(move_plan.with_replicas, replicas=change.replicas)
+        replaced = move_plan.find_staying(self._context.cluster_map, change.node)
+        if replaced is None:
+            return lambda current: None
+        try:
+            candidate = await _find_candidate(change.standby or replaced.peer)
+            await _check_reachable(candidate)
+        except Unavailable as error:
+            raise Unavailable(
+                f"{error}; start the new node with `paxoskv serve --join ... --standby`, and pass its peer address "
+                "to --with"
+            ) from None
+        return partial(move_plan.with_candidate, candidate=candidate, replaces=change.node)
+
+    async def _join(self, caller: Caller, request: wire.JoinRequest) -> wire.JoinReply:
+        self._check_informed()
+        candidate = request.candidate
+
+        def plan(current: ClusterMap) -> move_plan.Target | None:
+            previous = [member.id for member in current.members if request.rejoin and member.peer == candidate.peer]
+            return move_plan.with_candidate(current, candidate, max(previous, default=request.replaces))
+
+        if self._admission(candidate) is None:
+            try:
+                await _check_reachable(candidate)
+                if request.standby:
+                    return wire.JoinReply(reason=f"run `paxoskv member replace ID --with {candidate.peer}`")
+                await self._members.begin(plan)
+            except Unavailable as error:
+                return wire.JoinReply(reason=str(error))
+        return wire.JoinReply(self._admission(candidate))
+
+    def _admission(self, candidate: wire.Candidate) -> wire.Admission | None:
+        current, config = self._context.cluster_map, self._context.config
+        for member in current.members:
+            if member.disk == candidate.disk:
+                return wire.Admission(
+                    member.id,
+                    config.cluster,
+                    self._cluster.id,
+                    config.mode,
+                    config.limits.key_bytes_max,
+                    config.limits.value_bytes_max,
+                    self._cluster.features,
+                    self._storage.membership.nodes,
+                    current.encode(),
+                )
+        return None
+
+
+async def _find_candidate(address: str) -> wire.Candidate:
+    candidate = await standby.probe(standby.parse_address(address))
+    if candidate is None:
+        raise Unavailable(f"no node is waiting to join at {address}")
+    return candidate
+
+
+async def _check_reachable(candidate: wire.Candidate) -> None:
+    """Raise Unavailable unless the candidate answers at the peer address that it advertises."""
+    standby.parse_address(candidate.client)
+    if await _find_candidate(candidate.peer) != candidate:
+        raise Unavailable(f"another node answers at {candidate.peer}; check --advertise-peer")

@@ -1,0 +1,147 @@
+"""Turns a requested change into the target of a move, and describes and checks that move. Nothing here does I/O.
+
+The functions that return a target return None if the map already has the change, or is moving towards it. They raise
+BadRequest for a change that can never be made.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+
+from msgspec.structs import replace
+
+from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.cluster.membership import named
+from paxoskv.core.errors import BadRequest, Unavailable
+from paxoskv.server.config import ClusterConfig
+from paxoskv.wire.members import Candidate, Transfer
+
+
+class Busy(Unavailable):
+    """The change has to wait for something that is expected to end."""
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """The configuration that a move leads to."""
+
+    members: list[Member]
+    replicas: int
+    version_floor: int = 0
+
+
+def _staying(current: ClusterMap) -> list[Member]:
+    return [member for member in current.members if current.move is None or member.id not in current.move.leaving]
+
+
+def find_staying(current: ClusterMap, node: int) -> Member | None:
+    """Return a member, or None if it has left or is leaving. Raises BadRequest for an id that was never used."""
+    if not 0 < node <= current.last_id:
+        raise BadRequest(f"there is no node {node}; the members are {named(current.ids)}")
+    return next((member for member in _staying(current) if member.id == node), None)
+
+
+def without_nodes(current: ClusterMap, nodes: Collection[int]) -> Target | None:
+    """Return the target that removes these members."""
+    if not any([find_staying(current, node) for node in nodes]):
+        return None
+    return Target([member for member in current.members if member.id not in nodes], current.replicas)
+
+
+def with_replicas(current: ClusterMap, replicas: int) -> Target | None:
+    """Return the target with another replication factor."""
+    return None if replicas == (current.move or current).replicas else Target(list(current.members), replicas)
+
+
+def with_version_floor(current: ClusterMap, floor: int) -> Target | None:
+    """Return the target that only raises the version floor."""
+    return None if floor <= current.version_floor else Target(list(current.members), current.replicas, floor)
+
+
+def with_candidate(current: ClusterMap, candidate: Candidate, replaces: int) -> Target | None:
+    """Return the target that adds a node, in place of the member `replaces` unless that is 0. Raises Busy too."""
+    if any(member.disk == candidate.disk for member in current.members):
+        return None
+    replaced = find_staying(current, replaces) if replaces else None
+    if replaces and replaces not in current.ids:
+        raise BadRequest(f"node {replaces} has already been removed; join without replacing it")
+    if 0 < candidate.id <= current.last_id:
+        raise BadRequest(f"node ids are never reused; omit --node, or give an id above {current.last_id}")
+    others = [member for member in current.members if member.id != replaces]
+    for member in others:
+        if shared := {member.client, member.peer} & {candidate.client, candidate.peer}:
+            raise Busy(
+                f"node {member.id} has the address {min(shared)}; if its data is lost, run "
+                f"`paxoskv member replace {member.id}`"
+            )
+    zone = candidate.zone or (replaced.zone if replaced else "")
+    new = Member(candidate.id or current.last_id + 1, candidate.client, candidate.peer, zone, candidate.disk)
+    return Target([*others, new], current.replicas)
+
+
+def with_addresses(current: ClusterMap, own: Member) -> Target | None:
+    """Return the target that records a member's new addresses."""
+    members = [
+        replace(each, client=own.client, peer=own.peer) if each.id == own.id else each for each in current.members
+    ]
+    return None if tuple(members) == current.members else Target(members, current.replicas)
+
+
+def from_file(current: ClusterMap, config: ClusterConfig, disks: Mapping[int, str]) -> Target | None:
+    """Return the target of a cluster.toml with a raised epoch. `disks` has the new nodes that run. Raises Busy too."""
+    if config.epoch <= current.config_epoch:
+        return None
+    known = {member.id: member for member in current.members}
+    new = sorted(config.nodes.keys() - known.keys())
+    if new and new[0] <= current.last_id:
+        raise BadRequest(f"node {new[0]} has left, and ids are never reused; give it an id above {current.last_id}")
+    if len(config.nodes) < len(_staying(current)):
+        missing = named(sorted(known.keys() - config.nodes.keys()))
+        raise BadRequest(f"the file omits the members {missing}; list them, or use `paxoskv member remove`")
+    if absent := [node for node in new if node not in disks]:
+        raise Busy(f"the new node {absent[0]} is not running yet")
+    members = [
+        replace(known[number], zone=node.zone or known[number].zone)
+        if number in known
+        else node.as_member(disks[number])
+        for number, node in sorted(config.nodes.items())
+    ]
+    replicas = config.replicas or current.replicas
+    return None if (tuple(members), replicas) == (current.members, current.replicas) else Target(members, replicas)
+
+
+def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
+    """Raise Unavailable unless every old and new replica set has a majority among the available nodes."""
+    for each in joint.ranges:
+        for nodes, verb in ((each.old, "has"), (each.new, "would have")):
+            down = [node for node in nodes if node not in available]
+            if 2 * len(down) >= len(nodes):
+                raise Unavailable(
+                    f"the replica set of nodes {named(nodes)} {verb} no quorum (unreachable: {named(down)}); "
+                    "restore the unreachable nodes first" + (", or remove or replace them" if nodes != each.old else "")
+                )
+
+
+def transfers(joint: ClusterMap) -> tuple[Transfer, ...]:
+    """Count the slots that each member gains and loses."""
+
+    def count(node: int, in_old: bool, in_new: bool) -> int:
+        sizes = [
+            end - each.start for each, end in joint.spans() if (node in each.old, node in each.new) == (in_old, in_new)
+        ]
+        return sum(sizes)
+
+    counts = [(node, count(node, True, True), count(node, False, True), count(node, True, False)) for node in joint.ids]
+    return tuple([Transfer(node, keeps + loses, gains, loses) for node, keeps, gains, loses in counts])
+
+
+def warnings(cluster_map: ClusterMap) -> tuple[str, ...]:
+    """Describe the weaknesses of the placement that a map has or is moving to."""
+    found = []
+    copies = len(cluster_map.ranges[0].new)
+    if copies < 3:
+        found.append(f"with {copies} of 3 recommended copies of each key, one failed node makes keys unavailable")
+    if copies < (replicas := (cluster_map.move or cluster_map).replicas):
+        found.append(f"there are too few members for {replicas} replicas")
+    if zones := cluster_map.shared_zones():
+        found.append(f"some keys have several replicas in one zone ({', '.join(zones)})")
+    return tuple(found)

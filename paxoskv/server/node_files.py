@@ -1,0 +1,69 @@
+"""The small files beside a node's database that are read before it is opened."""
+
+import os
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from paxoskv.storage import datafile
+from paxoskv.storage.errors import refusal, refusal_of_error
+
+SETTINGS: Final = "node.json"
+TICKET: Final = "join.json"
+
+_FileT = TypeVar("_FileT", bound=Struct)
+
+
+class SavedSettings(Struct, frozen=True):
+    """What a node needs in order to restart from its data directory alone. No safety rule depends on it."""
+
+    node: int
+    config: dict[str, Any]
+    config_path: str
+    """Relative paths in `config` start at this file's directory."""
+    overrides: dict[str, str]
+    departed: tuple[int, ...] = ()
+    """The nodes in `config` that have left the cluster. Includes this one once it is no longer needed."""
+
+
+class Ticket(Struct, frozen=True):
+    """Marks an unfinished join. While it exists, no database in the directory has ever voted."""
+
+    disk: str
+
+
+def read(path: Path, kind: type[_FileT]) -> _FileT | None:
+    """Return a file's contents, or None if it does not exist. Raises StorageError."""
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=kind)
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise refusal_of_error(path, error) from error
+    except (msgspec.DecodeError, ValueError) as error:
+        remedy = "Remove it, and start the node with --config and --node, or with --join if it has not joined yet."
+        raise refusal(path, f"is damaged ({error})", remedy) from error
+
+
+def write(path: Path, contents: Struct) -> None:
+    """Replace a file atomically and durably, unless it is up to date. Raises StorageError."""
+    partial = path.with_suffix(".new")
+    try:
+        encoded = msgspec.json.format(msgspec.json.encode(contents)) + b"\n"
+        if path.exists() and path.read_bytes() == encoded:
+            return
+        partial.touch(datafile.FILE_MODE)
+        partial.write_bytes(encoded)
+        datafile.sync(partial)
+        os.rename(partial, path)
+        datafile.sync(path.parent)
+    except (OSError, UnicodeError) as error:
+        raise refusal_of_error(path, error) from error
+
+
+def departed_nodes(directory: Path) -> tuple[int, ...]:
+    """Return the configured nodes that this directory's node knows to have left. Raises StorageError."""
+    saved = read(directory / SETTINGS, SavedSettings)
+    return saved.departed if saved else ()

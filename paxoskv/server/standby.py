@@ -1,0 +1,64 @@
+"""The peer port of a node that is waiting to join, and the probe with which a member checks it.
+
+A new member counts in quorums as soon as the joint map is chosen. Admitting one that the others cannot reach could stop
+a small cluster for good, so the admitting member first connects to the advertised address.
+"""
+
+import asyncio
+import contextlib
+import os
+from typing import Final, cast
+
+import msgspec
+
+from paxoskv.core.address import Address
+from paxoskv.core.errors import BadRequest, Unavailable
+from paxoskv.wire import framing, peer
+from paxoskv.wire.members import Candidate
+
+_PROBE: Final = framing.pack((peer.PROBE,))
+_TIMEOUT_S: Final = 3.0
+_REPLY_BYTES_MAX: Final = 4096
+
+
+class StandbyProtocol(asyncio.Protocol):
+    """Describes the waiting node to a probe, and closes any other connection."""
+
+    def __init__(self, candidate: Candidate) -> None:
+        self._candidate = candidate
+        self._received = b""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        asyncio.get_running_loop().call_later(_TIMEOUT_S, transport.close)
+
+    def data_received(self, data: bytes) -> None:
+        self._received += data
+        if self._received == _PROBE:
+            self._transport.write(framing.pack(self._candidate))
+        if len(self._received) >= len(_PROBE):
+            self._transport.close()
+
+
+def parse_address(text: str) -> Address:
+    """Parse an address from a request. Raises BadRequest."""
+    try:
+        return Address.parse(text)
+    except ValueError as error:
+        raise BadRequest(f"{text!r} is not an address; {error}") from None
+
+
+async def probe(address: Address) -> Candidate | None:
+    """Return the node that waits at this address, or None if something else listens. Raises Unavailable."""
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            reader, writer = await asyncio.open_connection(*address)
+            with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError, *framing.MALFORMED):
+                writer.write(_PROBE)
+                length = int.from_bytes(await reader.readexactly(framing.LENGTH_BYTES))
+                if length <= _REPLY_BYTES_MAX:
+                    return msgspec.msgpack.decode(await reader.readexactly(length), type=Candidate)
+    except OSError as error:
+        reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or "no answer"
+        raise Unavailable(f"the cluster cannot reach {address} ({reason})") from None
+    return None

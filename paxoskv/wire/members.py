@@ -1,0 +1,142 @@
+"""The requests and replies of the membership calls. All are idempotent, so callers repeat them after a failure."""
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+
+from paxoskv.cluster.map import NODE_ID_MAX
+
+LIST: Final = "member.list"
+CHANGE: Final = "member.change"
+JOIN: Final = "member.join"
+
+Zone = Annotated[str, Meta(pattern=r"\A[\w.:/-]{0,64}\Z")]
+MemberState = Literal["active", "joining", "leaving", "syncing", "purging"]
+_Number = Annotated[int, Meta(ge=0, le=NODE_ID_MAX)]
+_Address = Annotated[str, Meta(max_length=300)]
+
+
+class MemberInfo(Struct, frozen=True):
+    """One member, as the answering node sees it."""
+
+    id: int
+    client: str
+    peer: str
+    zone: str
+    share: float
+    """The fraction of all slots that it stores, or will store after the current move."""
+    up: bool
+    state: MemberState
+    progress: float
+    copied_keys: int
+
+
+class MemberList(Struct, frozen=True):
+    """The reply to LIST."""
+
+    epoch: int
+    replicas: int
+    """0 if every node stores every key."""
+    moving: bool
+    tolerated_failures: int
+    shared_zones: list[str]
+    members: list[MemberInfo]
+
+
+class Remove(Struct, frozen=True, tag="remove"):
+    """Move these members' slots to the others."""
+
+    nodes: Annotated[tuple[_Number, ...], Meta(min_length=1, max_length=NODE_ID_MAX)]
+
+
+class Replace(Struct, frozen=True, tag="replace"):
+    """Give a member's slots to a node that is waiting to join."""
+
+    node: _Number
+    standby: _Address = ""
+    """The waiting node's peer address. The default is the member's own."""
+
+
+class SetReplicas(Struct, frozen=True, tag="set-replicas"):
+    """Change the replication factor. 0 stores every key on every node."""
+
+    replicas: _Number
+
+
+class Abort(Struct, frozen=True, tag="abort"):
+    """Cancel the move of this map epoch."""
+
+    epoch: int
+
+
+Change = Remove | Replace | SetReplicas | Abort
+
+
+class ChangeRequest(Struct, frozen=True):
+    """The request of CHANGE."""
+
+    change: Change
+    dry_run: bool = False
+
+
+class Transfer(Struct, frozen=True):
+    """What a move means for one node, in slots."""
+
+    node: int
+    before: int
+    gains: int
+    loses: int
+
+
+class ChangeReply(Struct, frozen=True):
+    """The reply to CHANGE. A busy cluster may take the same request later."""
+
+    outcome: Literal["accepted", "busy", "refused"]
+    reason: str = ""
+    epoch: int = 0
+    """The map epoch by which the change had begun."""
+    transfers: tuple[Transfer, ...] = ()
+    warnings: tuple[str, ...] = ()
+
+
+class Candidate(Struct, frozen=True):
+    """A node that is waiting to join."""
+
+    client: _Address
+    peer: _Address
+    zone: Zone
+    disk: Annotated[str, Meta(pattern=r"\A[0-9a-f-]{36}\Z")]
+    id: _Number = 0
+    """The id that it asks for, or 0 for the next free one."""
+
+
+class JoinRequest(Struct, frozen=True):
+    """The request of JOIN."""
+
+    candidate: Candidate
+    replaces: _Number = 0
+    standby: bool = False
+    """Only ask whether a `Replace` has admitted the candidate."""
+    rejoin: bool = False
+    """Replace the member that has the candidate's peer address, if there is one."""
+
+
+class Admission(Struct, frozen=True):
+    """Everything that a new member needs in order to start."""
+
+    node: int
+    cluster: str
+    cluster_id: str
+    mode: str
+    key_bytes_max: int
+    value_bytes_max: int
+    features: tuple[str, ...]
+    founders: tuple[int, ...]
+    cluster_map: bytes
+
+
+class JoinReply(Struct, frozen=True):
+    """The reply to JOIN: an admission, or the reason to ask again later."""
+
+    admission: Admission | None = None
+    reason: str = ""

@@ -1,0 +1,75 @@
+"""Helpers for tests that change the members of a live cluster."""
+
+import asyncio
+import contextlib
+import subprocess
+import sys
+
+import paxoskv
+from paxoskv.client.members import list_members
+from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+
+TIMEOUT_S = 120
+
+
+@contextlib.contextmanager
+def growable_cluster(folder, nodes, mode="paxos", replicas=None):
+    """Run a cluster that has free ports for nine nodes."""
+    cluster = LocalCluster(prepare(folder, nodes, free_base_port(9), mode, replicas))
+    cluster.start_all()
+    try:
+        yield cluster
+    finally:
+        cluster.stop_all()
+
+
+async def until(condition):
+    async with asyncio.timeout(TIMEOUT_S):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+
+
+async def until_logged(cluster, number, text):
+    node = cluster.nodes[number]
+    await until(lambda: text.encode() in node.log_path.read_bytes()[node.log_begin :])
+
+
+async def exit_code(cluster, number):
+    process = cluster.nodes[number].process
+    await until(lambda: process.poll() is not None)
+    cluster.kill(number)
+    return process.returncode
+
+
+async def until_members(kv, condition):
+    async with asyncio.timeout(TIMEOUT_S):
+        while True:
+            with contextlib.suppress(paxoskv.Unavailable, paxoskv.NotReached, paxoskv.OutcomeUnknown):
+                if condition(found := await list_members(kv)):
+                    return found
+            await asyncio.sleep(0.02)
+
+
+async def settled(kv, *ids):
+    """Wait until no move is in progress and exactly these members are up and active."""
+
+    def is_settled(found):
+        active = [member.id for member in found.members if member.up and member.state == "active"]
+        return not found.moving and active == list(ids)
+
+    return await until_members(kv, is_settled)
+
+
+async def member_command(cluster, *arguments):
+    command = [sys.executable, "-m", "paxoskv", "member", *arguments, "--endpoints", ",".join(cluster.endpoints)]
+    return await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=TIMEOUT_S)
+
+
+async def write_keys(kv, count=200):
+    expected = {b"kept/%d" % n: b"%d" % n for n in range(count)}
+    await asyncio.gather(*[kv.put(key, value, timeout=TIMEOUT_S) for key, value in expected.items()])
+    return expected
+
+
+async def read_keys(kv):
+    return {key: value async for key, value, _ in kv.scan(b"kept/", timeout=TIMEOUT_S)}

@@ -1,0 +1,79 @@
+"""Planning moves, and the rules that keep cluster.toml from changing the placement of existing data."""
+
+from pathlib import Path
+
+import pytest
+
+from paxoskv.cluster.membership import Identity, Membership
+from paxoskv.core.errors import BadRequest, ConfigurationError
+from paxoskv.server import config, move_plan
+from paxoskv.server.first_map import first_map, layout_digest
+from paxoskv.server.startup import find_node
+from paxoskv.wire.members import Candidate
+
+NEW_DISK = Membership.of_new_disk(Identity("c", 1, "paxos", (1, 2, 3, 4)))
+
+
+def file_of(*ids, zone="", port=1, **settings):
+    nodes = [{"id": n, "client": f"kv-{n}.example:{port}", "peer": f"kv-{n}.example:9", "zone": zone} for n in ids]
+    return config.from_document({"cluster": "c", "nodes": nodes, **settings}, Path("cluster.toml"))
+
+
+SHARDED = first_map(file_of(1, 2, 3, 4, replicas=3, zone="a"), NEW_DISK)
+
+
+def test_raft_mode_refuses_replicas():
+    with pytest.raises(ValueError, match="Raft mode replicates one log"):
+        file_of(1, mode="raft", replicas=3)
+
+
+def test_a_pinned_node_takes_only_addresses_from_the_file():
+    pinned = Membership.from_metadata(NEW_DISK.joined(True).pin(SHARDED.encode()).to_metadata())
+    moved = pinned.moved(Identity("c", 1, "paxos", (1, 2, 3, 5), epoch=2))
+    found = first_map(file_of(1, 2, 3, 5, replicas=1, epoch=2, port=7), moved)
+    assert moved.nodes == found.ids == (1, 2, 3, 4)
+    assert layout_digest(found) == layout_digest(SHARDED)
+    assert found.members[0].client == "kv-1.example:7"
+
+
+@pytest.mark.parametrize("epoch", [1, 2])
+def test_fully_replicated_data_is_sharded_only_by_a_move(epoch):
+    file = file_of(1, 2, 3, 4, replicas=3, epoch=epoch)
+    found = first_map(file, NEW_DISK.joined(True))
+    assert [each.old for each in found.ranges] == [(1, 2, 3, 4)]
+    assert (move_plan.from_file(found, file, {}) is not None) == (epoch == 2)
+
+
+def test_a_raised_epoch_with_new_addresses_needs_no_move():
+    assert move_plan.from_file(SHARDED, file_of(1, 2, 3, 4, epoch=2, port=7), {}) is None
+
+
+def test_a_stale_file_cannot_remove_members_or_revive_an_id():
+    with pytest.raises(BadRequest, match="omits the members 4"):
+        move_plan.from_file(SHARDED, file_of(1, 2, 3, epoch=2), {})
+    smaller = SHARDED.begin_move(SHARDED.members[:3], 3).finish_move()
+    with pytest.raises(BadRequest, match="never reused"):
+        move_plan.from_file(smaller, file_of(1, 2, 3, 4, epoch=2), {4: "disk"})
+
+
+def test_a_replacement_takes_the_zone_and_exactly_the_slots_of_its_predecessor():
+    candidate = Candidate("kv-4.example:1", "kv-4.example:9", "", "disk")
+    target = move_plan.with_candidate(SHARDED, candidate, replaces=4)
+    joint = SHARDED.begin_move(target.members, target.replicas)
+    assert {each.node: each.gains for each in move_plan.transfers(joint) if each.gains} == {5: SHARDED.share(4)}
+    assert move_plan.warnings(joint) == ("some keys have several replicas in one zone (a)",)
+    assert move_plan.with_candidate(joint, candidate, replaces=4) is None
+    assert move_plan.without_nodes(joint, [4]) is None
+    with pytest.raises(BadRequest, match="there is no node 6"):
+        move_plan.without_nodes(joint, [1, 6])
+
+
+@pytest.mark.parametrize(("name", "node"), [("kv-1", 1), ("KV-10.example", 10), ("pod-0", 1), ("pod-2.svc", 10)])
+def test_a_host_name_identifies_a_node(name, node):
+    assert find_node(file_of(1, 2, 10), name) == node
+
+
+@pytest.mark.parametrize("name", ["kv", "pod-3", "kv-0"])
+def test_an_unknown_host_name_is_refused(name):
+    with pytest.raises(ConfigurationError, match="does not identify one node"):
+        find_node(file_of(1, 2, 10), name)
