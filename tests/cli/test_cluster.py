@@ -1,4 +1,4 @@
-"""`paxoskv cluster`, as a program: what it prints, how it stops, and what it refuses."""
+"""`paxoskv cluster`: output, shutdown and errors."""
 
 import json
 import os
@@ -98,7 +98,7 @@ def test_it_reports_ready_nodes_and_a_working_next_command(tmp_path: Path) -> No
 
 
 @pytest.mark.skipif(not hasattr(signal, "SIGRTMIN"), reason="this system has no signals without a name")
-def test_a_signal_without_a_name_ends_one_node_and_not_all(tmp_path: Path) -> None:
+def test_a_node_killed_by_an_unnamed_signal_does_not_stop_the_others(tmp_path: Path) -> None:
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         pid = int(cluster.until("node 2 ready").rsplit(" ", 1)[1])
         cluster.until("all 3 nodes ready")
@@ -141,7 +141,7 @@ def test_a_replacement_with_a_wrong_option_changes_nothing(tmp_path: Path) -> No
     assert (tmp_path / "cluster.toml").read_text() == before
 
 
-def test_a_node_that_dies_is_told_with_the_command_that_brings_it_back(tmp_path: Path) -> None:
+def test_a_dead_node_is_reported_with_its_restart_command(tmp_path: Path) -> None:
     base = free_base_port(3)
     with running("--dir", str(tmp_path), "--base-port", str(base), "--cache-bytes", "2m") as cluster:
         pid = int(cluster.until("node 2 ready").rsplit(" ", 1)[1])
@@ -164,7 +164,7 @@ def test_a_node_that_dies_is_told_with_the_command_that_brings_it_back(tmp_path:
         assert node.returncode == 0
 
 
-def test_the_command_that_brings_a_node_back_does_not_follow_a_link_away_from_its_data(tmp_path: Path) -> None:
+def test_the_restart_command_does_not_resolve_symlinks(tmp_path: Path) -> None:
     path = tmp_path / "data" / "cluster.toml"
     with running_cluster(path.parent):
         pass
@@ -190,7 +190,6 @@ def test_loss_of_the_majority_is_reported(tmp_path: Path) -> None:
 
 
 def test_an_externally_restarted_node_counts_as_running(tmp_path: Path) -> None:
-    """With the very command that was printed; two of three ran, and it said that nothing is read or written."""
     with running("--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         pids = [int(cluster.until(f"node {number} ready").rsplit(" ", 1)[1]) for number in (1, 2)]
         cluster.until("all 3 nodes ready")
@@ -220,7 +219,7 @@ def test_ctrl_c_before_the_nodes_are_ready_leaves_a_folder_that_starts_again(tmp
 
 
 @pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this Python cannot wait for the processes of others")
-def test_nodes_end_with_the_program_that_started_them_however_it_ended(tmp_path: Path) -> None:
+def test_nodes_exit_when_the_launcher_is_killed(tmp_path: Path) -> None:
     with running("--nodes", "1", "--dir", str(tmp_path), "--base-port", str(free_base_port(1))) as cluster:
         pid = int(cluster.until("node 1 ready").rsplit(" ", 1)[1])
         watched = os.pidfd_open(pid)
@@ -231,7 +230,7 @@ def test_nodes_end_with_the_program_that_started_them_however_it_ended(tmp_path:
 
 
 def refusal(*arguments: str) -> str:
-    """The one sentence of a command that could not be carried out; --json says the same."""
+    """Return a failed command's one-line error, and check that --json agrees."""
     done = program("cluster", *arguments)
     assert (done.returncode, done.stdout) == (2, b"")
     sentence = done.stderr.decode()
@@ -258,7 +257,7 @@ def test_a_startup_failure_is_one_line(tmp_path: Path) -> None:
     assert "is not empty and holds no cluster.toml" in refusal("--dir", str(tmp_path))
 
 
-def test_the_lost_data_of_a_node_is_not_silently_begun_anew(tmp_path: Path) -> None:
+def test_a_lost_data_directory_is_not_recreated(tmp_path: Path) -> None:
     with running("--nodes", "3", "--dir", str(tmp_path), "--base-port", str(free_base_port(3))) as cluster:
         cluster.until("all 3 nodes ready")
     shutil.rmtree(tmp_path / "node-3")
@@ -284,7 +283,7 @@ def test_traces_may_go_into_the_folder_of_a_new_cluster(tmp_path: Path) -> None:
     assert os.listdir(folder / "t") == ["node-1.jsonl"]
 
 
-def test_a_cluster_toml_of_ones_own_is_started_as_it_is(tmp_path: Path) -> None:
+def test_a_custom_cluster_toml_is_used_unchanged(tmp_path: Path) -> None:
     base = free_base_port(1)
     text = config.render("mine", "paxos", [(5, f"127.0.0.1:{base + 1}", f"127.0.0.1:{base + 101}", "five")])
     (tmp_path / "cluster.toml").write_text(text)
@@ -294,7 +293,6 @@ def test_a_cluster_toml_of_ones_own_is_started_as_it_is(tmp_path: Path) -> None:
 
 
 def test_every_option_can_be_an_environment_variable(tmp_path: Path) -> None:
-    """PAXOSKV_NODES=1 was three nodes, beside PAXOSKV_DIR and PAXOSKV_BASE_PORT, which counted."""
     folder, base, traces = tmp_path / "data", free_base_port(1), tmp_path / "traces"
     variables = {"DIR": str(folder), "NODES": "1", "BASE_PORT": str(base), "TRACE": str(traces), "MODE": "raft"}
     with running(**{f"PAXOSKV_{name}": value for name, value in variables.items()}) as cluster:

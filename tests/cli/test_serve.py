@@ -106,7 +106,7 @@ def test_commands_refuse_to_run_with_assertions_disabled(command: str, file: Pat
     assert not (file.parent / "node-1").exists()
 
 
-def test_a_node_has_room_for_a_step_of_any_redis_command(file: Path) -> None:
+def test_the_lowest_operation_limit_fits_a_multi_key_redis_command(file: Path) -> None:
     """With less, an MSET would fail half done on a node that is idle."""
     command = [*PROGRAM, "serve", "--config", str(file), "--node", "1", "--operations-max", str(WINDOW - 1)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
@@ -174,7 +174,7 @@ def test_an_invalid_configuration_gives_a_one_line_error(file: Path, what: str) 
     assert json.loads(done.stdout)["error"] == "configuration"
 
 
-def test_a_missing_file_and_an_unknown_node_say_what_there_is(tmp_path: Path, file: Path) -> None:
+def test_errors_for_a_missing_file_and_an_unknown_node_give_the_remedy(tmp_path: Path, file: Path) -> None:
     done = program("serve", "--config", str(tmp_path / "no.toml"), "--node", "1")
     assert done.returncode == 2
     assert b"no.toml does not exist; `paxoskv cluster --dir DIR` writes one" in done.stderr

@@ -1,4 +1,4 @@
-"""Nodes whose disks have less than they once had: they must not be taken for ones that have it."""
+"""Nodes that have lost durable state must not vote."""
 
 import asyncio
 import shutil
@@ -23,7 +23,6 @@ def logged(cluster: LocalCluster, number: int) -> str:
 @MODES
 @pytest.mark.slow
 async def test_a_disk_that_was_restored_from_a_copy_is_refused(tmp_path: Path, mode: str) -> None:
-    """It has forgotten what it voted for: puts were acknowledged and gone, though all nodes were up."""
     with running_cluster(tmp_path / "data", mode=mode) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:
             for number in range(20):
@@ -54,8 +53,8 @@ async def test_a_disk_that_was_restored_from_a_copy_is_refused(tmp_path: Path, m
 
 @MODES
 @pytest.mark.slow
-async def test_two_empty_disks_of_three_are_no_new_cluster(tmp_path: Path, mode: str) -> None:
-    """As after a power cut, when volumes were not mounted: they took writes, and knew of no key."""
+async def test_two_empty_disks_of_three_do_not_form_a_new_cluster(tmp_path: Path, mode: str) -> None:
+    """This happens when volumes fail to mount after a power cut."""
     with running_cluster(tmp_path / "data", mode=mode) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:
             await kv.put("k", "v")
@@ -107,8 +106,7 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_pa
         assert "refused" not in status().stdout
 
 
-async def test_a_cluster_begins_although_two_of_its_nodes_cannot_reach_each_other(tmp_path: Path) -> None:
-    """Who had met all began by itself, and what it was told to keep nobody else could read."""
+async def test_a_cluster_forms_although_two_nodes_cannot_reach_each_other(tmp_path: Path) -> None:
     found = prepare(tmp_path, 3, free_base_port(4), None)
     closed = f"127.0.0.1:{found.node(3).peer.port + 1}"
     cluster = LocalCluster(found, routes={(2, 3): closed, (3, 2): closed})

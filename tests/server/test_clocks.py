@@ -1,4 +1,4 @@
-"""What a node says of clocks."""
+"""Warnings about clock jumps and skew."""
 
 from typing import Any
 
@@ -15,7 +15,7 @@ class Log:
     warning = info
 
 
-def test_a_jump_is_told_once_and_a_pause_is_none() -> None:
+def test_a_jump_is_logged_once_and_a_pause_is_not() -> None:
     log = Log()
     clocks = Clocks(log)  # type: ignore[arg-type]
     for wall_s, steady_s in ((5000, 1), (5060, 61), (1461, 62), (1462, 63), (1473, 64)):
@@ -23,7 +23,7 @@ def test_a_jump_is_told_once_and_a_pause_is_none() -> None:
     assert log.lines == [("clock jumped", -3600), ("clock jumped", 10)]
 
 
-def test_a_peers_clock_is_told_when_it_is_ahead_and_a_word_that_comes_late_means_nothing() -> None:
+def test_a_fast_peer_clock_is_logged_and_a_late_heartbeat_is_not() -> None:
     log = Log()
     clocks = Clocks(log)  # type: ignore[arg-type]
     for ahead_s in (0, -30, 60, 60, -30, 60, 0, 0):

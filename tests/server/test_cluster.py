@@ -1,4 +1,4 @@
-"""Real processes, real sockets, real disks."""
+"""Paxos mode on real processes, sockets and disks."""
 
 import asyncio
 import signal
@@ -67,7 +67,7 @@ async def test_versions_make_writes_conditional(cluster: LocalCluster) -> None:
         await one.cas("versioned", None, "c")
 
 
-async def test_what_is_no_number_is_left_alone(cluster: LocalCluster) -> None:
+async def test_incr_leaves_a_non_integer_unchanged(cluster: LocalCluster) -> None:
     async with only(cluster, 1) as kv:
         await kv.put("text", "12x")
         with pytest.raises(paxoskv.NotAnInteger):
@@ -80,8 +80,7 @@ async def test_what_is_no_number_is_left_alone(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.slow
-async def test_who_asks_for_many_large_values_at_once_gets_them_all(cluster: LocalCluster) -> None:
-    """More than the client can have taken by the time that all are on their way: its connection was closed."""
+async def test_concurrent_reads_of_many_large_values_all_succeed(cluster: LocalCluster) -> None:
     async with only(cluster, 1) as kv:
         values = {f"large/{number}": b"%03d" % number + b"v" * (1024 * 1024 - 3) for number in range(100)}
         for key, value in values.items():
@@ -102,7 +101,7 @@ async def test_keys_and_values_out_of_bounds_are_definite_errors(cluster: LocalC
             await kv.append(b"\x00" * 1024, b"x")
 
 
-async def test_the_node_itself_refuses_what_a_careless_client_sends(cluster: LocalCluster) -> None:
+async def test_the_node_validates_requests_itself(cluster: LocalCluster) -> None:
     """The library checks first; other clients may not."""
     address = cluster.config.node(1).client
     connection = await Connection.open(address.host, address.port, 5.0, lambda *_: None)
@@ -152,7 +151,7 @@ async def test_a_node_whose_disk_hangs_still_completes_its_clients_operations(cl
                 await stalled.put("again", "x")
 
 
-async def test_a_paused_node_costs_the_others_nothing_but_itself(cluster: LocalCluster) -> None:
+async def test_a_paused_node_does_not_affect_the_others(cluster: LocalCluster) -> None:
     async with only(cluster, 1) as one, only(cluster, 3) as three:
         cluster.signal(2, signal.SIGSTOP)
         try:
@@ -165,10 +164,10 @@ async def test_a_paused_node_costs_the_others_nothing_but_itself(cluster: LocalC
         assert (await two.get("paused")).value == b"60"
 
 
-async def test_a_node_killed_under_load_takes_nobody_with_it_and_comes_back_with_everything(
+async def test_a_node_killed_under_load_recovers_and_its_peers_survive(
     cluster: LocalCluster,
 ) -> None:
-    """Once, the survivors wrote to the broken connection in the turn before they were told, and died of it."""
+    """The peers may write to the broken connection before the event loop reports it."""
     acknowledged: dict[str, str] = {}
     stop = False
 
@@ -221,7 +220,7 @@ async def test_without_a_majority_errors_are_definite_until_something_was_sent(t
             await kv.put("fresh", "3", timeout=10)
 
 
-async def test_sigterm_finishes_what_is_in_flight_and_all_data_is_there_again(tmp_path: Path) -> None:
+async def test_sigterm_drains_requests_and_data_survives_the_restart(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:
             await asyncio.gather(*[kv.put(f"k{i}", str(i)) for i in range(500)])
@@ -258,7 +257,7 @@ async def test_a_store_ten_times_the_cache_works_and_memory_stays_bounded(tmp_pa
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-async def test_a_key_that_was_only_read_is_none(tmp_path: Path, mode: str) -> None:
+async def test_reading_an_absent_key_does_not_raise_the_key_count(tmp_path: Path, mode: str) -> None:
     with running_cluster(tmp_path, 3, mode=mode) as cluster:
         async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
             await asyncio.gather(*[kv.put(f"k{i}", "x") for i in range(3)])
@@ -267,7 +266,7 @@ async def test_a_key_that_was_only_read_is_none(tmp_path: Path, mode: str) -> No
             assert max([status["keys"] for status in await kv.status()]) == 3
 
 
-async def test_what_an_engine_stores_of_itself_is_no_key(tmp_path: Path) -> None:
+async def test_engine_metadata_does_not_count_as_keys(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--journal-bytes", "64k", mode="raft") as cluster:
         async with paxoskv.connect(cluster.endpoints, timeout=30) as kv, asyncio.timeout(60):
             while min([status["storage"]["record_count"] for status in await kv.status()]) < 4:

@@ -1,4 +1,4 @@
-"""What a node's collections look at, and what they spare."""
+"""Scheduling of Python's garbage collector."""
 
 import asyncio
 import gc
@@ -33,13 +33,13 @@ def collector(monkeypatch: pytest.MonkeyPatch) -> Iterator[Collector]:
     gc.unfreeze()
 
 
-def test_new_garbage_goes_at_once(collector: Collector) -> None:
+def test_young_garbage_is_collected_promptly(collector: Collector) -> None:
     garbage = weakref.ref(Cycle())
     collector.collect(0)
     assert garbage() is None
 
 
-def test_old_objects_are_looked_at_only_when_the_cache_does_not_explain_them(
+def test_a_full_collection_runs_only_for_growth_outside_the_cache(
     collector: Collector, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cycle = Cycle()
@@ -55,8 +55,7 @@ def test_old_objects_are_looked_at_only_when_the_cache_does_not_explain_them(
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.usefixtures("collector")
-async def test_pages_of_scans_do_not_wait_for_a_collection(mode: str, tmp_path: Path) -> None:
-    """Each was in a cycle, with its values: a node that was scanned took a gigabyte within seconds."""
+async def test_scan_pages_form_no_reference_cycles(mode: str, tmp_path: Path) -> None:
     base = free_base_port(1)
     path = tmp_path / "cluster.toml"
     path.write_text(config.render("c", mode, [(1, f"127.0.0.1:{base + 1}", f"127.0.0.1:{base + 101}", "node-1")]))

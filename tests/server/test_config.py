@@ -50,7 +50,7 @@ def refusal(folder: Path, text: str | bytes) -> str:
     return message.removeprefix(str(path))
 
 
-def test_everything_is_read(tmp_path: Path) -> None:
+def test_all_settings_are_parsed(tmp_path: Path) -> None:
     found = config.load(written(tmp_path, GOOD))
     assert (found.cluster, found.mode, found.epoch) == ("orders", "paxos", 3)
     assert (found.limits.key_bytes_max, found.limits.value_bytes_max) == (100, 2000)
@@ -65,13 +65,13 @@ def test_everything_is_read(tmp_path: Path) -> None:
     assert second.data == tmp_path / "node-7", "beside the file, and not wherever the process was started"
 
 
-def test_what_is_left_out_has_defaults(tmp_path: Path) -> None:
+def test_omitted_settings_have_defaults(tmp_path: Path) -> None:
     found = config.load(written(tmp_path, f'cluster = "c"\n[[nodes]]\n{NODE.format(1, 7401, 7501)}'))
     assert (found.mode, found.epoch) == ("paxos", 1)
     assert (found.limits.key_bytes_max, found.limits.value_bytes_max) == (1024, 1024 * 1024)
 
 
-def test_what_we_write_ourselves_can_be_read(tmp_path: Path) -> None:
+def test_a_rendered_file_can_be_loaded(tmp_path: Path) -> None:
     text = config.render("c", "paxos", [(1, "127.0.0.1:1", "127.0.0.1:2", "d"), (2, "127.0.0.1:3", "127.0.0.1:4", "e")])
     found = config.load(written(tmp_path, text))
     assert [(node.id, node.client.port, node.peer.port) for node in found.nodes.values()] == [(1, 1, 2), (2, 3, 4)]
@@ -233,7 +233,7 @@ def test_an_error_names_the_file_the_cause_and_the_remedy(tmp_path: Path, what: 
     assert remedy in message
 
 
-def test_a_missing_file_says_who_writes_one(tmp_path: Path) -> None:
+def test_the_error_for_a_missing_file_says_how_to_create_one(tmp_path: Path) -> None:
     with pytest.raises(
         ConfigurationError, match=r"cluster\.toml does not exist; `paxoskv cluster --dir DIR` writes one"
     ):
@@ -245,7 +245,7 @@ def test_a_file_that_cannot_be_read_says_why(tmp_path: Path) -> None:
         config.load(tmp_path)
 
 
-def test_an_unknown_node_says_which_there_are(tmp_path: Path) -> None:
+def test_the_error_for_an_unknown_node_lists_the_nodes(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="has no node 2; it has 1, 7"):
         config.load(written(tmp_path, GOOD)).node(2)
 
@@ -259,8 +259,8 @@ def test_overrides_replace_what_the_file_says(tmp_path: Path) -> None:
     assert (own.client, own.listen_peer) == (node.client, node.listen_peer)
 
 
-def test_an_empty_folder_is_not_the_current_one(tmp_path: Path) -> None:
-    """As an unset variable leaves the option: it would have been a new disk under an old id."""
+def test_an_empty_data_option_is_refused(tmp_path: Path) -> None:
+    """An unset shell variable must not start an old id on a new disk."""
     node = config.load(written(tmp_path, GOOD)).node(1)
     with pytest.raises(ConfigurationError, match=r"^--data is empty; name the node's directory"):
         config.override(node, {"data": ""})

@@ -1,4 +1,4 @@
-"""Bytes that no client and no peer of ours would send: the connection ends, the node lives, nobody else notices."""
+"""Invalid input closes its connection and affects nothing else."""
 
 import asyncio
 import contextlib
@@ -54,7 +54,7 @@ HOSTILE = {
 }
 
 
-async def test_scans_beyond_what_a_connection_may_have_under_way_are_refused_and_the_others_answered(
+async def test_scans_over_the_connection_limit_are_refused(
     cluster: LocalCluster,
 ) -> None:
     address = cluster.config.node(1).client
@@ -73,8 +73,8 @@ async def test_scans_beyond_what_a_connection_may_have_under_way_are_refused_and
     assert list(statuses.values()).count(operations.OK) >= 256
 
 
-async def test_a_cursor_that_no_node_has_given_is_refused_and_goes_to_no_peer(cluster: LocalCluster) -> None:
-    """One of almost a frame's length did not fit into a frame between peers, which broke the links to all of them."""
+async def test_an_invalid_cursor_is_refused_before_it_reaches_peers(cluster: LocalCluster) -> None:
+    """An oversized cursor would not fit into a peer frame."""
     address = cluster.config.node(1).client
     reader, writer = await asyncio.open_connection(address.host, address.port)
     following = b"z" * (cluster.config.limits.frame_bytes_max - 100)
@@ -88,7 +88,7 @@ async def test_a_cursor_that_no_node_has_given_is_refused_and_goes_to_no_peer(cl
     assert b"begin the scan again" in rest[2]
 
 
-async def test_frames_that_are_never_finished_take_only_so_much_of_a_node(cluster: LocalCluster) -> None:
+async def test_unfinished_frames_use_bounded_memory(cluster: LocalCluster) -> None:
     address = cluster.config.node(1).client
     size = cluster.config.limits.frame_bytes_max
     connections = []
@@ -104,8 +104,8 @@ async def test_frames_that_are_never_finished_take_only_so_much_of_a_node(cluste
         writer.close()
 
 
-async def test_who_does_not_say_that_it_is_a_peer_holds_no_connection_for_ever(cluster: LocalCluster) -> None:
-    """As many as a node has file descriptors would keep it from taking clients, and from dialling its peers."""
+async def test_peer_connections_without_a_handshake_are_closed(cluster: LocalCluster) -> None:
+    """They could otherwise exhaust the node's file descriptors."""
     address = cluster.config.node(1).peer
     reader, writer = await asyncio.open_connection(address.host, address.port)
     async with asyncio.timeout(60):
@@ -155,9 +155,7 @@ async def test_hostile_bytes_end_their_connection_and_nothing_else(
         (peer.GOODBYE, "x" * 1_000_000),
     ],
 )
-async def test_the_log_does_not_repeat_a_stranger_at_any_length(
-    cluster: LocalCluster, port: str, body: tuple[object, ...]
-) -> None:
+async def test_logged_input_is_truncated(cluster: LocalCluster, port: str, body: tuple[object, ...]) -> None:
     node = cluster.config.node(1)
     address = node.client if port == "client" else node.peer
     log = cluster.nodes[1].log_path
@@ -184,7 +182,7 @@ async def test_a_truncated_frame_is_logged(cluster: LocalCluster, port: str) -> 
             await asyncio.sleep(0.01)
 
 
-def test_what_msgpack_refuses_without_a_word_has_a_reason_all_the_same() -> None:
+def test_a_msgpack_error_without_a_message_is_still_explained() -> None:
     with pytest.raises(errors.ProtocolError, match="not msgpack: FormatError"):
         framing.unpack(b"\xc1")
 
@@ -199,7 +197,7 @@ async def _refusal(cluster: LocalCluster, hello: peer.PeerHello) -> str:
     return str(body[1])
 
 
-async def test_impostors_are_refused_with_a_sentence(cluster: LocalCluster) -> None:
+async def test_mismatched_handshakes_are_refused_with_the_reason(cluster: LocalCluster) -> None:
     name = cluster.config.cluster
     right = peer.PeerHello("paxos", name, 1, 2, 1, 7, "not its disk", 0, True, (1, 2, 3), 1024, 1 << 20)
     assert "belongs to cluster 'other'" in await _refusal(cluster, replace(right, cluster="other"))

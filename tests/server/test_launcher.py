@@ -1,4 +1,4 @@
-"""Folders and processes of a cluster on one machine."""
+"""The directories and processes of a local cluster."""
 
 import os
 import shutil
@@ -63,7 +63,7 @@ def test_a_directory_of_another_cluster_is_refused_with_a_remedy(tmp_path: Path)
     assert "holds a cluster on base port 9000, not 9500; leave --base-port out" in refusal(tmp_path, 3, 9500)
 
 
-def test_a_folder_of_something_else_is_left_alone(tmp_path: Path) -> None:
+def test_an_unrelated_directory_is_left_unchanged(tmp_path: Path) -> None:
     (tmp_path / "thesis.tex").touch()
     assert "is not empty and holds no cluster.toml; give an empty folder" in refusal(tmp_path)
     assert f"{tmp_path}/thesis.tex is a file; give a folder" in refusal(tmp_path / "thesis.tex")
@@ -71,7 +71,7 @@ def test_a_folder_of_something_else_is_left_alone(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.tex"]
 
 
-def test_a_full_disk_leaves_nothing_in_the_way_of_the_next_attempt(tmp_path: Path) -> None:
+def test_creation_can_be_retried_after_a_full_disk(tmp_path: Path) -> None:
     with small_disk(tmp_path / "disk") as disk:
         fill(disk / "filler")
         assert "No space left" in refusal(disk / "data")
@@ -83,7 +83,7 @@ def test_a_directory_name_need_not_be_utf8(tmp_path: Path) -> None:
     with_data(tmp_path / "b\udcffd", 1, 1)
 
 
-def test_a_node_whose_data_is_gone_is_not_silently_begun_anew(tmp_path: Path) -> None:
+def test_a_lost_data_directory_is_not_recreated(tmp_path: Path) -> None:
     found = prepare(tmp_path, 3, 9000, None)
     for number in (1, 3):
         found.node(number).data.mkdir()
@@ -94,7 +94,7 @@ def test_a_node_whose_data_is_gone_is_not_silently_begun_anew(tmp_path: Path) ->
 
 
 def with_data(folder: Path, nodes: int, *numbers: int) -> config.ClusterConfig:
-    """A cluster of which these nodes have their data. It did not get to vote."""
+    """Create data directories, without votes, for these nodes."""
     found = prepare(folder, nodes, free_base_port(nodes), None)
     for number in numbers:
         found.node(number).data.mkdir()
@@ -117,7 +117,6 @@ def test_a_new_node_takes_the_place_and_the_ports_of_one_that_is_lost(tmp_path: 
 
 
 def test_two_of_five_are_replaced_together(tmp_path: Path) -> None:
-    """One after the other they could not be: each was refused for the other's sake."""
     with_data(tmp_path, 5, 1, 3, 5)
     assert "give --replace 2 --replace 4, which" in refusal(tmp_path)
     assert launcher.replace(tmp_path, [4, 2, 4]) == {2: 6, 4: 7}
@@ -126,9 +125,7 @@ def test_two_of_five_are_replaced_together(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("nodes", "left"), [(1, ()), (2, (1,)), (3, (2,)), (3, ())])
-def test_where_no_majority_is_left_nothing_is_replaced_or_begun_anew(
-    tmp_path: Path, nodes: int, left: tuple[int, ...]
-) -> None:
+def test_nothing_is_replaced_without_a_surviving_majority(tmp_path: Path, nodes: int, left: tuple[int, ...]) -> None:
     lost = sorted(set(with_data(tmp_path, nodes, *left).nodes) - set(left))
     (tmp_path / launcher.BEGUN_NAME).touch()
     assert "give another --dir to begin anew: no majority" in refusal(tmp_path)
@@ -207,14 +204,14 @@ def test_a_port_in_use_is_named_before_anything_is_started(tmp_path: Path, offse
     assert cluster.nodes == {}
 
 
-def test_nothing_is_to_be_stopped_for_an_address_that_this_machine_does_not_have(tmp_path: Path) -> None:
+def test_a_foreign_address_is_not_reported_as_in_use(tmp_path: Path) -> None:
     path = prepare(tmp_path, 1, free_base_port(1), None).path
     path.write_text(path.read_text().replace("127.0.0.1", "192.0.2.1"))
     with pytest.raises(ConfigurationError, match=r"192\.0\.2\.1:\d+, cannot be used: Cannot assign \w+ \w+; begin"):
         LocalCluster(config.load(path)).check_ports()
 
 
-def test_a_node_that_does_not_start_is_quoted_and_the_others_are_stopped(tmp_path: Path) -> None:
+def test_a_failed_start_shows_the_log_and_stops_the_other_nodes(tmp_path: Path) -> None:
     cluster = LocalCluster(prepare(tmp_path, 2, free_base_port(2), None))
     damaged = cluster.config.node(2).data
     damaged.mkdir()
@@ -224,9 +221,7 @@ def test_a_node_that_does_not_start_is_quoted_and_the_others_are_stopped(tmp_pat
     assert all(node.process.poll() is not None for node in cluster.nodes.values())
 
 
-def test_nodes_are_not_confused_by_the_environment_of_their_launcher(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_nodes_do_not_inherit_per_node_variables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = LocalCluster(prepare(tmp_path / "cluster", 1, free_base_port(1), None))
     monkeypatch.setenv("PAXOSKV_DATA", str(tmp_path / "elsewhere"))
     monkeypatch.setenv("PAXOSKV_LISTEN_CLIENT", "127.0.0.1:1")
@@ -258,7 +253,7 @@ def test_a_free_base_port_is_free(tmp_path: Path) -> None:
     LocalCluster(prepare(tmp_path, 9, base, None)).check_ports()
 
 
-def test_the_last_line_of_a_log_is_found_in_a_long_one_and_none_in_an_empty_one(tmp_path: Path) -> None:
+def test_last_line_handles_long_and_empty_logs(tmp_path: Path) -> None:
     log = tmp_path / "node-1.log"
     log.write_text("x\n" * 100_000 + "the end\n\n")
     assert launcher.last_line(log) == "the end"

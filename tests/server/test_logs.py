@@ -1,4 +1,4 @@
-"""One line for each event, whatever is in it."""
+"""Structured log lines."""
 
 import concurrent.futures
 import os
@@ -26,7 +26,7 @@ def test_a_line_is_time_level_and_pairs(capfd: pytest.CaptureFixture[str]) -> No
     assert re.fullmatch(rf'{STAMP} info node=7 event="peer connected" peer=3 start_s=0\.123 data=/var/lib/x\n', line)
 
 
-def test_every_level_has_its_word_and_lower_ones_are_left_out(capfd: pytest.CaptureFixture[str]) -> None:
+def test_events_below_the_level_are_omitted(capfd: pytest.CaptureFixture[str]) -> None:
     def say(log: NodeLog) -> None:
         for level in LEVELS:
             getattr(log, level)("event")
@@ -35,7 +35,7 @@ def test_every_level_has_its_word_and_lower_ones_are_left_out(capfd: pytest.Capt
 
 
 @pytest.mark.parametrize("text", ["two\nlines", "tab\there", 'a "quote"', "\x1b[31mred", "\u2028", "", "a=b c", "ü"])
-def test_what_strangers_send_stays_on_its_line_and_in_its_quotes(capfd: pytest.CaptureFixture[str], text: str) -> None:
+def test_untrusted_text_is_quoted_on_one_line(capfd: pytest.CaptureFixture[str], text: str) -> None:
     output = said(capfd, lambda log: log.warning("client closed", reason=text, after="all"))
     assert output.count("\n") == 1
     assert len(output.splitlines()) == 1
@@ -43,19 +43,18 @@ def test_what_strangers_send_stays_on_its_line_and_in_its_quotes(capfd: pytest.C
     assert len(shlex.split(output)) == 6
 
 
-def test_a_line_stays_one_that_can_be_read(capfd: pytest.CaptureFixture[str]) -> None:
+def test_long_values_are_truncated(capfd: pytest.CaptureFixture[str]) -> None:
     assert len(said(capfd, lambda log: log.warning("client closed", reason="x" * 3_000_000))) < 1200
 
 
-def test_a_traceback_has_its_lines(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_traceback_keeps_its_line_breaks(capfd: pytest.CaptureFixture[str]) -> None:
     output = said(capfd, lambda log: log.traceback(ValueError("how it came")))
     assert output.endswith("ValueError: how it came\n")
 
 
-def test_a_log_that_nobody_reads_holds_nobody_up_and_says_later_what_is_missing(
+def test_a_blocked_log_drops_lines_and_reports_the_count(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """With a full pipe behind standard error a node stood still, and so did all its clients."""
     reads, writes = os.pipe()
     with os.fdopen(writes, "w") as stream:
         monkeypatch.setattr(sys, "stderr", stream)

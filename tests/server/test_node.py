@@ -1,4 +1,4 @@
-"""What a node decides by itself."""
+"""A single node's driver, peer links and client backpressure."""
 
 import asyncio
 import socket
@@ -40,7 +40,7 @@ from paxoskv.wire import peer as peer_wire
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[Node]:
-    """Node 1 of three, on a disk; the others are not there, and it listens nowhere."""
+    """Node 1 of three, with a real disk but no peers or listening ports."""
     base = free_base_port(1)
     entries = [
         (number, f"127.0.0.1:{base + number}", f"127.0.0.1:{base + 100 + number}", f"node-{number}")
@@ -61,7 +61,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 
 async def turns(count: int = 5) -> None:
-    """Let the event loop go round so many times."""
+    """Run this many passes of the event loop."""
     for _ in range(count):
         await asyncio.sleep(0)
 
@@ -72,8 +72,7 @@ def a_write(number: int) -> Proposals:
 
 
 @pytest.mark.interpreted
-async def test_a_node_that_did_not_run_does_not_blame_its_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever paused a node, or its machine, read that its disk hung."""
+async def test_a_process_pause_is_not_reported_as_a_hung_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(monitor, "_INTERVAL_S", 0.02)
     changing_s = 5.0
     monkeypatch.setattr(SqliteStorage, "changing_s", property(lambda _: changing_s))
@@ -91,10 +90,10 @@ async def test_a_node_that_did_not_run_does_not_blame_its_disk(node: Node, monke
 
 
 @pytest.mark.interpreted
-async def test_after_months_of_writes_the_next_start_has_higher_numbers_still(
+async def test_operation_numbers_increase_across_a_restart_after_long_uptime(
     node: Node, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """They had run into the next incarnation's, whose writes were taken for applied: acknowledged, and lost (B13)."""
+    """A reused number would make a new write look already applied (B13)."""
     monkeypatch.setattr(monitor, "_INTERVAL_S", 0.001)
     engine = node.driver.engine
     assert isinstance(engine, PaxosEngine)
@@ -113,7 +112,7 @@ async def test_after_months_of_writes_the_next_start_has_higher_numbers_still(
     assert successor.context.next_operation() > engine.context.next_operation()
 
 
-async def test_a_node_whose_disk_reserves_no_numbers_ends_before_it_has_none(node: Node) -> None:
+async def test_a_node_exits_before_it_uses_unreserved_operation_numbers(node: Node) -> None:
     engine = node.driver.engine
     assert isinstance(engine, PaxosEngine)
     engine.context._operation_number += int(0.95 * NUMBERS)
@@ -145,8 +144,8 @@ async def test_the_timer_does_not_depend_on_the_origin_of_the_loop_clock(
     assert node.driver._timer.when() - asyncio.get_running_loop().time() == pytest.approx(1000, abs=100)
 
 
-async def test_a_commit_counts_that_ends_before_the_node_is_started(node: Node) -> None:
-    """The client port is open while the name of the peer port is looked up. A write of that time was never answered."""
+async def test_a_commit_that_completes_before_start_is_processed(node: Node) -> None:
+    """The client port is already open while the peer address is being resolved."""
     node.driver.receive(2, [a_write(1)])
     while not node._storage.boundary():  # noqa: ASYNC110
         await asyncio.sleep(0.001)
@@ -156,7 +155,7 @@ async def test_a_commit_counts_that_ends_before_the_node_is_started(node: Node) 
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("may_trim", [False, True])
-async def test_the_journal_is_kept_where_a_checkpoint_does_not_save_all_of_it(
+async def test_a_partial_checkpoint_does_not_trim_the_journal(
     node: Node, monkeypatch: pytest.MonkeyPatch, may_trim: bool
 ) -> None:
     monkeypatch.setattr(PaxosEngine, "may_trim", may_trim)
@@ -167,8 +166,7 @@ async def test_the_journal_is_kept_where_a_checkpoint_does_not_save_all_of_it(
     assert node.status()["storage"]["journal_rows"] == (0 if may_trim else 1)
 
 
-async def test_what_a_peer_says_while_the_node_stops_is_not_heard(node: Node) -> None:
-    """It had been journaled after the journal was closed, and the node ended as if its disk had failed."""
+async def test_peer_messages_are_ignored_after_stop(node: Node) -> None:
     storage = node._storage
     raised: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: raised.append(context["exception"]))
@@ -184,8 +182,8 @@ async def test_what_a_peer_says_while_the_node_stops_is_not_heard(node: Node) ->
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="TCP_USER_TIMEOUT is Linux'")
-async def test_the_way_to_a_peer_does_not_outlive_its_silence(node: Node) -> None:
-    """Or else TCP would send again after ever longer pauses, long after the network is well again."""
+async def test_peer_connections_have_a_tcp_user_timeout(node: Node) -> None:
+    """TCP's retransmission backoff would otherwise delay recovery from a partition."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         loop = asyncio.get_running_loop()
         transport, _ = await loop.create_connection(
@@ -223,15 +221,15 @@ def link_by_name(node: Node, port: int) -> PeerLink:
     return PeerLink(node.context, node.peers, PeerTarget(2, Address("peer.example", port)))
 
 
-async def test_a_name_server_that_hangs_is_asked_once_and_named(node: Node, name_server: NameServer) -> None:
-    """Lookups piled up in the loop's threads, and no other peer was connected to any more, either."""
+async def test_a_hung_dns_lookup_is_reported_and_not_repeated(node: Node, name_server: NameServer) -> None:
+    """Repeated lookups would occupy all of the loop's threads."""
     link = link_by_name(node, 1)
     for failure in await asyncio.gather(link._connect(), link._connect(), return_exceptions=True):
         assert "no name server answers" in str(failure)
     assert name_server.lookups == 1
 
 
-async def test_a_peer_is_found_where_it_was_while_no_name_server_answers(node: Node, name_server: NameServer) -> None:
+async def test_the_last_address_is_reused_while_dns_is_down(node: Node, name_server: NameServer) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         link = link_by_name(node, server.getsockname()[1])
         for name_server.hosts in (["127.0.0.1"], []):
@@ -239,7 +237,7 @@ async def test_a_peer_is_found_where_it_was_while_no_name_server_answers(node: N
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it takes a second loopback address, and a backlog that drops")
-async def test_an_address_that_leads_nowhere_leaves_time_for_the_next(node: Node, name_server: NameServer) -> None:
+async def test_an_unresponsive_address_leaves_time_for_the_next(node: Node, name_server: NameServer) -> None:
     name_server.hosts = ["127.0.0.2", "127.0.0.1"]
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as filling:
         port = server.getsockname()[1]
@@ -251,7 +249,7 @@ async def test_an_address_that_leads_nowhere_leaves_time_for_the_next(node: Node
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
-async def test_all_addresses_are_those_of_ipv4_too() -> None:
+async def test_the_ipv6_wildcard_also_accepts_ipv4() -> None:
     port = free_base_port(1) + 1
     async with await listening.listen(Address("::", port), asyncio.Protocol, "peer") as server:
         assert server.sockets[0].proto == socket.IPPROTO_TCP
@@ -277,10 +275,7 @@ def test_a_name_that_binds_loopback_alone_is_noticed(
     assert listening.is_hidden(config.load(path), 1, [Address(bound, 11)]) is is_hidden
 
 
-def test_a_checkpoint_that_does_not_keep_up_writes_more_at_a_time() -> None:
-    """In slices of 128, under a load of new keys on a slow machine, it took longer than the nodes stayed alive, and a
-    journal of 8 MB at the most came to 128. Of records of a megabyte it wrote two at a time, and the journal came to
-    650."""
+def test_a_lagging_checkpoint_writes_larger_slices() -> None:
     normal = slice_limits(0, 8 << 20, False)
     assert slice_limits(16 << 20, 8 << 20, False) == normal
     behind = slice_limits((16 << 20) + 1, 8 << 20, False)
@@ -289,7 +284,7 @@ def test_a_checkpoint_that_does_not_keep_up_writes_more_at_a_time() -> None:
 
 
 class Line(asyncio.Transport):
-    """The way to somebody who reads when the test says so."""
+    """A transport whose reader is controlled by the test."""
 
     def __init__(self, connection: socket.socket) -> None:
         super().__init__({"socket": connection})
@@ -335,7 +330,7 @@ def line() -> Iterator[Line]:
 
 
 def link_on(node: Node, line: Line) -> PeerLink:
-    """The link to node 2, as if that were there."""
+    """Return the link to node 2, connected to a fake transport."""
     link = node.peers.links[2]
     outgoing = node.peers.links[2]._new_connection()
     outgoing.connection_made(line)
@@ -346,7 +341,6 @@ def link_on(node: Node, line: Line) -> PeerLink:
 
 
 async def test_the_connection_to_a_peer_ends_with_its_incarnation(node: Node, line: Line) -> None:
-    """Back from a power cut at another address, a node was answered by nobody for three seconds."""
     hello = replace(node.peers.hello(), node=2, storage_uuid="another")
     link_on(node, line)._connected(hello)
     node.peers.on_accepted(hello)
@@ -356,7 +350,7 @@ async def test_the_connection_to_a_peer_ends_with_its_incarnation(node: Node, li
 
 
 @pytest.mark.interpreted
-async def test_a_peer_that_is_back_is_dialed_anew_at_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_restarted_peer_is_redialed_immediately(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     attempts: list[asyncio.Future[object]] = []
 
     async def connect() -> object:
@@ -371,8 +365,8 @@ async def test_a_peer_that_is_back_is_dialed_anew_at_once(node: Node, monkeypatc
     assert [attempt.cancelled() for attempt in attempts] == [True, False]
 
 
-async def test_a_silent_peer_that_takes_a_new_connection_is_silent_still(node: Node, line: Line) -> None:
-    """Behind a firewall that let nothing in, a node believed in its majority anew every seven seconds."""
+async def test_reconnecting_does_not_mark_a_silent_peer_as_up(node: Node, line: Line) -> None:
+    """A firewall may block only the incoming direction."""
     engine = node.driver.engine
     assert isinstance(engine, PaxosEngine)
     hello = replace(node.peers.hello(), node=2, storage_uuid="another")
@@ -390,10 +384,9 @@ async def test_a_silent_peer_that_takes_a_new_connection_is_silent_still(node: N
 
 
 @pytest.mark.interpreted
-async def test_what_a_peer_does_not_read_is_dropped_after_a_while(
+async def test_frames_to_a_stalled_peer_are_dropped_after_a_timeout(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """All of it would lie in memory, and would be handled first when the peer wakes up, long after it mattered."""
     now = 100.0
     monkeypatch.setattr(node.context, "now", lambda: now)
     link = link_on(node, line)
@@ -414,8 +407,6 @@ async def test_what_a_peer_does_not_read_is_dropped_after_a_while(
 
 @pytest.mark.interpreted
 async def test_a_peer_on_a_slow_link_gets_everything(node: Node, line: Line, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It was given nothing more as soon as something had waited for a tenth of a second, which under steady load is
-    always. Writes of 256 KiB took eight seconds then, on links of 100 Mbit/s."""
     now = 100.0
     monkeypatch.setattr(node.context, "now", lambda: now)
     link = link_on(node, line)
@@ -438,10 +429,9 @@ async def test_a_peer_on_a_slow_link_gets_everything(node: Node, line: Line, mon
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("other_keeps_up", [True, False])
-async def test_who_lags_gets_no_large_proposals_if_the_others_are_a_majority(
+async def test_large_proposals_skip_a_lagging_peer_while_a_majority_keeps_up(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch, other_keeps_up: bool
 ) -> None:
-    """Its votes and what it was asked waited behind seconds of large values, and everybody who asked it with them."""
     now = 100.0
     monkeypatch.setattr(node.context, "now", lambda: now)
     link = link_on(node, line)
@@ -470,7 +460,7 @@ async def test_who_lags_gets_no_large_proposals_if_the_others_are_a_majority(
 
 
 @pytest.mark.interpreted
-async def test_what_a_peer_does_not_read_is_dropped_at_once_on_top_of_much(
+async def test_frames_are_dropped_when_the_peer_queue_is_full(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node.context, "now", lambda: 100.0)
@@ -502,9 +492,7 @@ def answer(client: ClientConnection, size: int) -> None:
 
 
 @pytest.mark.interpreted
-async def test_the_engine_is_told_what_clients_have_not_taken_yet(
-    node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_engine_learns_the_output_backlog(node: Node, line: Line, monkeypatch: pytest.MonkeyPatch) -> None:
     told: list[int] = []
     monkeypatch.setattr(PaxosEngine, "set_output_backlog", lambda _, value_bytes: told.append(value_bytes))
     client = client_on(node, line)
@@ -521,10 +509,9 @@ async def test_the_engine_is_told_what_clients_have_not_taken_yet(
 
 
 @pytest.mark.interpreted
-async def test_a_client_that_reads_nothing_is_owed_no_more_than_so_much(
+async def test_the_output_backlog_of_a_stalled_client_is_bounded(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It had asked for all of it before it was not read from any more."""
     monkeypatch.setattr(client_connection, "_UNREAD_BYTES_MAX", 10_000)
     client = client_on(node, line)
     answer(client, 20_000)
@@ -539,7 +526,7 @@ async def test_a_client_that_reads_nothing_is_owed_no_more_than_so_much(
 
 
 @pytest.mark.interpreted
-async def test_a_client_that_reads_nothing_is_not_read_from_and_closed_after_a_while(
+async def test_a_stalled_client_is_paused_and_then_closed(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_connection, "UNREAD_S_MAX", 0.0)
@@ -559,9 +546,7 @@ async def test_a_client_that_reads_nothing_is_not_read_from_and_closed_after_a_w
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("why", ["the rest does not come", "it trickles", "the node does not read", "it has come"])
-async def test_a_frame_is_not_waited_for_without_end(
-    node: Node, line: Line, monkeypatch: pytest.MonkeyPatch, why: str
-) -> None:
+async def test_an_unfinished_frame_times_out(node: Node, line: Line, monkeypatch: pytest.MonkeyPatch, why: str) -> None:
     monkeypatch.setattr(client_connection, "TRUNCATED_LOOK_S", 0.0)
     client = client_on(node, line)
     frame = framing.pack((wire.FAULT, 1, "x" * 100, None))
@@ -578,7 +563,7 @@ async def test_a_frame_is_not_waited_for_without_end(
     client.connection_lost(None)
 
 
-async def test_where_room_is_short_it_is_taken_from_who_is_owed_most_and_does_not_read() -> None:
+async def test_the_stalled_client_with_the_largest_backlog_is_evicted_first() -> None:
     watched: set[OutputBacklog] = set()
     with socket.socket() as connection:
         reading, most, little = lines = [Line(connection) for _ in range(3)]
@@ -594,8 +579,7 @@ async def test_where_room_is_short_it_is_taken_from_who_is_owed_most_and_does_no
         unread.rest()
 
 
-async def test_one_client_that_leaves_others_too_little_room_is_given_up(node: Node, line: Line) -> None:
-    """It was owed just less than the bound, and what others asked for was refused for a minute."""
+async def test_a_client_that_starves_others_of_reply_space_is_evicted(node: Node, line: Line) -> None:
     unread = OutputBacklog(line, 1e9, line.abort, node.driver.backlogs)
     unread.written_bytes = line.unread_bytes = node.context.options.capacity.answer_bytes - 1
     unread.watch()
@@ -612,7 +596,7 @@ async def test_one_client_that_leaves_others_too_little_room_is_given_up(node: N
     assert line.is_aborted
 
 
-async def test_who_pauses_and_is_owed_little_does_not_pay_for_those_who_read_slowly() -> None:
+async def test_a_paused_client_with_a_small_backlog_is_not_evicted() -> None:
     watched: set[OutputBacklog] = set()
     with socket.socket() as connection:
         reading, pausing = Line(connection), Line(connection)
@@ -626,8 +610,7 @@ async def test_who_pauses_and_is_owed_little_does_not_pay_for_those_who_read_slo
         unread.rest()
 
 
-async def test_patience_ends_so_long_after_the_last_byte_was_taken(line: Line, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What the client's kernel took in the first moment got a client that never read a second period."""
+async def test_the_stall_timeout_starts_at_the_last_byte_read(line: Line, monkeypatch: pytest.MonkeyPatch) -> None:
     timers: list[tuple[float, Callable[[], None]]] = []
     monkeypatch.setattr(
         asyncio.get_running_loop(), "call_later", lambda delay, *call: timers.append((delay, partial(*call)))
@@ -646,8 +629,7 @@ async def test_patience_ends_so_long_after_the_last_byte_was_taken(line: Line, m
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="others do not say what a socket has not sent")
-async def test_who_reads_less_than_wakes_the_writer_is_not_taken_for_idle() -> None:
-    """At 500 KB a second it was disconnected as one that does not read."""
+async def test_a_reader_below_the_wakeup_threshold_is_not_considered_stalled() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         client.settimeout(10)
@@ -669,7 +651,7 @@ async def test_who_reads_less_than_wakes_the_writer_is_not_taken_for_idle() -> N
     assert not any(looks)
 
 
-async def test_a_client_that_is_slow_is_put_up_with_for_as_long_as_it_reads_something(line: Line) -> None:
+async def test_a_slow_client_stays_connected_while_it_makes_progress(line: Line) -> None:
     given_up: list[bool] = []
     unread = OutputBacklog(line, 0.0, lambda: given_up.append(True), set())
     unread.written_bytes += 100_000
@@ -687,10 +669,7 @@ async def test_a_client_that_is_slow_is_put_up_with_for_as_long_as_it_reads_some
     assert given_up == [True]
 
 
-async def test_keys_that_are_wanted_while_storage_reads_are_asked_for_together(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Each turn asked for its few, and all waited behind each other. What did not fit an answer holds nobody up."""
+async def test_loads_are_batched_while_storage_is_busy(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[list[bytes]] = []
     answers: asyncio.Queue[int] = asyncio.Queue()
 
@@ -710,7 +689,7 @@ async def test_keys_that_are_wanted_while_storage_reads_are_asked_for_together(
     assert sorted(asked[1:]) == [[b"b"], [b"c", b"d"]]
 
 
-async def test_a_peer_is_silent_after_so_many_looks_in_a_row_at_which_nothing_had_come(node: Node, line: Line) -> None:
+async def test_a_peer_is_suspected_after_consecutive_silent_checks(node: Node, line: Line) -> None:
     link = node.peers.links[2]
     link_on(node, line)
     node.peers.registry.incarnations[2] = 1
@@ -729,10 +708,10 @@ async def test_a_peer_is_silent_after_so_many_looks_in_a_row_at_which_nothing_ha
 
 
 @pytest.mark.parametrize(("says", "looks"), [(None, 15), (False, 4), (True, None)])
-async def test_a_connection_is_given_up_when_the_peer_stays_silent_or_hears_nothing(
+async def test_a_link_reconnects_after_silence_in_either_direction(
     node: Node, says: bool | None, looks: int | None
 ) -> None:
-    """Behind a proxy that took everything and passed nothing on, it stood for ever, where a new one would have done."""
+    """A stuck proxy may accept data without forwarding it."""
     link = node.peers.links[2]
     with socket.create_server(("127.0.0.1", 0)) as server:
         loop = asyncio.get_running_loop()

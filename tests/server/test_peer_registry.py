@@ -1,4 +1,4 @@
-"""Whom a node takes for whom, and when one that never voted may begin to."""
+"""Peer identity checks, and when a new disk may vote."""
 
 import pytest
 from msgspec.structs import replace
@@ -27,7 +27,7 @@ def known() -> PeerRegistry:
     return PeerRegistry(OWN, {}, ())
 
 
-def test_a_cluster_begins_when_all_have_met(known: PeerRegistry) -> None:
+def test_a_cluster_forms_once_all_founders_are_connected(known: PeerRegistry) -> None:
     meet(known, hello(2))
     assert known.unmet == [3]
     # What was copied from a new cluster is nothing, and to wait is better: keys have homes then.
@@ -37,15 +37,14 @@ def test_a_cluster_begins_when_all_have_met(known: PeerRegistry) -> None:
     assert known.may_vote(caught_up=False, uptime_s=9)
 
 
-def test_who_comes_into_a_cluster_that_changed_has_to_copy(known: PeerRegistry) -> None:
+def test_a_node_that_enters_a_changed_cluster_must_copy_data(known: PeerRegistry) -> None:
     meet(known, hello(2, founding=False), hello(3))
     assert not known.is_new_cluster
     assert not known.may_vote(caught_up=False, uptime_s=1e9)
     assert known.may_vote(caught_up=True, uptime_s=0)
 
 
-def test_where_somebody_cannot_be_met_a_founder_vouches_for_the_disk(known: PeerRegistry) -> None:
-    """Soon: a node that was killed when its cluster had just begun may be needed, if another one is down."""
+def test_a_founder_vouches_for_a_disk_when_a_peer_is_unreachable(known: PeerRegistry) -> None:
     meet(known, hello(2))
     assert known.record_heartbeat(2, 5, votes=True, founder=False)
     assert not known.may_vote(caught_up=False, uptime_s=1e9), "it may never have met the disk before this one"
@@ -77,7 +76,7 @@ def test_another_disk_or_an_older_copy_is_refused(known: PeerRegistry, later: di
         known.check(hello(2, **later))
 
 
-def test_a_process_that_a_copy_of_its_disk_has_overtaken_is_not_said_to_have_forgotten(known: PeerRegistry) -> None:
+def test_a_duplicate_process_is_not_reported_as_data_loss(known: PeerRegistry) -> None:
     meet(known, hello(2))
     known.record_heartbeat(2, 5, votes=True, founder=True)
     meet(known, hello(2, incarnation=2, process_nonce=7, commits=5))

@@ -29,7 +29,7 @@ def only(cluster: LocalCluster, number: int, timeout: float = 30.0) -> paxoskv.C
 
 
 async def raft_of(cluster: LocalCluster, number: int) -> dict[str, Any]:
-    """One node's account, empty while it gives none."""
+    """Return a node's Raft status, or an empty one if it is unreachable."""
     with contextlib.suppress(paxoskv.PaxosKVError):
         async with only(cluster, number, timeout=5) as kv:
             [status] = await kv.status()
@@ -38,7 +38,7 @@ async def raft_of(cluster: LocalCluster, number: int) -> dict[str, Any]:
 
 
 async def leader_of(cluster: LocalCluster, among: tuple[int, ...] = (1, 2, 3)) -> int:
-    """Who leads, once all of these agree."""
+    """Wait until these nodes agree on a leader, and return it."""
     async with asyncio.timeout(60):
         while True:
             accounts = [await raft_of(cluster, number) for number in among]
@@ -88,7 +88,7 @@ async def test_the_largest_values_fit_an_entry_and_a_frame(cluster: LocalCluster
         assert (await one.get("large/7")).value == large
 
 
-async def test_leadership_goes_where_it_is_told_to_while_clients_write(cluster: LocalCluster) -> None:
+async def test_leadership_transfers_under_load(cluster: LocalCluster) -> None:
     async with only(cluster, 1) as kv:
         begun = await leader_of(cluster)
         target = begun % 3 + 1
@@ -102,7 +102,7 @@ async def test_leadership_goes_where_it_is_told_to_while_clients_write(cluster: 
             await command(cluster, begun, "raft-transfer", target)
 
 
-async def test_every_node_tells_its_clients_who_leads_and_again_when_that_changes(cluster: LocalCluster) -> None:
+async def test_clients_are_notified_of_leader_changes(cluster: LocalCluster) -> None:
     begun = await leader_of(cluster)
     target = begun % 3 + 1
     clients = [node.client for node in cluster.config.nodes.values()]
@@ -267,7 +267,7 @@ async def test_a_follower_that_was_away_for_longer_than_the_log_catches_up_while
     assert any(f'event="snapshot begun" peer={away} ' in log for log in logs.values())
 
 
-async def test_with_leases_a_leader_reads_without_asking(tmp_path: Path) -> None:
+async def test_lease_reads_need_no_quorum_round(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--lease-reads", mode="raft") as cluster:
         leader = await leader_of(cluster)
         async with only(cluster, leader) as kv:

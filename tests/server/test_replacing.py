@@ -1,4 +1,4 @@
-"""Nodes whose disks are lost, and those that take their places, while clients write; docs/guides/replace-a-node.md."""
+"""Replacing lost nodes through cluster.toml, under load."""
 
 import asyncio
 import shutil
@@ -25,7 +25,7 @@ async def all_vote(cluster: LocalCluster) -> None:
 
 
 async def replace(cluster: LocalCluster, number: int) -> int:
-    """As an operator does it: the disk is gone, the others are restarted one after the other with the new file."""
+    """Delete a node's disk, edit the file and restart the other nodes one at a time."""
     await all_vote(cluster)
     cluster.kill(number)
     del cluster.nodes[number]
@@ -46,7 +46,7 @@ async def replace(cluster: LocalCluster, number: int) -> int:
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.slow
-async def test_nothing_is_lost_when_every_disk_is(tmp_path: Path, mode: str) -> None:
+async def test_no_data_is_lost_when_all_disks_are_replaced_in_turn(tmp_path: Path, mode: str) -> None:
     with running_cluster(tmp_path / "data", mode=mode) as cluster:
         stopping = False
         added = dict.fromkeys(range(WRITERS), 0)
@@ -82,8 +82,8 @@ async def test_nothing_is_lost_when_every_disk_is(tmp_path: Path, mode: str) -> 
                 assert 0 < acknowledged <= int(value) <= acknowledged + doubtful[writer]
 
 
-async def test_a_node_does_not_go_back_to_the_file_before(tmp_path: Path) -> None:
-    """With it, node 1 and a node 3 that was not dead at all would be a majority of their own."""
+async def test_a_node_refuses_an_older_epoch(tmp_path: Path) -> None:
+    """Node 1 and a surviving node 3 could otherwise form a second majority."""
     with running_cluster(tmp_path / "data") as cluster:
         old = cluster.config.path.read_text()
         await replace(cluster, 3)

@@ -1,4 +1,4 @@
-"""The limits of a control group, as both kinds of them are laid out, in a container and outside."""
+"""Resource limits under cgroup v1 and v2."""
 
 from pathlib import Path
 
@@ -41,7 +41,6 @@ def test_a_system_without_control_groups_has_no_limit(tmp_path: Path) -> None:
 
 
 def test_a_node_without_threads_is_refused(tmp_path: Path) -> None:
-    """It ended with a traceback, or with SIGABRT and not a word, or blamed its disk."""
     own = {"a/b/pids.max": "max\n", "a/b/pids.current": "1\n"}
     lay_out(tmp_path, "0::/a/b", {**own, "a/pids.max": "100\n", "a/pids.current": "84\n"})
     check_threads(tmp_path)
@@ -52,7 +51,7 @@ def test_a_node_without_threads_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("mode", "needed_mib"), [("paxos", 384), ("raft", 640)])
 @pytest.mark.parametrize("warns", [True, False])
-def test_a_cache_that_does_not_fit_is_warned_of(
+def test_an_oversized_cache_causes_a_warning(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str], mode: str, needed_mib: int, warns: bool
 ) -> None:
     limit_mib = needed_mib - warns

@@ -1,4 +1,4 @@
-"""A planned restart, one node after the other, under load."""
+"""Rolling restarts under load."""
 
 import asyncio
 from pathlib import Path
@@ -11,8 +11,7 @@ import paxoskv
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.slow
-async def test_nothing_is_in_doubt_when_nodes_are_stopped_in_order(tmp_path: Path, mode: str) -> None:
-    """What clients had sent lay unread when the node closed their connections, and nobody could tell its outcome."""
+async def test_a_rolling_restart_leaves_no_outcome_unknown(tmp_path: Path, mode: str) -> None:
     done = 0
     going_on = True
     wanted = 0

@@ -1,4 +1,4 @@
-"""Peers that say nothing, while their connections stand."""
+"""Peers that are connected but unresponsive."""
 
 import signal
 import time
@@ -17,8 +17,7 @@ from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.slow
-def test_a_node_whose_peers_are_silent_says_so_and_refuses_until_it_hears_them(tmp_path: Path, mode: str) -> None:
-    """It called them up, and had each call wait for its time-out, many of them to end in doubt."""
+def test_a_node_with_silent_peers_fails_fast_until_they_respond(tmp_path: Path, mode: str) -> None:
     log = tmp_path / "node-1.log"
     with (
         running_cluster(tmp_path, mode=mode) as cluster,
@@ -46,8 +45,7 @@ def test_a_node_whose_peers_are_silent_says_so_and_refuses_until_it_hears_them(t
     assert log.read_text().count('event="peer silent"') >= 2
 
 
-def test_a_node_that_waits_for_the_others_to_begin_says_only_that(tmp_path: Path) -> None:
-    """It missed a majority that had never been, and found it again when a second node came that did not vote either."""
+def test_a_forming_cluster_logs_no_loss_of_quorum(tmp_path: Path) -> None:
     cluster = LocalCluster(prepare(tmp_path, 3, free_base_port(3), None), ())
     try:
         cluster.start(1)
@@ -63,7 +61,7 @@ def test_a_node_that_waits_for_the_others_to_begin_says_only_that(tmp_path: Path
 
 
 def wait_for(event: str, log: Path) -> None:
-    """Until it is the last word about the majority."""
+    """Wait until this is the latest quorum event in the log."""
     for _ in range(6000):
         if event in "".join([line for line in log.read_text().splitlines() if "majority" in line][-1:]):
             return

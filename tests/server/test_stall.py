@@ -38,36 +38,36 @@ def test_reads_pass_and_writes_keep_their_order() -> None:
     assert (stall.waiting, stall.seconds) == ([], 0.25)
 
 
-def test_nobody_waits_for_a_disk_that_hangs() -> None:
+def test_writes_do_not_wait_for_a_hung_disk() -> None:
     stall = stalled(put())
     assert stall.deadline() == SLICE_S_MAX
     assert stall.admit([], True, SLICE_S_MAX)
     assert stall.admit([put()], True, SLICE_S_MAX)
 
 
-def test_nor_long_for_one_that_crawls() -> None:
+def test_the_stall_on_a_slow_disk_is_bounded() -> None:
     stall = stalled(put())
     stall.saving(1, STALL_S_MAX - 0.01)
     assert stall.deadline() == STALL_S_MAX
 
 
-def test_a_write_keeps_most_of_its_time() -> None:
+def test_a_stall_uses_only_part_of_the_write_timeout() -> None:
     assert stalled(put(), put(deadline=0.1)).deadline() < 0.05
 
 
-def test_what_peers_write_does_not_starve_the_own_clients() -> None:
+def test_peer_writes_do_not_starve_local_clients() -> None:
     stall = stalled(put())
     stall.saving(128, 0.0)
     assert stall.admit([], True, 0.0)
 
 
-def test_what_waits_is_bounded() -> None:
+def test_the_stall_queue_is_bounded() -> None:
     assert len(stalled(put()).admit([put() for _ in range(9)], True, 0.0)) == 10
     assert len(stalled(put()).admit([put(bytes(100))], True, 0.0)) == 2
 
 
 class Caller:
-    """In the place of a connection."""
+    """A fake client connection."""
 
     def completed(self, answer: "asyncio.Future[Result]", result: Result) -> bool:
         answer.set_result(result)
@@ -84,7 +84,6 @@ class Caller:
 async def test_a_bulk_load_goes_no_faster_than_checkpoints(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
 ) -> None:
-    """Under `redis-benchmark -P 16` of new keys a cache of 16 MB came to 329, and went on growing."""
     for patience in ("STALL_S_MAX", "SLICE_S_MAX"):
         monkeypatch.setattr(f"paxoskv.server.stall.{patience}", 1e6)
     path = tmp_path / "cluster.toml"

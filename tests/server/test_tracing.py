@@ -1,4 +1,4 @@
-"""`serve --trace`: what live nodes write down, how much at the most, and that nothing of it can hurt them."""
+"""`serve --trace`: contents, size limits and failures."""
 
 import json
 import subprocess
@@ -66,8 +66,7 @@ def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
         assert {"Prepare", "Promised", "Accept", "Accepted"} <= kinds
 
 
-def test_commands_of_redis_clients_are_written_down(tmp_path: Path) -> None:
-    """The first one ended a compiled node, which checks casts."""
+def test_redis_commands_are_traced(tmp_path: Path) -> None:
     with (
         running_cluster(tmp_path / "cluster", 1, "--trace", str(tmp_path)) as cluster,
         redis.Redis(port=cluster.config.node(1).client.port) as door,
@@ -78,7 +77,7 @@ def test_commands_of_redis_clients_are_written_down(tmp_path: Path) -> None:
     assert kinds == ["put", "incr", "get", "get", "scan"]
 
 
-def test_faults_that_are_injected_are_written_down(tmp_path: Path) -> None:
+def test_injected_faults_are_traced(tmp_path: Path) -> None:
     import asyncio
 
     from paxoskv.client.connection import Connection
@@ -103,7 +102,7 @@ def test_faults_that_are_injected_are_written_down(tmp_path: Path) -> None:
     ]
 
 
-def test_a_trace_that_cannot_be_begun_is_refused_and_names_the_file(tmp_path: Path) -> None:
+def test_an_unwritable_trace_is_refused_by_name(tmp_path: Path) -> None:
     from paxoskv.core.errors import ConfigurationError
 
     with (
@@ -113,7 +112,7 @@ def test_a_trace_that_cannot_be_begun_is_refused_and_names_the_file(tmp_path: Pa
         pass
 
 
-def test_a_file_keeps_to_its_bound_and_what_is_new(tmp_path: Path) -> None:
+def test_rotation_bounds_the_size_and_keeps_the_newest_events(tmp_path: Path) -> None:
     path = tmp_path / "trace.jsonl"
     begun = []
     file = TraceFile(path, 2000, lambda: begun.append(path.read_text()))
@@ -144,8 +143,8 @@ def test_a_line_that_a_killed_process_left_unfinished_is_cut_off(tmp_path: Path,
 
 
 @pytest.mark.parametrize("content", [b'{"precious": 1}', b'{"t":1,"value":2}\n', b"{\x9c\x01\x02PXKJ" + bytes(4096)])
-def test_what_only_begins_as_a_trace_does_is_left_as_it_is(tmp_path: Path, content: bytes) -> None:
-    """As does one journal in 256, which was cut off at its last line break."""
+def test_a_file_that_only_resembles_a_trace_is_left_unchanged(tmp_path: Path, content: bytes) -> None:
+    """One journal in 256 starts with the same byte."""
     path = tmp_path / "precious"
     path.write_bytes(content)
     with pytest.raises(OSError, match="no trace"):
@@ -165,7 +164,6 @@ def test_a_full_disk_ends_the_trace_and_not_the_node(capfd: pytest.CaptureFixtur
 
 @pytest.mark.interpreted
 def test_nothing_is_traced_unless_asked(tmp_path: Path) -> None:
-    """Not even a wrapper is on the way then."""
     script = f"""
 import asyncio, os, signal, sys
 import paxoskv.cli, paxoskv.server.run

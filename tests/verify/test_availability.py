@@ -1,4 +1,4 @@
-"""What the summary says about availability: the longest time without a success, by fault."""
+"""The longest time without a success, by fault."""
 
 import time
 
@@ -29,7 +29,7 @@ def test_clients_of_the_node_and_of_others_are_counted_apart() -> None:
     assert round(found.own_gap_s, 3) == 3.4
 
 
-def test_a_gap_before_the_fault_is_not_its_doing_and_one_after_it_neither() -> None:
+def test_gaps_outside_a_fault_are_not_attributed_to_it() -> None:
     found = availability([incident("pause", 1, 50, 51)], [log(2, 1, 49.9, 50.2, 50.9, 51.1, 80)], BEGAN)["pause"]
     assert round(found.others_gap_s, 3) == 0.7
 
@@ -39,7 +39,7 @@ def test_a_client_that_never_succeeds_again_counts_until_the_end_of_the_fault() 
     assert round(found.own_gap_s, 3) == 4.0
 
 
-def test_kinds_are_counted_apart_and_the_longest_gap_stands() -> None:
+def test_each_kind_reports_its_longest_gap() -> None:
     found = availability(
         [incident("kill", 1, 10, 11), incident("kill", 1, 20, 21), incident("clock", 2, 30, 31)],
         [log(2, *range(20), 20.1, 23.1, *range(24, 40))],
@@ -50,8 +50,7 @@ def test_kinds_are_counted_apart_and_the_longest_gap_stands() -> None:
     assert round(found["clock"].own_gap_s, 3) == 1.0
 
 
-def test_what_two_faults_do_together_is_not_held_against_either() -> None:
-    """Of three nodes they leave no majority; that looked as if one kill had stopped the clients of another node."""
+def test_overlapping_faults_are_reported_separately() -> None:
     found = availability(
         [incident("kill", 1, 10, 14), incident("pause", 2, 11, 13)],
         [log(3, 9.9, 10.1, 10.9, 13.2, 13.3, 14.05), log(2, 9.9, 10.2, 10.8, 13.9, 14.1)],

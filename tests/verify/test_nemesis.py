@@ -1,4 +1,4 @@
-"""Faults, on a cluster that is none: what cannot be put right again is told."""
+"""Fault injection and healing on a fake cluster."""
 
 import time
 from typing import Any, cast
@@ -41,7 +41,7 @@ async def kill_once(comes_back: bool) -> tuple[Nemesis, list[str], list[str]]:
     return adversary, said, cluster.calls
 
 
-async def test_a_node_that_comes_back_is_mended() -> None:
+async def test_a_restarted_node_counts_as_healed() -> None:
     adversary, said, calls = await kill_once(comes_back=True)
     assert calls == ["kill", "start", "wait"]
     assert adversary.unmended == []
@@ -49,14 +49,14 @@ async def test_a_node_that_comes_back_is_mended() -> None:
     assert adversary.incidents[0].finish is not None
 
 
-async def test_a_node_that_does_not_come_back_is_told_and_the_round_goes_on() -> None:
+async def test_a_failed_restart_is_reported_and_the_run_continues() -> None:
     adversary, said, _ = await kill_once(comes_back=False)
     assert adversary.unmended == ["after kill node 1: node 1 is not ready after 60 s"]
     assert said[1:] == adversary.unmended
     assert adversary.incidents[0].finish is not None
 
 
-def test_where_something_was_left_broken_there_is_no_verdict_of_ok() -> None:
+def test_an_unhealed_fault_prevents_the_verdict_ok() -> None:
     def verdict(found: Verdict, *unmended: str) -> Verdict:
         result = Result(found, [], 0, 0)
         plan = Plan(cast(Any, None))
@@ -75,7 +75,7 @@ async def test_one_node_alone_has_no_links_to_cut(kind: str) -> None:
     assert (adversary.incidents, adversary.unmended) == ([], [])
 
 
-async def test_a_nemesis_that_fails_itself_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_error_in_the_nemesis_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     adversary = Nemesis([nemesis.SLOW_LINK], 1, {1: "127.0.0.1:1"}, None, {}, lambda text: None)
 
     async def fail(incident: nemesis.Incident) -> nemesis.Undo:

@@ -12,7 +12,7 @@ Connect = Callable[[LinkProxy], Awaitable[tuple[asyncio.StreamReader, asyncio.St
 
 
 class Echo:
-    """Answers what it hears, and counts who has come."""
+    """An echo server that counts connections."""
 
     def __init__(self) -> None:
         self.accepted = 0
@@ -69,14 +69,14 @@ async def connect() -> AsyncIterator[Connect]:
         writer.close()
 
 
-async def test_what_goes_in_comes_out_in_both_directions(link: LinkProxy, connect: Connect) -> None:
+async def test_data_is_forwarded_in_both_directions(link: LinkProxy, connect: Connect) -> None:
     reader, writer = await connect(link)
     sent = random.Random(2).randbytes(1_000_000)
     writer.write(sent)
     assert await reader.readexactly(len(sent)) == sent
 
 
-async def test_a_cut_breaks_connections_and_takes_none_until_it_is_mended(link: LinkProxy, connect: Connect) -> None:
+async def test_a_cut_resets_and_refuses_connections_until_healed(link: LinkProxy, connect: Connect) -> None:
     reader, writer = await connect(link)
     writer.write(b"x")
     await reader.readexactly(1)
@@ -99,7 +99,7 @@ async def ends(reader: asyncio.StreamReader) -> bool:
         return True
 
 
-async def test_a_stall_carries_nothing_and_loses_nothing(link: LinkProxy, echo: Echo, connect: Connect) -> None:
+async def test_a_stall_holds_data_without_losing_it(link: LinkProxy, echo: Echo, connect: Connect) -> None:
     reader, writer = await connect(link)
     writer.write(b"before")
     await reader.readexactly(6)
@@ -136,7 +136,7 @@ async def test_a_lossy_link_breaks_its_connection(link: LinkProxy, connect: Conn
     assert await reader.readexactly(1) == b"y"
 
 
-async def test_a_target_that_is_not_there_ends_the_connection_and_not_the_proxy(echo: Echo, connect: Connect) -> None:
+async def test_an_unreachable_target_closes_only_the_connection(echo: Echo, connect: Connect) -> None:
     proxy = LinkProxy("127.0.0.1", 1, random.Random(1))
     await proxy.start()
     reader, _ = await connect(proxy)

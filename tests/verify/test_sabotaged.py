@@ -1,4 +1,4 @@
-"""Nodes can be broken on purpose: what `sabotage.py` has `paxoskv verify` catch really is broken."""
+"""The mutants that `sabotage.py` injects take effect."""
 
 import os
 import subprocess
@@ -24,7 +24,7 @@ print(getattr(getattr(importlib.import_module(module), owner), name).__code__.co
 
 @pytest.mark.parametrize(("mutant", "place"), list(zip(MUTANTS, PLACES, strict=True)))
 @pytest.mark.parametrize("command", ["serve", "status"])
-def test_a_node_is_broken_and_nothing_else(mutant: str, place: str, command: str) -> None:
+def test_a_mutant_affects_only_node_processes(mutant: str, place: str, command: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", LOOK, command, place],
         env={**os.environ, "PYTHONPATH": str(SABOTAGED), "PAXOSKV_TEST_MUTANT": mutant},

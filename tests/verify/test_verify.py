@@ -1,4 +1,4 @@
-"""A live cluster under faults, for a few seconds: what `make verify` does for a minute."""
+"""Short runs of `paxoskv verify`."""
 
 import json
 import signal
@@ -28,7 +28,7 @@ def verify(*options: str) -> "subprocess.CompletedProcess[str]":
 
 
 @pytest.mark.slow
-def test_what_clients_saw_under_all_faults_is_linearizable(tmp_path: Path) -> None:
+def test_the_history_under_all_faults_is_linearizable(tmp_path: Path) -> None:
     done = verify("--duration", "5", "--seed", "3", "--out", str(tmp_path / "out"), "--trace", "--json")
     assert done.returncode == 0, done.stderr
     summary = json.loads(done.stdout)
@@ -57,7 +57,7 @@ def test_what_clients_saw_under_all_faults_is_linearizable(tmp_path: Path) -> No
 
 
 def _operations(path: Path) -> int:
-    """How many the first node of a cluster that may not run yet has taken."""
+    """Return the first node's operation count, or 0 if it is not running yet."""
     try:
         with paxoskv.sync.connect(str(config.load(path).node(1).client)) as kv:
             return int(kv.status()[0]["engine"]["operations"])
@@ -65,8 +65,7 @@ def _operations(path: Path) -> int:
         return 0
 
 
-def test_sigterm_has_what_was_recorded_so_far_written_and_judged(tmp_path: Path) -> None:
-    """As a time-out of CI ends it: the verdict was lost, and sometimes the history with it."""
+def test_sigterm_writes_and_checks_the_partial_history(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "paxoskv", "verify", "--duration", "600", "--out", str(tmp_path / "out"), "--json"]
     with started([*command, "--faults", "pause"], stdout=subprocess.PIPE) as process:
         until = time.monotonic() + 60
@@ -109,7 +108,7 @@ main(sys.argv[3:])
 
 
 def signalled(out: Path, number: int, when: str) -> str:
-    """What a verification says that has a signal then, and whose check would never end."""
+    """Send a signal to a run whose check never ends, and return its output."""
     options = ["verify", "--nodes", "1", "--duration", "0.5", "--faults", "none", "--out", str(out), "--trace"]
     command = [sys.executable, "-c", _SIGNALLED, str(int(number)), when, *options]
     with started(command, stderr=subprocess.PIPE) as process:
@@ -131,23 +130,21 @@ def signalled(out: Path, number: int, when: str) -> str:
     ],
 )
 @pytest.mark.slow
-def test_one_signal_after_the_load_ends_it_and_the_check_can_be_taken_up(
-    tmp_path: Path, number: int, when: str
-) -> None:
+def test_an_interrupted_check_can_be_rerun_from_the_history(tmp_path: Path, number: int, when: str) -> None:
     history = tmp_path / "out" / run.HISTORY_NAME
     assert f"paxoskv check {history}" in signalled(tmp_path / "out", number, when)
     assert history.stat().st_size
     assert (tmp_path / "out" / run.TRACE_NAME).stat().st_size
 
 
-def test_a_part_of_a_history_is_not_left_for_a_whole_one(tmp_path: Path) -> None:
+def test_a_truncated_history_is_never_left_behind(tmp_path: Path) -> None:
     """Without the writes that its reads have seen, it would not be linearizable."""
     assert "paxoskv check" not in signalled(tmp_path / "out", signal.SIGINT, "signal_in(jsonl, 'write', 2)")
     assert not (tmp_path / "out" / run.HISTORY_NAME).exists()
 
 
 @pytest.mark.parametrize(("left", "options"), [("cluster", []), ("history.jsonl", ["--endpoints", "127.0.0.1:1"])])
-def test_a_folder_with_a_former_verification_is_left_alone(tmp_path: Path, left: str, options: list[str]) -> None:
+def test_an_earlier_run_is_not_overwritten(tmp_path: Path, left: str, options: list[str]) -> None:
     (tmp_path / left).touch()
     done = verify("--out", str(tmp_path), *options)
     assert done.returncode == 2
@@ -155,8 +152,7 @@ def test_a_folder_with_a_former_verification_is_left_alone(tmp_path: Path, left:
 
 
 @pytest.mark.slow
-def test_where_nothing_is_begun_no_folder_is_left(tmp_path: Path) -> None:
-    """It kept the next verification from having the name that the documentation gives it."""
+def test_a_failed_start_leaves_no_directory(tmp_path: Path) -> None:
     out = tmp_path / "verify"
     base_port = launcher.free_base_port(3)
     with socket.create_server(("127.0.0.1", base_port + 2)):
@@ -169,7 +165,7 @@ def test_where_nothing_is_begun_no_folder_is_left(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("option", ["--nodes", "--mode", "--base-port"])
-def test_what_is_about_a_cluster_that_is_started_is_refused_for_one_that_runs(option: str) -> None:
+def test_local_cluster_options_are_refused_with_endpoints(option: str) -> None:
     value = "raft" if option == "--mode" else "5"
     done = verify("--endpoints", "127.0.0.1:1", option, value)
     assert done.returncode == 2
@@ -182,8 +178,7 @@ def test_faults_that_need_processes_are_refused_for_a_cluster_that_runs_already(
     assert "cannot be given kill" in done.stderr
 
 
-def test_faults_that_a_cluster_does_not_take_are_refused(tmp_path: Path) -> None:
-    """None was made, nobody said so, and it was linearizable under stalls of its disks."""
+def test_faults_are_refused_if_the_cluster_disables_injection(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", 1) as cluster:
         arguments = ("--endpoints", cluster.endpoints[0], "--duration", "1", "--out", str(tmp_path / "out"))
         done = verify(*arguments, "--faults", "disk-stall")
