@@ -61,6 +61,7 @@ _POLL_S = 0.1
     multiple=True,
     help="Replace a node whose data is lost. May be repeated, but a majority must remain.",
 )
+@click.option("--http", is_flag=True, envvar="PAXOSKV_HTTP", help="Serve node i's dashboard and metrics on PORT+200+i.")
 @click.option("--cache-bytes", type=Size(), envvar="PAXOSKV_CACHE_BYTES", help="Size of each node's record cache.")
 @click.option(
     "--fault-injection",
@@ -83,6 +84,7 @@ def cluster(
     mode: str | None,
     replicas: int | None,
     replace: tuple[int, ...],
+    http: bool,
     cache_bytes: int | None,
     fault_injection: bool,
     trace: Path | None,
@@ -119,7 +121,7 @@ def cluster(
                 by=new,
             )
     had_folder, is_new = folder.exists(), not os.path.exists(folder / launcher.CONFIG_NAME)
-    local = launcher.LocalCluster(launcher.prepare(folder, nodes, base_port, mode, replicas), options)
+    local = launcher.LocalCluster(launcher.prepare(folder, nodes, base_port, mode, replicas), options, http=http)
     for settings in local.config.nodes.values():
         if warning := settings.data_setting.expand().warning:
             warn(warning)
@@ -159,7 +161,7 @@ def cluster(
             for number in [number for number in local.nodes if number not in gone]:
                 if (code := local.nodes[number].process.poll()) is not None and not stopping:
                     gone.add(number)
-                    _say_ended(as_json, local, number, code, options)
+                    _say_ended(as_json, local, number, code)
         _say(as_json, "stopping", event="stopping")
     finally:
         local.stop_all()
@@ -188,6 +190,9 @@ def _say_ready(as_json: bool, node: launcher.NodeProcess, seconds: float) -> Non
 
 
 def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
+    if local.http:
+        url = f"http://{launcher.http_address(next(iter(local.config.nodes.values())))}/"
+        _say(as_json, f"dashboard: {url}", event="dashboard", url=url)
     endpoints = ",".join(local.endpoints)
     put, get = how_to_call("put", "greeting", "hello"), how_to_call("get", "greeting")
     _say(
@@ -200,7 +205,7 @@ def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
     )
 
 
-def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int, options: list[str]) -> None:
+def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int) -> None:
     if number in launcher.departed_nodes(local.config):
         _say(
             as_json, f"node {number} was removed from the cluster and has exited", event="ended", node=number, code=code
@@ -215,6 +220,7 @@ def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: i
     else:
         answer = "answers" if running == 1 else "answer"
         rest = f"nothing is read or written until a majority runs, and {running} of {len(nodes)} {answer}"
+    options = local.options_for(number, nodes[number])
     # Do not resolve symlinks: data paths are relative to the link.
     again = how_to_call("serve", "--config", str(local.config.path.absolute()), "--node", str(number), *options)
     _say(

@@ -79,6 +79,12 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
 )
 @click.option("--listen-peer", envvar="PAXOSKV_LISTEN_PEER", metavar="HOST:PORT", help="Address to bind for peers.")
 @click.option(
+    "--listen-http",
+    envvar="PAXOSKV_LISTEN_HTTP",
+    metavar="HOST:PORT",
+    help="Serve metrics, probes and the dashboard on this address, without authentication.",
+)
+@click.option(
     "--advertise-client",
     envvar="PAXOSKV_ADVERTISE_CLIENT",
     metavar="HOST:PORT",
@@ -173,6 +179,7 @@ def serve(
     data: str | None,
     listen_client: str | None,
     listen_peer: str | None,
+    listen_http: str | None,
     advertise_client: str | None,
     advertise_peer: str | None,
     cache_bytes: int,
@@ -249,6 +256,7 @@ def serve(
         trace,
         trace_bytes,
         redis_serial,
+        listen_http=config.flag_address("listen_http", listen_http) if listen_http else None,
         rejoin=rejoin,
         peer_routes=dict(peer_route),
     )

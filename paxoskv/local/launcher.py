@@ -28,6 +28,7 @@ from paxoskv.wire import client, framing
 
 BASE_PORT: Final = 7400
 PEER_PORT_OFFSET: Final = 100
+HTTP_PORT_OFFSET: Final = 200
 # Below the ephemeral port range.
 FREE_BASE_PORTS = range(20_000, 31_000)
 READY_S_MAX: Final = 180.0
@@ -45,6 +46,7 @@ _ONE_NODE_VARIABLES: Final = frozenset(
         "DATA",
         "LISTEN_CLIENT",
         "LISTEN_PEER",
+        "LISTEN_HTTP",
         "ADVERTISE_CLIENT",
         "ADVERTISE_PEER",
         "TRACE",
@@ -242,18 +244,23 @@ def _without_data(configuration: ClusterConfig) -> list[int]:
 
 
 def free_base_port(nodes: int) -> int:
-    """Return a base port whose client and peer ports are all currently free."""
+    """Return a base port whose client, peer and HTTP ports are all currently free."""
     rng = random.Random()
     while True:
         base = rng.choice(FREE_BASE_PORTS)
         offsets = range(1, nodes + 1)
         try:
-            for port in [*[base + i for i in offsets], *[base + PEER_PORT_OFFSET + i for i in offsets]]:
+            for port in [base + kind + i for kind in (0, PEER_PORT_OFFSET, HTTP_PORT_OFFSET) for i in offsets]:
                 with socket.socket() as probe:
                     probe.bind(("127.0.0.1", port))
         except OSError:
             continue
         return base
+
+
+def http_address(node: NodeConfig) -> Address:
+    """Return the address of a local node's dashboard."""
+    return Address(node.listen_client.host, node.listen_client.port + HTTP_PORT_OFFSET)
 
 
 def own_python() -> list[str]:
@@ -292,9 +299,11 @@ class LocalCluster:
         configuration: ClusterConfig,
         options: Sequence[str] = (),
         routes: Mapping[tuple[int, int], str] | None = None,
+        http: bool = False,
     ) -> None:
         """`routes` has, by pair of nodes, the address that the first dials to reach the second, such as a proxy."""
         self.config = configuration
+        self.http = http
         self._options = list(options)
         self._routes = routes or {}
         self._joined: dict[int, tuple[NodeConfig, list[str]]] = {}
@@ -310,7 +319,8 @@ class LocalCluster:
     def check_ports(self) -> None:
         """Raise ConfigurationError for the first port that is taken, before anything is started."""
         for node in self.config.nodes.values():
-            for what, address in (("client", node.listen_client), ("peer", node.listen_peer)):
+            http = [("HTTP", http_address(node))] if self.http else []
+            for what, address in [("client", node.listen_client), ("peer", node.listen_peer), *http]:
                 with socket.socket(socket.AF_INET6 if ":" in address.host else socket.AF_INET) as probe:
                     probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                     try:
@@ -339,23 +349,23 @@ class LocalCluster:
         self._joined[number] = (node, ["--join", contacts, "--data", str(node.data), *addresses, *options])
         return self.start(number)
 
+    def options_for(self, number: int, node: NodeConfig) -> list[str]:
+        """Return a node's options, other than those that identify it."""
+        options = list(self._options)
+        if self.http:
+            options += ["--listen-http", str(http_address(node))]
+        for (source, target), route in self._routes.items():
+            if source == number:
+                options += ["--peer-route", str(self.config.node(target).peer), route]
+        return options
+
     def start(self, number: int, arguments: Sequence[str] = ()) -> NodeProcess:
         """Start one node without waiting for it. `arguments` replace those that identify it."""
         from_file = ["--config", str(self.config.path), "--node", str(number)]
         node, identity = self._joined.get(number) or (self.config.node(number), from_file)
         log_path = _log_path(self.config, number)
-        command = [
-            *own_python(),
-            "-m",
-            "paxoskv",
-            "serve",
-            *(arguments or identity),
-            "--stop-with-stdin",
-            *self._options,
-        ]
-        for (source, target), route in self._routes.items():
-            if source == number:
-                command += ["--peer-route", str(self.config.node(target).peer), route]
+        command = [*own_python(), "-m", "paxoskv", "serve", *(arguments or identity), "--stop-with-stdin"]
+        command += self.options_for(number, node)
         environment = {name: value for name, value in os.environ.items() if name not in _ONE_NODE_VARIABLES}
         log_path.touch(mode=0o600)
         with log_path.open("ab") as log:

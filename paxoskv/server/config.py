@@ -104,6 +104,7 @@ class Options:
     """Maximum size of the trace, including the rotated file."""
     redis_serial: bool = False
     """Run the commands of each Redis connection one at a time."""
+    listen_http: Address | None = None
     rejoin: bool = False
     """Join under a new id if the peers know this id with another data directory, and this one has never voted."""
     peer_routes: dict[str, str] = field(default_factory=dict)
@@ -207,6 +208,7 @@ _OPTIONS = {
     "client": "advertise-client",
     "peer": "advertise-peer",
     "listen_client": "listen-client",
+    "listen_http": "listen-http",
     "listen_peer": "listen-peer",
 }
 

@@ -9,6 +9,7 @@ from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.exits import Exit
 from paxoskv.server.logs import NodeLog
 from paxoskv.wire import peer
+from paxoskv.wire.vitals import Vitals
 
 TASK_FAILED: Final = "a task of the node failed"
 """The message passed to the loop's exception handler when a background task raises."""
@@ -32,6 +33,7 @@ class NodeContext:
         """The newest map that this node knows to be chosen. It, not `config.nodes`, lists the members."""
         self.options = options
         self.codec = codec
+        self.vitals = Vitals()
         self.log = log
         self.data_path = config.node(number).data
         self.loop = asyncio.get_running_loop()

@@ -37,18 +37,18 @@ async def listen(address: Address, factory: Callable[[], asyncio.Protocol], what
             return await loop.create_server(factory, sock=both, backlog=_BACKLOG)
         return await loop.create_server(factory, address.host, address.port, backlog=_BACKLOG)
     except OSError as error:
+        setting = f"--listen-{what}" if what == "http" else f"listen_{what} in cluster.toml, or --listen-{what}"
         # Resolver error codes are not errno values.
         if isinstance(error, socket.gaierror):
             wait = "start it again when a name server answers, or " if error.errno == socket.EAI_AGAIN else ""
             raise ConfigurationError(
                 f"the {what} port {address} cannot be listened on: {error.strerror}; {wait}give an address of this "
-                f"machine, in cluster.toml or with --listen-{what}"
+                f"machine with {setting}"
             ) from None
         reason = os.strerror(error.errno) if error.errno else error.strerror or str(error)
         remedy = {
             errno.EADDRINUSE: "stop what uses it, or give another address",
-            errno.EADDRNOTAVAIL: "where others reach this machine at an address that it does not have, say what it is "
-            f"to bind with listen_{what} in cluster.toml, or --listen-{what}",
+            errno.EADDRNOTAVAIL: f"behind NAT, set the address to bind with {setting}",
         }
         raise ConfigurationError(
             f"the {what} port {address} cannot be listened on: {reason}; "

@@ -160,6 +160,7 @@ class Node:
         engine = driver.engine.status()
         own_records = engine.pop("own_records")
         refusal = self.peers.refusal()
+        replica_sets = {nodes for each in context.cluster_map.ranges for nodes in (each.old, each.new)}
         return {
             "node": context.id,
             "cluster": context.config.cluster,
@@ -185,6 +186,7 @@ class Node:
             "storage": storage.status(),
             "peers": {str(number): self._peer_status(link) for number, link in self.peers.member_links().items()},
             "membership": msgspec.to_builtins(self.members.describe()),
+            "replica_sets": [list(nodes) for nodes in sorted(replica_sets)],
             "batches": {
                 "turns": driver.batches,
                 "operations_per_turn": round(driver.batched_operations / max(driver.batches, 1), 1),

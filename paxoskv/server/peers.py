@@ -136,6 +136,7 @@ class Peers:
                 features=cluster.features,
                 pinned=membership.pinned,
                 progress=progress,
+                vitals=self._context.vitals,
                 cluster_map=b"" if node in members else self._hello.cluster_map,
             )
             link.send_heartbeat(framing.pack(heartbeat))

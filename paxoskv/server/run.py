@@ -179,6 +179,10 @@ async def _serve_from(
             effect="other machines cannot connect; take the name off 127.x in /etc/hosts, or give --listen-peer and "
             "--listen-client",
         )
+    if options.listen_http is not None:
+        from paxoskv.server.http import start_http
+
+        await start_http(node, storage, options.listen_http)
     node.start()
     node.context.spawn(saved.follow(node.context))
     node.context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))

@@ -17,6 +17,7 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.core.message import Fields, Number
 from paxoskv.wire import framing
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
+from paxoskv.wire.vitals import Vitals
 
 MessageT = TypeVar("MessageT")
 
@@ -141,6 +142,7 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     """A `cluster.reconfiguration.MoveProgress`."""
     cluster_map: bytes = b""
     """The sender's map, if the recipient is no longer in it."""
+    vitals: Vitals = msgspec.field(default_factory=Vitals)
 
 
 _DECODER: Final[msgspec.msgpack.Decoder[Frame | Heartbeat]] = msgspec.msgpack.Decoder(Frame | Heartbeat)

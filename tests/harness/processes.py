@@ -18,10 +18,15 @@ from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 
 @contextmanager
 def running_cluster(
-    folder: Path, nodes: int = 3, *options: str, mode: str | None = None, replicas: int | None = None
+    folder: Path,
+    nodes: int = 3,
+    *options: str,
+    mode: str | None = None,
+    replicas: int | None = None,
+    http: bool = False,
 ) -> Iterator[LocalCluster]:
     """A cluster that is ready, and stopped in the end; if something fails, the logs are in `folder`."""
-    cluster = LocalCluster(prepare(folder, nodes, free_base_port(nodes), mode, replicas), options)
+    cluster = LocalCluster(prepare(folder, nodes, free_base_port(nodes), mode, replicas), options, http=http)
     cluster.start_all()
     try:
         _wait_until_all_vote(cluster)
