@@ -108,14 +108,14 @@ def cluster(
     if trace is not None:
         options += ["--trace", str(trace.absolute())]
     if replace:
-        launcher.check_is_as_asked(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode, replicas)
+        launcher.check_settings(config.load(folder / launcher.CONFIG_NAME), nodes, base_port, mode, replicas)
         if trace is not None:
-            _make(trace)  # Fail before any node is replaced.
+            _create_directory(trace)  # Fail before any node is replaced.
         for old, new in launcher.replace(folder, replace).items():
-            _say(
+            _report(
                 as_json,
-                f"node {new} takes the place of node {old}, and copies what the others have; until it votes, as "
-                "`paxoskv status` shows, a majority has to be found among them",
+                f"node {new} replaces node {old} and will copy the data; it adds no fault tolerance while "
+                "`paxoskv member list` shows it as joining",
                 event="replaced",
                 node=old,
                 by=new,
@@ -144,7 +144,7 @@ def cluster(
                 folder.rmdir()
         raise
     if trace is not None:
-        _make(trace)  # It may be inside the cluster directory, which had to be empty until now.
+        _create_directory(trace)  # It may be inside the cluster directory, which had to be empty until now.
     try:
         for number in local.config.nodes:
             local.start(number)
@@ -152,32 +152,32 @@ def cluster(
             # Even when stopping, wait until every node has created its data directory.
             seconds = local.wait_ready(number, given_up=lambda: stopping)
             if not stopping:
-                _say_ready(as_json, node, seconds)
+                _report_ready(as_json, node, seconds)
         if not stopping:
-            _say_all_ready(as_json, local)
+            _report_all_ready(as_json, local)
         gone: set[int] = set()
         while not stopping:
             time.sleep(_POLL_S)
             for number in [number for number in local.nodes if number not in gone]:
                 if (code := local.nodes[number].process.poll()) is not None and not stopping:
                     gone.add(number)
-                    _say_ended(as_json, local, number, code)
-        _say(as_json, "stopping", event="stopping")
+                    _report_ended(as_json, local, number, code)
+        _report(as_json, "stopping", event="stopping")
     finally:
         local.stop_all()
-    _say(as_json, "stopped", event="stopped")
+    _report(as_json, "stopped", event="stopped")
 
 
-def _make(folder: Path) -> None:
+def _create_directory(folder: Path) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise ConfigurationError(f"the folder {folder} cannot be made: {error.strerror or error}") from None
+        raise ConfigurationError(f"the directory {folder} cannot be created: {error.strerror or error}") from None
 
 
-def _say_ready(as_json: bool, node: launcher.NodeProcess, seconds: float) -> None:
+def _report_ready(as_json: bool, node: launcher.NodeProcess, seconds: float) -> None:
     number, client, peer, pid = node.config.id, str(node.config.client), str(node.config.peer), node.process.pid
-    _say(
+    _report(
         as_json,
         f"node {number} ready: clients {client}, peers {peer}, pid {pid}",
         event="ready",
@@ -189,13 +189,13 @@ def _say_ready(as_json: bool, node: launcher.NodeProcess, seconds: float) -> Non
     )
 
 
-def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
+def _report_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
     if local.http:
         url = f"http://{launcher.http_address(next(iter(local.config.nodes.values())))}/"
-        _say(as_json, f"dashboard: {url}", event="dashboard", url=url)
+        _report(as_json, f"dashboard: {url}", event="dashboard", url=url)
     endpoints = ",".join(local.endpoints)
     put, get = how_to_call("put", "greeting", "hello"), how_to_call("get", "greeting")
-    _say(
+    _report(
         as_json,
         f"all {len(local.nodes)} nodes ready. Next, in another shell:\n"
         f"  export PAXOSKV_ENDPOINTS={endpoints}; {put}; {get}",
@@ -205,9 +205,9 @@ def _say_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
     )
 
 
-def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int) -> None:
+def _report_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int) -> None:
     if number in launcher.departed_nodes(local.config):
-        _say(
+        _report(
             as_json, f"node {number} was removed from the cluster and has exited", event="ended", node=number, code=code
         )
         return
@@ -216,14 +216,14 @@ def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: i
     nodes = local.config.nodes
     running = sum([launcher.answers(node, local.config.cluster) for node in nodes.values()])
     if 2 * running > len(nodes):
-        rest = "the others go on"
+        rest = "the other nodes keep running"
     else:
         answer = "answers" if running == 1 else "answer"
         rest = f"nothing is read or written until a majority runs, and {running} of {len(nodes)} {answer}"
     options = local.options_for(number, nodes[number])
     # Do not resolve symlinks: data paths are relative to the link.
     again = how_to_call("serve", "--config", str(local.config.path.absolute()), "--node", str(number), *options)
-    _say(
+    _report(
         as_json,
         f"node {number} {how}; {rest}. To start it again, in another shell:\n  {again}",
         event="ended",
@@ -232,5 +232,5 @@ def _say_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: i
     )
 
 
-def _say(as_json: bool, text: str, **fields: object) -> None:
+def _report(as_json: bool, text: str, **fields: object) -> None:
     click.echo(json.dumps(fields) if as_json else text)

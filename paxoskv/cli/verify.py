@@ -125,7 +125,9 @@ def verify(
         for name in ("nodes", "replicas", "mode", "base_port"):
             if is_given(name):
                 option = f"--{name.replace('_', '-')}"
-                raise click.UsageError(f"{option} is about a cluster that is started; omit it with --endpoints")
+                raise click.UsageError(
+                    f"{option} applies only to a cluster that verify starts; omit it with --endpoints"
+                )
         if not is_given("faults"):
             faults = ()
         elif impossible := [name for name in faults if name not in WITHOUT_PROCESSES]:
@@ -214,7 +216,7 @@ def _show(report: "Report") -> None:
         console.print(table)
         if recording.busy > _BUSY:
             click.echo(
-                f"These times say little of the cluster: this process, which runs all clients and the links' proxies, "
+                f"These times are unreliable: this process, which runs all clients and proxies, "
                 f"was busy for {recording.busy:.0%} of the time. Give fewer --clients."
             )
     result = report.result

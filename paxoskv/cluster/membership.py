@@ -99,19 +99,19 @@ class Membership:
         if identity.epoch == self.epoch:
             return (
                 f"{has}, both with epoch {self.epoch}",
-                "If a node was replaced or added, count epoch up in that file and give it to all nodes "
+                "If a node was replaced or added, increment epoch in that file and give it to all nodes "
                 "(docs/guides/replace-a-node.md); else give this one the nodes that it had.",
             )
         new = set(identity.nodes) - set(self.nodes)
         if new and min(new) < max(self.nodes):
             return (
                 f"{has}, and node {min(new)} may have been there before",
-                f"Give the node that comes an id above all others, say {max(identity.nodes) + 1}, and an empty folder.",
+                f"Give the new node an id above all others, such as {max(identity.nodes) + 1}, and an empty directory.",
             )
         if len(identity.nodes) < len(self.nodes):
             return (
                 f"{has}, which are fewer",
-                "Nodes can be replaced and added, not removed: put a new one in the place of each that is gone.",
+                "Restore the previous cluster.toml, then use `paxoskv member remove`.",
             )
         stay = {identity.node, *self.voters}.intersection(identity.nodes)
         if len(stay) <= len(identity.nodes) // 2:

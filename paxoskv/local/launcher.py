@@ -71,14 +71,14 @@ def prepare(
     path = folder / CONFIG_NAME
     try:
         if not path.exists():
-            _begin(path, nodes or 3, BASE_PORT if base_port is None else base_port, mode or "paxos", replicas)
+            _create_config(path, nodes or 3, BASE_PORT if base_port is None else base_port, mode or "paxos", replicas)
             return config.load(path)
     except OSError as error:
         raise ConfigurationError(
             f"{folder} cannot be used: {error.strerror}; give a --dir that can be written to"
         ) from None
     found = config.load(path)
-    check_is_as_asked(found, nodes, base_port, mode, replicas)
+    check_settings(found, nodes, base_port, mode, replicas)
     found = _without_departed(found)
     missing = _without_data(found)
     # A replacement node may not have been started yet.
@@ -87,7 +87,7 @@ def prepare(
     if lost and (len(missing) < len(found.nodes) or (folder / BEGUN_NAME).exists()):
         raise ConfigurationError(
             f"the data of {_named(lost)} is gone from {folder}, and an empty disk under an old id "
-            f"would break the promises that it made; bring the folder back, or {_remedy(found, lost)}"
+            f"would break the promises that it made; restore the directory, or {_remedy(found, lost)}"
         )
     return found
 
@@ -121,14 +121,14 @@ def _remedy(found: ClusterConfig, lost: Collection[int]) -> str:
     if _majority_stays(found, lost):
         options = " ".join(f"--replace {number}" for number in lost)
         return f"give {options}, which puts a new node in {'its' if len(lost) == 1 else 'each'} place"
-    return f"give another --dir to begin anew: no majority of its {len(found.nodes)} is left for new nodes to copy from"
+    return f"create a new cluster in another --dir: no majority of its {len(found.nodes)} nodes is left to copy from"
 
 
 def _majority_stays(found: ClusterConfig, lost: Collection[int]) -> bool:
     return 2 * len(lost) < len(found.nodes)
 
 
-def check_is_as_asked(
+def check_settings(
     found: ClusterConfig, nodes: int | None, base_port: int | None, mode: str | None, replicas: int | None
 ) -> None:
     """Raise ConfigurationError if the cluster differs from any setting that is not None."""
@@ -175,13 +175,10 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
         with contextlib.suppress(StorageError):
             identity = Identity(found.cluster, number, found.mode, tuple(sorted(found.nodes)), found.epoch)
             datafile.check(data / datafile.FILE, identity)
-            raise ConfigurationError(
-                f"the data of node {number} is there, and whole; if another node is to take its place all the same, "
-                f"remove {data}"
-            )
+            raise ConfigurationError(f"the data of node {number} is intact; to replace it anyway, remove {data}")
     named = _named(lost)
     if not _majority_stays(found, lost):
-        raise ConfigurationError(f"{named} cannot be replaced; bring the folder back, or {_remedy(found, lost)}")
+        raise ConfigurationError(f"{named} cannot be replaced; restore the directory, or {_remedy(found, lost)}")
     for other in found.nodes.values():
         if other.id not in new:
             identity = Identity(found.cluster, other.id, found.mode, nodes, found.epoch + 1)
@@ -204,8 +201,8 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
     ):
         written.unlink()
         raise ConfigurationError(
-            f"{path} is not as this command writes it; count its epoch up there, and give {named} another id and "
-            "data folder (docs/guides/replace-a-node.md)"
+            f"{path} cannot be edited automatically; increment its epoch, and give {named} another id and "
+            "data directory (docs/guides/replace-a-node.md)"
         )
     written.rename(path)
     # The file must be durable before any node stores the new epoch and starts rejecting the old one.
@@ -217,14 +214,14 @@ def _log_path(configuration: ClusterConfig, number: int) -> Path:
     return configuration.path.parent / f"node-{number}.log"
 
 
-def _begin(path: Path, nodes: int, base_port: int, mode: str, replicas: int | None) -> None:
+def _create_config(path: Path, nodes: int, base_port: int, mode: str, replicas: int | None) -> None:
     """Write a new cluster's configuration. Raises OSError too."""
     folder = path.parent
     if folder.exists() and not folder.is_dir():
-        raise ConfigurationError(f"{folder} is a file; give a folder for the cluster's data")
+        raise ConfigurationError(f"{folder} is a file; give a directory for the cluster's data")
     if folder.exists() and any(entry.name != "lost+found" for entry in folder.iterdir()):
         raise ConfigurationError(
-            f"{folder} is not empty and holds no {CONFIG_NAME}; give an empty folder, or that of a cluster"
+            f"{folder} is not empty and holds no {CONFIG_NAME}; give an empty directory or an existing cluster's"
         )
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     entries = [
@@ -328,13 +325,13 @@ class LocalCluster:
                     except OSError as error:
                         if answers(node, self.config.cluster):
                             raise ConfigurationError(
-                                f"the cluster in {self.config.path.parent} runs already: node {node.id} answers at "
+                                f"the cluster in {self.config.path.parent} is already running: node {node.id} answers at "
                                 f"{node.client}; use it, or stop it first"
                             ) from None
                         stop = "stop what uses it, or " if error.errno == errno.EADDRINUSE else ""
                         raise ConfigurationError(
                             f"the {what} port of node {node.id}, {address}, cannot be used: {error.strerror}; {stop}"
-                            "begin a cluster on another --base-port"
+                            "create a cluster on another --base-port"
                         ) from None
 
     def join(self, number: int, *options: str, directory: str = "") -> NodeProcess:

@@ -27,25 +27,25 @@ class NodeLog:
 
     def __init__(self, node: int, level: str) -> None:
         self._node = node
-        self._told = LEVELS[LEVELS.index(level) :]
+        self._levels = LEVELS[LEVELS.index(level) :]
         self._descriptor = sys.stderr.fileno()
         self._lines: queue.Queue[str] = queue.Queue(_LINES_MAX)
         # One counter for the callers and one for the writer thread, so that no lock is needed.
         self._lost = 0
-        self._lost_told = 0
+        self._lost_reported = 0
         threading.Thread(target=self._write, name=f"paxoskv log {node}", daemon=True).start()
 
     def debug(self, event: str, **fields: Any) -> None:
-        self._say("debug", event, fields)
+        self._log("debug", event, fields)
 
     def info(self, event: str, **fields: Any) -> None:
-        self._say("info", event, fields)
+        self._log("info", event, fields)
 
     def warning(self, event: str, **fields: Any) -> None:
-        self._say("warning", event, fields)
+        self._log("warning", event, fields)
 
     def error(self, event: str, **fields: Any) -> None:
-        self._say("error", event, fields)
+        self._log("error", event, fields)
 
     def traceback(self, error: BaseException | None) -> None:
         """Log an exception's traceback."""
@@ -58,8 +58,8 @@ class NodeLog:
         with lines.all_tasks_done:
             return lines.all_tasks_done.wait_for(lambda: not lines.unfinished_tasks, timeout_s)
 
-    def _say(self, level: str, event: str, fields: dict[str, Any]) -> None:
-        if level in self._told:
+    def _log(self, level: str, event: str, fields: dict[str, Any]) -> None:
+        if level in self._levels:
             self._put(self._line(level, event, fields))
 
     def _put(self, line: str) -> None:
@@ -81,14 +81,14 @@ class NodeLog:
             line = self._lines.get()
             # There is nowhere to report a failure to log.
             with contextlib.suppress(OSError):
-                self._put_out(line)
-                lost = self._lost - self._lost_told
+                self._write_line(line)
+                lost = self._lost - self._lost_reported
                 if lost:
-                    self._lost_told += lost
-                    self._put_out(self._line("warning", "nobody took the lines of this log", {"lines_lost": lost}))
+                    self._lost_reported += lost
+                    self._write_line(self._line("warning", "log lines dropped", {"lines_lost": lost}))
             self._lines.task_done()
 
-    def _put_out(self, line: str) -> None:
+    def _write_line(self, line: str) -> None:
         # Bypass sys.stderr, whose lock a blocked write would hold.
         rest = f"{line}\n".encode()
         while rest:

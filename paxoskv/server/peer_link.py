@@ -34,9 +34,9 @@ _SUSPECT_CHECKS: Final = 4
 _RECONNECT_CHECKS: Final = 14
 # Reconnect when the peer has reported for this many checks that it receives nothing. A single report may be stale.
 _UNHEARD_CHECKS: Final = 3
-_LONG_SILENT: Final = "nothing has come from it for long; see that it can reach this node's peer port"
+_LONG_SILENT: Final = "the peer has been silent for several seconds; check that it can reach this node's peer port"
 _UNACKNOWLEDGED: Final = (
-    "it takes nothing of what is sent; if that recurs while new connections succeed, see that large packets pass (MTU)"
+    "the peer does not acknowledge data; if this recurs while new connections succeed, check the path MTU"
 )
 
 
@@ -98,12 +98,12 @@ class PeerLink:
         if self._unheard_checks is not None:
             self._unheard_checks += 1
             if self._unheard_checks > _UNHEARD_CHECKS:
-                connection.abort("it hears nothing from this node")
+                connection.abort("the peer receives nothing from this node")
                 return
         if self.silent_checks > _RECONNECT_CHECKS:
             connection.abort(_LONG_SILENT)
         elif self.silent_checks == _SUSPECT_CHECKS + 1:
-            self.reason = "nothing comes from it, though the connection stands"
+            self.reason = "the peer is connected but sends nothing"
             self._context.log.warning("peer silent", peer=self.target.id, address=self.target.peer, reason=self.reason)
             self._host.on_unreachable(self.target.id)
 
@@ -185,7 +185,7 @@ class PeerLink:
         seconds."""
         if self._connection is not None:
             if self._incarnation != incarnation:
-                self._connection.abort("it was started again")
+                self._connection.abort("the peer has restarted")
         elif self._dialing is not None and not self._dialing.expired():
             self._dialing.reschedule(0)
 

@@ -112,26 +112,26 @@ class PeerRegistry:
         known = self._uuids.get(number)
         if known is not None and known != hello.storage_uuid:
             raise peer.IdTaken(
-                f"node {number} has another disk than the one this cluster knows (storage {hello.storage_uuid}, not "
-                f"{known}). A node that lost its disk would break its promises: bring the old disk back, or put a new "
-                "node with an id of its own in its place (docs/guides/replace-a-node.md)"
+                f"node {number} has a different disk from the one this cluster knows (storage {hello.storage_uuid}, not "
+                f"{known}). A node that lost its disk would break its promises: restore the old disk, or replace it with a "
+                "node that has a new id (docs/guides/replace-a-node.md)"
             )
         if hello.process_nonce == self._previous_nonces.get(number):
             raise ProtocolError(
-                f"node {number} is started twice: another process has come as incarnation {self.incarnations[number]} "
+                f"node {number} is started twice: another process connected as incarnation {self.incarnations[number]} "
                 f"while the one of incarnation {hello.incarnation} still runs. See docs/guides/troubleshoot.md"
             )
         commits = self.commits.get(number, 0)
         is_another = hello.process_nonce != self._nonces.get(number)
         if is_another and hello.commits < commits:
             raise ProtocolError(
-                f"node {number} has forgotten what it has voted: its disk had {commits} commits and was started with "
+                f"node {number} has lost votes: its disk had {commits} commits and was started with "
                 f"{hello.commits}. It was restored from a copy or has lost durable writes. Replace it with a "
                 "node that has a new id (docs/guides/replace-a-node.md)"
             )
         if hello.incarnation < self.incarnations.get(number, 0) + is_another:
             raise ProtocolError(
-                f"node {number} was already here as incarnation {self.incarnations[number]}, and claims "
+                f"node {number} has already connected as incarnation {self.incarnations[number]}, and claims "
                 f"{hello.incarnation} now: either it is started twice, or its disk was restored from a copy. See "
                 "docs/guides/troubleshoot.md"
             )

@@ -31,7 +31,7 @@ from paxoskv.storage.sqlite import SqliteStorage
 
 DRAIN_S_MAX: Final = 10.0
 _COLLECT_S: Final = 0.5
-_CALM_S: Final = 20.0
+_IDLE_S: Final = 20.0
 _CLOSE_S_MAX: Final = 5.0
 # A blocked log must not delay a fatal exit.
 _EXIT_LOG_TIMEOUT_S: Final = 0.5
@@ -187,7 +187,7 @@ async def _serve_from(
     node.context.spawn(saved.follow(node.context))
     node.context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))
     node.context.spawn(_give_back_memory())
-    _warn_of_little_memory(log, options.cache_bytes, MODES[config.mode])
+    _warn_of_low_memory(log, options.cache_bytes, MODES[config.mode])
     if reason := loops.why_slower():
         log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
     log_ready = partial(
@@ -213,7 +213,7 @@ async def _serve_from(
     return left, cause
 
 
-def _warn_of_little_memory(log: NodeLog, cache_bytes: int, mode: Mode) -> None:
+def _warn_of_low_memory(log: NodeLog, cache_bytes: int, mode: Mode) -> None:
     limit, needed = resources.memory_limit(), mode.memory_needed(cache_bytes)
     if limit is not None and limit < needed:
         log.warning(
@@ -258,6 +258,6 @@ async def _give_back_memory() -> None:
     """Trim the heap when idle. Under load it would delay requests, and the memory would be needed again."""
     while True:
         used_s = time.process_time()
-        await asyncio.sleep(_CALM_S)
-        if time.process_time() - used_s < _CALM_S / 10:
+        await asyncio.sleep(_IDLE_S)
+        if time.process_time() - used_s < _IDLE_S / 10:
             give_back_memory()

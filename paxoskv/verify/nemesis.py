@@ -28,7 +28,7 @@ FAULTS: Final = (KILL, PAUSE, PARTITION, SLOW_LINK, DISK_STALL, CLOCK)
 WITHOUT_PROCESSES: Final = (DISK_STALL, CLOCK)
 
 _PAUSE_S: Final = (0.2, 1.2)
-_LASTS_S: Final = (0.3, 2.5)
+_DURATION_S: Final = (0.3, 2.5)
 # Probability that the next fault begins while the last one still lasts.
 _OVERLAP: Final = 0.35
 # Probabilities that a disk stall affects all nodes, and that it ends by killing the node.
@@ -130,10 +130,10 @@ class Nemesis:
         try:
             while self._kinds and time.monotonic() < until:
                 await asyncio.sleep(min(rng.uniform(*_PAUSE_S), max(0.0, until - time.monotonic())))
-                lasts_s = min(rng.uniform(*_LASTS_S), until - time.monotonic())
-                if lasts_s <= 0:
+                duration_s = min(rng.uniform(*_DURATION_S), until - time.monotonic())
+                if duration_s <= 0:
                     break
-                task = asyncio.create_task(self._run_fault(rng.choice(self._kinds), lasts_s))
+                task = asyncio.create_task(self._run_fault(rng.choice(self._kinds), duration_s))
                 self._active[task] = None
                 task.add_done_callback(self._ended)
                 if rng.random() >= _OVERLAP:
@@ -148,7 +148,7 @@ class Nemesis:
             # The run must not pass if injecting or healing a fault failed.
             self.unmended.append(f"the nemesis itself failed: {error!r}")
 
-    async def _run_fault(self, kind: str, lasts_s: float) -> None:
+    async def _run_fault(self, kind: str, duration_s: float) -> None:
         incident = Incident(kind, "", (), time.monotonic())
         try:
             undo = await self._begin[kind](incident)
@@ -157,7 +157,7 @@ class Nemesis:
         self.incidents.append(incident)
         self._say(incident.text)
         try:
-            await asyncio.sleep(lasts_s)
+            await asyncio.sleep(duration_s)
         finally:
             try:
                 await undo()
@@ -219,9 +219,9 @@ class Nemesis:
         silent = rng.random() < 0.5
         words = {
             "both": f"partition: node {number} alone",
-            "out": f"partition: nobody hears node {number}",
-            "in": f"partition: node {number} hears nobody",
-            "link": f"partition: node {links[0][1]} does not hear node {number}",
+            "out": f"partition: node {number} cannot send",
+            "in": f"partition: node {number} cannot receive",
+            "link": f"partition: node {links[0][1]} cannot receive from node {number}",
         }
         incident.text = words[way] + (", silently" if silent else "")
         incident.nodes = (number,)
@@ -259,7 +259,7 @@ class Nemesis:
         numbers = sorted(self._endpoints) if may_die and rng.random() < _POWER_FAILS else [self._node()]
         dies = len(numbers) > 1 or (may_die and rng.random() < _DIES_STALLED)
         if self._down.intersection(numbers):
-            raise NotReached(f"of nodes {numbers} some are down already")
+            raise NotReached(f"one of the nodes {numbers} is already down")
         whose = "all disks stall" if len(numbers) > 1 else f"disk of node {numbers[0]} stalls"
         incident.text = whose + (", then power fails" if len(numbers) > 1 else ", then it is killed" if dies else "")
         incident.nodes = tuple(numbers)
@@ -279,7 +279,7 @@ class Nemesis:
                 else:
                     if self._changes is not None and self._changes.replacing == number:
                         continue
-                    raise ConfigurationError(f"node {number} could not be told that its disk works again; see its log")
+                    raise ConfigurationError(f"the disk stall of node {number} could not be ended; see its log")
 
         return undo
 

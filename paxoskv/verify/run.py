@@ -138,7 +138,7 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
     Raises ConfigurationError and NotReached.
     """
     if (plan.out / CLUSTER_NAME).exists() or (plan.out / HISTORY_NAME).exists():
-        raise ConfigurationError(f"{plan.out} holds a former verification; give another --out, or remove it")
+        raise ConfigurationError(f"{plan.out} holds an earlier run; give another --out, or remove it")
     began = time.monotonic()
     cluster: LocalCluster | None = None
     links: proxy.Links | None = None
@@ -166,7 +166,7 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
             async with asyncio.TaskGroup() as group:
                 group.create_task(adversary.run(until))
                 group.create_task(clients.run(until))
-        say("all is mended; reading every key through every node")
+        say("all faults healed; reading every key through every node")
         await asyncio.sleep(_CALM_S)
         unread = await clients.read_everything()
     except asyncio.CancelledError:
@@ -202,7 +202,7 @@ async def _end(
     links: proxy.Links | None,
     say: Callable[[str], None],
 ) -> None:
-    """Stop what was started, and write what was recorded."""
+    """Stop the cluster and proxies, and write the history and trace."""
     if cluster is not None:
         await asyncio.to_thread(cluster.stop_all)
     for link in (links or {}).values():
@@ -281,7 +281,7 @@ def _fault_events(incident: Incident) -> Iterator[Event]:
 
 
 async def _start(plan: Plan) -> tuple[LocalCluster, proxy.Links]:
-    """A fresh cluster, whose nodes reach each other through proxies."""
+    """Start a cluster whose nodes reach each other through proxies."""
     folder = plan.out / CLUSTER_NAME
     configuration = launcher.prepare(
         folder, plan.nodes, plan.base_port or launcher.free_base_port(plan.nodes), plan.mode, plan.replicas

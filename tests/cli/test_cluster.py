@@ -103,7 +103,7 @@ def test_a_node_killed_by_an_unnamed_signal_does_not_stop_the_others(tmp_path: P
         pid = int(cluster.until("node 2 ready").rsplit(" ", 1)[1])
         cluster.until("all 3 nodes ready")
         os.kill(pid, signal.SIGRTMIN + 1)
-        assert f"killed by signal {signal.SIGRTMIN + 1}; the others go on" in cluster.until("node 2 was")
+        assert f"killed by signal {signal.SIGRTMIN + 1}; the other nodes keep running" in cluster.until("node 2 was")
         assert cluster.end()[0] == 0
 
 
@@ -147,10 +147,10 @@ def test_a_dead_node_is_reported_with_its_restart_command(tmp_path: Path) -> Non
         pid = int(cluster.until("node 2 ready").rsplit(" ", 1)[1])
         cluster.until("all 3 nodes ready")
         cluster.line()
-        assert f"runs already: node 1 answers at 127.0.0.1:{base + 1}" in refusal("--dir", str(tmp_path))
+        assert f"is already running: node 1 answers at 127.0.0.1:{base + 1}" in refusal("--dir", str(tmp_path))
         os.kill(pid, signal.SIGKILL)
         assert cluster.line() == (
-            "node 2 was killed by SIGKILL; the others go on. To start it again, in another shell:"
+            "node 2 was killed by SIGKILL; the other nodes keep running. To start it again, in another shell:"
         )
         command = shlex.split(cluster.line())
         assert command[-2:] == ["--cache-bytes", str(2 << 20)]
@@ -183,7 +183,7 @@ def test_loss_of_the_majority_is_reported(tmp_path: Path) -> None:
         cluster.until("all 3 nodes ready")
         cluster.line()
         os.kill(pids[0], signal.SIGKILL)
-        assert "the others go on" in cluster.line()
+        assert "the other nodes keep running" in cluster.line()
         cluster.line()
         os.kill(pids[1], signal.SIGKILL)
         assert "nothing is read or written until a majority runs, and 1 of 3 answers" in cluster.line()
@@ -201,7 +201,7 @@ def test_an_externally_restarted_node_counts_as_running(tmp_path: Path) -> None:
             assert node.stderr is not None
             assert any("event=ready" in line for line in node.stderr)
             os.kill(pids[1], signal.SIGKILL)
-            assert "the others go on" in cluster.line()
+            assert "the other nodes keep running" in cluster.line()
             node.terminate()
             node.stderr.read()
 

@@ -347,13 +347,13 @@ def test_a_node_that_cannot_listen_closes_its_disk(tmp_path: Path, file: Path, b
             done = program("serve", "--config", str(file), "--node", "1")
             assert done.returncode == 2
             assert b"Address already in use" in done.stderr
-    assert sorted(os.listdir(tmp_path / "node-1")) == [datafile.LOCK, datafile.FILE, datafile.JOURNAL]
+    assert sorted(os.listdir(tmp_path / "node-1")) == [datafile.LOCK, "node.json", datafile.FILE, datafile.JOURNAL]
 
 
 def test_a_node_says_which_port_it_cannot_listen_on(file: Path, base: int) -> None:
     done = program("serve", "--config", str(file), "--node", "1", "--listen-client", "192.0.2.1:1")
     assert done.returncode == 2
-    assert b"the client port 192.0.2.1:1 cannot be listened on: Cannot assign requested address; where others" in (
+    assert b"the client port 192.0.2.1:1 cannot be listened on: Cannot assign requested address; behind NAT" in (
         done.stderr
     )
     assert b"with listen_client in cluster.toml, or --listen-client" in done.stderr

@@ -48,7 +48,7 @@ async def test_a_disk_that_was_restored_from_a_copy_is_refused(tmp_path: Path, m
             for number in range(200):
                 assert (await kv.swap(f"old {number}", "3")).old == b"2"
             assert all(process.process.poll() is None for process in cluster.nodes.values())
-        assert "node 1 has forgotten what it has voted" in logged(cluster, 2)
+        assert "node 1 has lost votes" in logged(cluster, 2)
 
 
 @MODES
@@ -70,7 +70,7 @@ async def test_two_empty_disks_of_three_do_not_form_a_new_cluster(tmp_path: Path
             with pytest.raises(paxoskv.Unavailable):
                 await kv.get("k", timeout=2.0)
             assert [node["joining"] for node in await kv.status()] == [False, True, True]
-        assert "node 2 has another disk than the one this cluster knows" in logged(cluster, 1)
+        assert "node 2 has a different disk from the one this cluster knows" in logged(cluster, 1)
 
 
 @MODES

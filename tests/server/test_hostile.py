@@ -210,7 +210,7 @@ async def test_mismatched_handshakes_are_refused_with_the_reason(cluster: LocalC
     assert "key_bytes_max = 7, this node's 1024" in await _refusal(cluster, replace(right, key_bytes_max=7))
     assert "another process runs as node 1" in await _refusal(cluster, replace(right, node=1))
     assert "node 9 is not in" in await _refusal(cluster, replace(right, node=9))
-    assert "another disk" in await _refusal(cluster, right)
+    assert "a different disk" in await _refusal(cluster, right)
 
 
 async def test_a_mutated_peer_frame_never_kills_a_node(cluster: LocalCluster) -> None:

@@ -65,8 +65,8 @@ def test_a_directory_of_another_cluster_is_refused_with_a_remedy(tmp_path: Path)
 
 def test_an_unrelated_directory_is_left_unchanged(tmp_path: Path) -> None:
     (tmp_path / "thesis.tex").touch()
-    assert "is not empty and holds no cluster.toml; give an empty folder" in refusal(tmp_path)
-    assert f"{tmp_path}/thesis.tex is a file; give a folder" in refusal(tmp_path / "thesis.tex")
+    assert "is not empty and holds no cluster.toml; give an empty directory" in refusal(tmp_path)
+    assert f"{tmp_path}/thesis.tex is a file; give a directory" in refusal(tmp_path / "thesis.tex")
     assert "cannot be used: Not a directory" in refusal(tmp_path / "thesis.tex" / "data")
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.tex"]
 
@@ -90,7 +90,7 @@ def test_a_lost_data_directory_is_not_recreated(tmp_path: Path) -> None:
         (found.node(number).data / datafile.FILE).touch()
     sentence = refusal(tmp_path)
     assert "the data of node 2 is gone" in sentence
-    assert "bring the folder back, or give --replace 2, which puts a new node in its place" in sentence
+    assert "restore the directory, or give --replace 2, which puts a new node in its place" in sentence
 
 
 def with_data(folder: Path, nodes: int, *numbers: int) -> config.ClusterConfig:
@@ -128,7 +128,7 @@ def test_two_of_five_are_replaced_together(tmp_path: Path) -> None:
 def test_nothing_is_replaced_without_a_surviving_majority(tmp_path: Path, nodes: int, left: tuple[int, ...]) -> None:
     lost = sorted(set(with_data(tmp_path, nodes, *left).nodes) - set(left))
     (tmp_path / launcher.BEGUN_NAME).touch()
-    assert "give another --dir to begin anew: no majority" in refusal(tmp_path)
+    assert "create a new cluster in another --dir: no majority" in refusal(tmp_path)
     with pytest.raises(ConfigurationError, match="no majority"):
         launcher.replace(tmp_path, lost)
 
@@ -175,14 +175,14 @@ def test_an_impossible_replacement_changes_nothing(tmp_path: Path) -> None:
         return str(refused.value)
 
     assert "has no node 7" in objection(7)
-    assert "the data of node 2 is there, and whole" in objection(2)  # It is node 3 whose data is lost.
+    assert "the data of node 2 is intact" in objection(2)  # It is node 3 whose data is lost.
     with socket.socket() as occupant:
         occupant.bind(("127.0.0.1", found.node(1).client.port))
         occupant.listen()
         assert "cannot be used: Address already in use" in objection(3)
     before = before.replace('data = "node-3"', 'data = "/mnt/three"')
     found.path.write_text(before)
-    assert "count its epoch up there, and give node 3 another id" in objection(3)
+    assert "increment its epoch, and give node 3 another id" in objection(3)
     assert not found.path.with_suffix(".new").exists()
     shutil.rmtree(found.node(2).data)
     assert "node 3 cannot be replaced now" in objection(3)

@@ -211,7 +211,7 @@ async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) ->
 
         async def refused() -> bool:
             reasons = [account["peers"]["3"]["reason"] for account in [await raft_of(cluster, n) for n in (1, 2)]]
-            return all("has another disk than the one this cluster knows" in reason for reason in reasons)
+            return all("has a different disk from the one this cluster knows" in reason for reason in reasons)
 
         await until(refused)
         account = await raft_of(cluster, 3)

@@ -149,7 +149,7 @@ async def test_a_different_membership_is_refused(folder: Path) -> None:
     await storage.remember(lambda membership: membership.joined(founding=True))
     await storage.close()
     more = Identity(NODE.cluster, NODE.node, NODE.mode, (1, 2, 3, 4, 5))
-    with pytest.raises(StorageError, match=r"paxoskv\.db belongs to a cluster of the nodes 1, 2, 3, .*count epoch up"):
+    with pytest.raises(StorageError, match=r"paxoskv\.db belongs to a cluster of the nodes 1, 2, 3, .*increment epoch"):
         await SqliteStorage.open(folder, more)
 
 

@@ -169,7 +169,7 @@ def test_local_cluster_options_are_refused_with_endpoints(option: str) -> None:
     value = "raft" if option == "--mode" else "5"
     done = verify("--endpoints", "127.0.0.1:1", option, value)
     assert done.returncode == 2
-    assert f"{option} is about a cluster that is started" in done.stderr
+    assert f"{option} applies only to a cluster that verify starts" in done.stderr
 
 
 def test_faults_that_need_processes_are_refused_for_a_cluster_that_runs_already() -> None:
