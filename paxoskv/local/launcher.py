@@ -325,8 +325,8 @@ class LocalCluster:
                     except OSError as error:
                         if answers(node, self.config.cluster):
                             raise ConfigurationError(
-                                f"the cluster in {self.config.path.parent} is already running: node {node.id} answers at "
-                                f"{node.client}; use it, or stop it first"
+                                f"the cluster in {self.config.path.parent} is already running: node {node.id} answers "
+                                f"at {node.client}; use it, or stop it first"
                             ) from None
                         stop = "stop what uses it, or " if error.errno == errno.EADDRINUSE else ""
                         raise ConfigurationError(

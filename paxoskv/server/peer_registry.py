@@ -112,9 +112,9 @@ class PeerRegistry:
         known = self._uuids.get(number)
         if known is not None and known != hello.storage_uuid:
             raise peer.IdTaken(
-                f"node {number} has a different disk from the one this cluster knows (storage {hello.storage_uuid}, not "
-                f"{known}). A node that lost its disk would break its promises: restore the old disk, or replace it with a "
-                "node that has a new id (docs/guides/replace-a-node.md)"
+                f"node {number} has a different disk from the one this cluster knows (storage {hello.storage_uuid}, "
+                f"not {known}). A node that lost its disk would break its promises: restore the old disk, or replace "
+                "it with a node that has a new id (docs/guides/replace-a-node.md)"
             )
         if hello.process_nonce == self._previous_nonces.get(number):
             raise ProtocolError(

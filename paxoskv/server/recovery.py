@@ -1,5 +1,7 @@
 """Journal replay at startup."""
 
+from collections.abc import Callable
+from pathlib import Path
 from typing import Any, Final
 
 import msgpack
@@ -10,6 +12,7 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.storage import datafile
 from paxoskv.storage.contract import Storage
+from paxoskv.wire.peer import Codec
 
 _BATCH_ROWS: Final = 64
 _ROW: Final = msgspec.msgpack.Decoder(list[bytes])
@@ -17,11 +20,18 @@ _ROW: Final = msgspec.msgpack.Decoder(list[bytes])
 
 async def replay_journal(context: NodeContext, storage: Storage, engine: Engine[Any]) -> int:
     """Feed the journal to the engine and return the number of rows. Raises StorageError if it is damaged."""
+    return await replay_rows(storage, engine, context.codec, context.now, context.data_path)
+
+
+async def replay_rows(
+    storage: Storage, engine: Engine[Any], codec: Codec[Any], now: Callable[[], float], directory: Path
+) -> int:
+    """Like `replay_journal`, without a running node."""
 
     async def replay(rows: list[bytes]) -> None:
-        messages = [context.codec.decode(encoded) for row in rows for encoded in _ROW.decode(row)]
+        messages = [codec.decode(encoded) for row in rows for encoded in _ROW.decode(row)]
         while missing := engine.recover(messages):
-            engine.loaded(await storage.load(missing), context.now())
+            engine.loaded(await storage.load(missing), now())
 
     count = 0
     try:
@@ -33,5 +43,5 @@ async def replay_journal(context: NodeContext, storage: Storage, engine: Engine[
     except (ProtocolError, ValueError, TypeError, msgspec.DecodeError, msgpack.UnpackException) as error:
         # Rows have checksums, so this one was written by a bug or by another version.
         problem = f"is damaged (its journal or its records cannot be read: {str(error) or type(error).__name__})"
-        raise datafile.refusal(context.data_path / datafile.FILE, problem) from error
+        raise datafile.refusal(directory / datafile.FILE, problem) from error
     return count

@@ -148,7 +148,7 @@ def test_an_earlier_run_is_not_overwritten(tmp_path: Path, left: str, options: l
     (tmp_path / left).touch()
     done = verify("--out", str(tmp_path), *options)
     assert done.returncode == 2
-    assert "former verification" in done.stderr
+    assert "earlier run" in done.stderr
 
 
 @pytest.mark.slow
