@@ -42,16 +42,27 @@ class Checkpointer:
         self._loader = loader
         self._wake = wake
         self._committed = 0
+        self._waiting: list[asyncio.Event] = []
+        """Callers of `checkpoint_now` whose checkpoint has not begun."""
 
     def record_commit(self, sequence: int) -> None:
         """Note that the journal is durable up to `sequence`."""
         self._committed = sequence
         self.start_if_needed()
 
+    async def checkpoint_now(self) -> None:
+        """Wait for a checkpoint that begins after this call."""
+        done = asyncio.Event()
+        self._waiting.append(done)
+        self.start_if_needed()
+        await done.wait()
+
     def start_if_needed(self) -> None:
-        """Start a checkpoint if the journal is too long or the engine needs memory."""
+        """Start a checkpoint if the journal is too long, the engine needs memory or a caller is waiting."""
         if not self.running and (
-            self._storage.journal_bytes > self._context.options.journal_bytes or self._engine.wants_checkpoint
+            self._storage.journal_bytes > self._context.options.journal_bytes
+            or self._engine.wants_checkpoint
+            or self._waiting
         ):
             self.running = True
             self._context.spawn(self._checkpoint())
@@ -59,6 +70,7 @@ class Checkpointer:
     async def _checkpoint(self) -> None:
         context, storage, engine = self._context, self._storage, self._engine
         started = time.monotonic()
+        waiting, self._waiting = self._waiting, []
         boundary = storage.boundary()
         count = engine.begin_checkpoint(self._committed)
         self._loader.list_keys_if_needed()
@@ -75,6 +87,8 @@ class Checkpointer:
             await storage.trim(boundary)
         self.running = False
         context.log.debug("checkpoint", records=count, seconds=time.monotonic() - started)
-        if engine.is_under_memory_pressure:
-            # Writes are stalled, so there may be no commit to trigger the next checkpoint.
+        for done in waiting:
+            done.set()
+        if engine.is_under_memory_pressure or self._waiting:
+            # There may be no commit to trigger the next checkpoint.
             self.start_if_needed()

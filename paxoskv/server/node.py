@@ -31,6 +31,8 @@ from paxoskv.server.peer_link import PeerLink
 from paxoskv.server.peers import Peers
 from paxoskv.server.reconciler import Reconciler
 from paxoskv.server.recovery import replay_journal
+from paxoskv.server.restore_calls import RestoreCalls
+from paxoskv.server.storage_calls import StorageCalls
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
 
@@ -62,6 +64,8 @@ class Node:
         self.clients = Clients(context, self.dispatcher)
         self.monitor = Monitor(context, storage, self.driver, self.peers)
         MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)
+        StorageCalls(context, storage, self.driver.checkpointer, self.dispatcher).register()
+        RestoreCalls(self.dispatcher, self.members.raise_version_floor).register()
 
     # Lifecycle.
 

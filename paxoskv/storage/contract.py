@@ -6,7 +6,7 @@ Storage keeps three things:
 - metadata: the node's identity, incarnation, membership and peers, and named values of the server.
 """
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any, Protocol
 
 from paxoskv.cluster.membership import Identity, Membership
@@ -108,6 +108,14 @@ class Storage(Protocol):
 
     async def trim(self, boundary: int) -> None:
         """Discard the journal up to `boundary`, an earlier result of `boundary()`."""
+
+    async def compact(self, checkpoint: Callable[[], Awaitable[None]]) -> tuple[int, int]:
+        """Return free space to the file system, and report the bytes in use before and after.
+
+        `checkpoint` must write the dirty records and trim the journal. Raises OutOfLimits if the disk has no room for
+        the temporary copies.
+        """
+        ...
 
     async def reserve(self, incarnation: int) -> None:
         """Durably make later opens start above `incarnation`, which must be the highest so far."""

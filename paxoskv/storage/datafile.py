@@ -106,6 +106,15 @@ def check(path: Path, identity: Identity) -> None:
         read_journal(path, meta)
 
 
+def read_identity(path: Path) -> Identity:
+    """Verify a stopped node's database and return whose it is. Raises StorageError."""
+    check_sqlite_version()
+    integrity.read_header_format(path)
+    meta = integrity.check_content(path, path.stat().st_size, None)
+    membership = Membership.from_metadata(meta)
+    return Identity(meta["cluster"], meta["node"], meta["mode"], membership.nodes, membership.epoch)
+
+
 def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
     """Scan and verify the journal of the database at `path`, creating it if the node has never run.
 

@@ -55,8 +55,8 @@ def _check_format(path: Path, version: int) -> None:
         )
 
 
-def check_content(path: Path, size: int, identity: Identity) -> dict[str, Any]:
-    """Verify the database and its WAL, and return the `meta` rows. Raises StorageError."""
+def check_content(path: Path, size: int, identity: Identity | None) -> dict[str, Any]:
+    """Verify the database, its WAL and any given identity, and return the `meta` rows. Raises StorageError."""
     wal = path.with_name(path.name + "-wal")
     index = path.with_name(path.name + "-shm")
     # Read-only, because closing a writable connection would checkpoint into a file that may be refused. Immutable if
@@ -81,7 +81,9 @@ def check_content(path: Path, size: int, identity: Identity) -> dict[str, Any]:
                 if verdict != "ok":
                     # The last line is the finding; the first may be a heading.
                     raise refusal(path, f"is damaged ({verdict.splitlines()[-1].strip()})")
-            meta = _check_meta(path, connection, identity)
+            meta = _read_meta(path, connection)
+            if identity is not None:
+                _check_identity(path, meta, identity)
             if meta["format"] != version:
                 raise refusal(path, f"is damaged (its header says format {version}, its metadata {meta['format']})")
             if meta["incarnation"] != meta["closed"] and not pending:
@@ -115,8 +117,8 @@ def _check_tables(path: Path, connection: sqlite3.Connection) -> None:
         raise refusal(path, "is damaged (its schema has a missing index or unexpected objects)")
 
 
-def _check_meta(path: Path, connection: sqlite3.Connection, identity: Identity) -> dict[str, Any]:
-    """Return the `meta` rows after verifying their checksums and that they belong to `identity`."""
+def _read_meta(path: Path, connection: sqlite3.Connection) -> dict[str, Any]:
+    """Return the `meta` rows after verifying their checksums and types."""
     meta: dict[str, Any] = {}
     for name, value, crc in connection.execute("SELECT name, value, crc FROM meta"):
         if not checksum.is_meta(name, value, crc):
@@ -125,6 +127,10 @@ def _check_meta(path: Path, connection: sqlite3.Connection, identity: Identity) 
     for name, kind in schema.META_TYPES.items():
         if type(meta.get(name)) is not kind:
             raise refusal(path, f"lacks the metadata entry {name}")
+    return meta
+
+
+def _check_identity(path: Path, meta: Mapping[str, Any], identity: Identity) -> None:
     for name, own in (("cluster", identity.cluster), ("node", identity.node), ("mode", identity.mode)):
         if meta[name] != own:
             raise refusal(
@@ -135,7 +141,6 @@ def _check_meta(path: Path, connection: sqlite3.Connection, identity: Identity) 
             )
     if objection := Membership.from_metadata(meta).check_change(identity):
         raise refusal(path, *objection)
-    return meta
 
 
 def _check_wal(

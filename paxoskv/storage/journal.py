@@ -141,6 +141,18 @@ class Journal:
             self.trimmed = last
             self.needs_extent = self._free() is None
 
+    def rewind(self) -> bool:
+        """Close the current extent if an earlier one is free, so that the next record goes there. Return whether so."""
+        free = self._free()
+        if free is None or free > self._extent:
+            return False
+        self._at = EXTENT_BYTES
+        return True
+
+    def reset_peak(self) -> None:
+        """Make the next `shrink` consider only the present use."""
+        self._peak_extents = self._needed()
+
     def shrink(self) -> bool:
         """Drop free trailing extents beyond twice the peak use since the last call. Return whether any were dropped."""
         wanted, self._peak_extents = 2 * self._peak_extents, self._needed()

@@ -1,9 +1,11 @@
 """The lock that gives one process exclusive use of a data directory."""
 
+import contextlib
 import fcntl
 import os
 import time
 import uuid
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -64,12 +66,27 @@ def lock(directory: Path) -> int:
     return descriptor
 
 
-def _flock(descriptor: int) -> None:
+@contextlib.contextmanager
+def lock_for_reading(directory: Path) -> Iterator[None]:
+    """Keep nodes out of a directory without writing to it. Raises StorageError if one is running there."""
+    if not (directory / LOCK).exists():
+        yield
+        return
+    with (directory / LOCK).open("rb") as file:
+        try:
+            _flock(file.fileno(), fcntl.LOCK_SH)
+        except BlockingIOError:
+            pid, _ = _holder(file.fileno())
+            raise refusal(directory, f"is in use by a running node with pid {pid}", "Stop it first.") from None
+        yield
+
+
+def _flock(descriptor: int, kind: int = fcntl.LOCK_EX) -> None:
     """Take the lock. Raises BlockingIOError if another process holds it."""
     remaining_s = _RELEASE_TIMEOUT_S
     while True:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, kind | fcntl.LOCK_NB)
         except BlockingIOError:
             if remaining_s <= 0 or _is_running(*_holder(descriptor)):
                 raise

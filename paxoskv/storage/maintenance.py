@@ -54,6 +54,7 @@ class Maintenance:
         self._queue = changes
         self._writer = writer
         self._health = disk
+        self._resizing = asyncio.Lock()
         self._grow_at = 0.0
         """Earliest time to retry growing the journal after the disk was full."""
         self._shrink_at = time.monotonic() + SHRINK_S
@@ -70,13 +71,8 @@ class Maintenance:
                 await self._connection.call(self._inspect_files)
                 # Checkpoint first: on a full disk growth fails, and a checkpoint may make it unnecessary.
                 if self._queue.checkpoint_due:
-                    await self._queue.submit(self._checkpoint, first=True)
-                if self._journal.needs_extent and time.monotonic() >= self._grow_at:
-                    await self._grow_journal()
-                elif time.monotonic() >= self._shrink_at:
-                    self._shrink_at = time.monotonic() + SHRINK_S
-                    if self._journal.shrink():
-                        await self._shrink_journal()
+                    await self._queue.submit(self.checkpoint_wal, first=True)
+                await self._resize_journal()
             except (sqlite3.Error, OSError) as error:
                 if not self._health.is_retryable(error):
                     self._health.fail(error)
@@ -85,7 +81,24 @@ class Maintenance:
                 self._health.fail(error)
                 return
 
-    async def _checkpoint(self) -> None:
+    async def shrink_journal_now(self) -> None:
+        """Release the journal's free trailing extents, however recently they were used."""
+        async with self._resizing:
+            self._journal.reset_peak()
+            if self._journal.shrink():
+                await self._shrink_journal()
+
+    async def _resize_journal(self) -> None:
+        async with self._resizing:
+            if self._journal.needs_extent and time.monotonic() >= self._grow_at:
+                await self._grow_journal()
+            elif time.monotonic() >= self._shrink_at:
+                self._shrink_at = time.monotonic() + SHRINK_S
+                if self._journal.shrink():
+                    await self._shrink_journal()
+
+    async def checkpoint_wal(self) -> None:
+        """Copy the WAL into the database and restart it. Call it only from a queued step."""
         frames = 0
         try:
             [(_, frames, _)] = await self._connection.run("PRAGMA wal_checkpoint(PASSIVE)")

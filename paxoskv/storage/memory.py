@@ -5,7 +5,7 @@ A `MemoryDisk` is the durable state. A `MemoryStorage` is one process's use of i
 
 import asyncio
 import uuid
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NoReturn
 
@@ -196,6 +196,11 @@ class MemoryStorage:
         self.journal_bytes -= sum(map(len, disk.journal[:count]))
         del disk.journal[:count]
         disk.trimmed += count
+
+    async def compact(self, checkpoint: Callable[[], Awaitable[None]]) -> tuple[int, int]:
+        before = self.journal_bytes
+        await checkpoint()
+        return before, self.journal_bytes
 
     async def reserve(self, incarnation: int) -> None:
         (await self._writable()).incarnation = incarnation

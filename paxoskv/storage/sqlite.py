@@ -12,7 +12,7 @@ Each of the last three has its own SQLite connection and thread.
 import asyncio
 import os
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +29,7 @@ from paxoskv.storage import (
     schema,
     walfile,
 )
+from paxoskv.storage.compaction import Compaction
 from paxoskv.storage.connection import Connection, Gate
 from paxoskv.storage.contract import Saved
 from paxoskv.storage.health import Health
@@ -282,6 +283,11 @@ class SqliteStorage:
         await self.queue.submit(step)
         # A commit may have been waiting for a free extent.
         self.writer.retry()
+
+    async def compact(self, checkpoint: Callable[[], Awaitable[None]]) -> tuple[int, int]:
+        return await Compaction(self._path, self.queue, self.writer, self._maintenance, WAL_EXTENT_BYTES).run(
+            checkpoint
+        )
 
     async def reserve(self, incarnation: int) -> None:
         async def step() -> None:

@@ -26,6 +26,7 @@ from paxoskv.storage.journal import Journal
 GROUP_BYTES_MAX = 1 << 20
 """Maximum size of a group. A larger row forms a group of its own."""
 SAMPLES = 1024
+_REWIND_POLL_S: Final = 0.01
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
@@ -40,6 +41,8 @@ class Writer:
     def __init__(self, path: Path, lock: int, found: Journal, gate: Gate, disk: Health) -> None:
         """Raises OSError if the journal cannot be opened for writing."""
         self.on_committed: Callable[[int], None] = _ignore
+        self.observe_commit: Callable[[float], None] | None = None
+        """Receives the duration of each commit in seconds."""
         self.journal = found
         self.is_full = False
         """Whether rows are waiting for disk space."""
@@ -106,6 +109,18 @@ class Writer:
             "bytes_per_commit": round(self._bytes_committed / commits, 1),
             "queued_rows": len(self._rows),
         }
+
+    async def rewind(self) -> None:
+        """Move the newest record towards the start of the file, so that the end can be released."""
+        # The record in flight, if any, already has its place.
+        moved = self.journal.last_id + 2
+        if not self.journal.rewind():
+            return
+        while self.boundary < moved and self._health.failed is None and not self._health.closing:
+            if not self._busy:
+                self._busy = True
+                self._commit()  # An empty group.
+            await asyncio.sleep(_REWIND_POLL_S)
 
     async def finish(self) -> None:
         """Commit the queued rows and close the file. If cancelled, the write in flight is the last."""
@@ -185,6 +200,8 @@ class Writer:
         self.boundary = self.journal.last_id
         assert self._began is not None
         self._commit_s.append(time.monotonic() - self._began)
+        if self.observe_commit is not None:
+            self.observe_commit(self._commit_s[-1])
         self._began = None
         self._commits += 1
         self._rows_committed += len(rows)
@@ -193,7 +210,8 @@ class Writer:
         self._busy = False
         if self._rows or self._health.closing:
             self._start_next()
-        self.on_committed(sequences[-1])
+        if sequences:
+            self.on_committed(sequences[-1])
 
     def _wait(self) -> None:
         self.is_blocked = True

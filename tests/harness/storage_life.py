@@ -58,7 +58,7 @@ async def read(storage: SqliteStorage) -> dict[str, int]:
 
 
 async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storage_type: type[SqliteStorage]) -> None:
-    """Open the storage, write for `rounds` rounds, then close or crash."""
+    """Open the storage, write for `rounds` rounds, then close, compact and close, or crash."""
 
     def tell(**facts: int) -> None:
         os.pwrite(told, json.dumps(facts).encode(), 0)
@@ -102,8 +102,18 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
         storage.append(row + 1, b"%d " % (row + 1))
         os._exit(KILLED)
     await tidying
+    if end == "compacted":
+        # Grow all three files.
+        await storage.write_records([(b"deleted", bytes(600_000))])
+        await storage.write_records([(b"deleted", None)])
+        for _ in range(8):
+            progress.clear()
+            storage.append(committed + 1, b"%d " % (committed + 1) + bytes(100_000))
+            await progress.wait()
     # Now the journal is empty, and has to remember where it was.
     await tidy()
+    if end == "compacted":
+        await storage.compact(tidy)
     await storage.close()
 
 

@@ -89,6 +89,19 @@ async def test_nothing_is_lost_by_a_second_cut_during_the_start_after_the_first(
         assert [wrong async for wrong in complaints(again, cuts, tmp_path / f"after-{first}")] == []
 
 
+@pytest.mark.slow
+async def test_nothing_is_lost_by_a_power_cut_during_compaction(shim: Path, tmp_path: Path) -> None:
+    disk = Disk(tmp_path / "disk")
+    live(disk, shim, 0, 10, "compacted")
+    shrunk = [(at, each.path.name) for at, each in enumerate(disk.log) if each.kind == "truncate"]
+    start = next(at for at, name in shrunk if name == "paxoskv.journal")
+    assert {"paxoskv.db", "paxoskv.db-wal"} <= {name for at, name in shrunk if at > start}
+    # The most is at stake just before a sync and just after a truncation.
+    cuts = [at for at in range(start - 20, len(disk.log)) if disk.log[at].kind == "sync"]
+    cuts += [at + 1 for at, _ in shrunk if at >= start]
+    assert [wrong async for wrong in complaints(disk, set(cuts), tmp_path / "after")] == []
+
+
 def test_the_wal_of_a_killed_process_is_synced_before_an_index_is_made_of_it(shim: Path, tmp_path: Path) -> None:
     """Else a cut could leave an index with a commit that the disk never had, and the node would be refused."""
     disk = Disk(tmp_path / "disk")

@@ -417,7 +417,7 @@ async def test_an_older_wal_is_refused(killed: Path, tmp_path: Path, monkeypatch
     storage = await SqliteStorage.open(killed, NODE)
     older = (killed / "paxoskv.db-wal").read_bytes()
     for number in range(3):
-        await storage.queue.submit(storage._maintenance._checkpoint, first=True)
+        await storage.queue.submit(storage._maintenance.checkpoint_wal, first=True)
         await storage.remember_peer(4 + number, "uuid")
     crashed = copied(killed, tmp_path / "crashed")
     await storage.close()
@@ -431,7 +431,7 @@ async def test_an_older_index_is_no_reason_to_refuse(killed: Path, tmp_path: Pat
     storage = await SqliteStorage.open(killed, NODE)
     await storage.write_records([(b"large", bytes(70 * PAGE))])
     older = (killed / "paxoskv.db-shm").read_bytes()
-    await storage.queue.submit(storage._maintenance._checkpoint, first=True)
+    await storage.queue.submit(storage._maintenance.checkpoint_wal, first=True)
     await storage.remember_peer(4, "uuid")
     crashed = copied(killed, tmp_path / "crashed")
     assert end_of_frames(crashed) < int.from_bytes(older[16:20], "little")

@@ -327,7 +327,7 @@ async def test_a_checkpoint_overtakes_writes_that_wait_for_space(sqlite_kit: Any
     async with asyncio.timeout(60):
         while not storage.queue._jobs:  # noqa: ASYNC110 (nobody tells)
             await asyncio.sleep(0)
-        await storage.queue.submit(storage._maintenance._checkpoint, first=True)
+        await storage.queue.submit(storage._maintenance.checkpoint_wal, first=True)
     assert not folding.done()
     storage.queue._retry()
     await folding
@@ -359,7 +359,7 @@ async def test_a_retried_write_blocks_neither_checkpoints_nor_journal_growth(
     while not tries:
         await let_turn(1)
     # While it is being tried.
-    await storage.queue.submit(storage._maintenance._checkpoint, first=True)
+    await storage.queue.submit(storage._maintenance.checkpoint_wal, first=True)
     extents = storage._journal.extents
     await storage._maintenance._grow_journal()
     assert storage._journal.extents == extents + 1
@@ -482,7 +482,7 @@ async def test_a_checkpoint_that_falls_due_while_closing_is_waited_for(sqlite_ki
 
     storage._checkpointer.run = slow
     storage.queue._start_next()
-    checkpoint = asyncio.create_task(storage.queue.submit(storage._maintenance._checkpoint, first=True))
+    checkpoint = asyncio.create_task(storage.queue.submit(storage._maintenance.checkpoint_wal, first=True))
     await closing
     assert len(passes) == 2
     await checkpoint

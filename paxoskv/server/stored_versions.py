@@ -1,0 +1,31 @@
+"""Bounds the versions in a node's checkpointed records, including those of deleted keys."""
+
+from typing import Final
+
+from paxoskv.core.scan import after
+from paxoskv.paxos import records as paxos_records
+from paxoskv.paxos.recovery import FLOOR_KEY
+from paxoskv.raft import entry as raft_entry
+from paxoskv.raft.checkpoint import BASE_KEY
+from paxoskv.storage.contract import Storage
+from paxoskv.wire.backup import Versions
+
+_PAGES_PER_CALL: Final = 8
+
+
+async def read_versions(storage: Storage, start: bytes, version_floor: int) -> Versions:
+    """Examine a bounded number of records from key `start` on."""
+    if storage.identity.mode == "raft":
+        base = (await storage.load([BASE_KEY]))[BASE_KEY]
+        index = raft_entry.unpack(base)[0] if base else 0
+        return Versions(version_floor + (index + 1 << raft_entry.POSITION_BITS), None)
+    highest = version_floor
+    for _ in range(_PAGES_PER_CALL):
+        records, last = await storage.scan(start, None, b"", heads=True)
+        highest = max([highest, *[paxos_records.head(blob)[0] for _, blob in records]])
+        if last is None:
+            # Read last, because the acceptor's floor takes over the versions of tombstones as they are collected.
+            floor = (await storage.load([FLOOR_KEY]))[FLOOR_KEY] or b""
+            return Versions(max(highest, int.from_bytes(floor[:8], "big")), None)
+        start = after(last)
+    return Versions(highest, start)

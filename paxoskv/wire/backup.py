@@ -1,0 +1,68 @@
+"""Names, requests and results of the calls behind `paxoskv backup`, `restore` and `compact`."""
+
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+SOURCE: Final = "backup.source"
+VERSIONS: Final = "backup.versions"
+BEGIN_RESTORE: Final = "restore.begin"
+RESTORE_BLOCK: Final = "restore.block"
+SAVE_PROGRESS: Final = "restore.progress"
+COMPACT: Final = "compact"
+
+BLOCK_KEYS_MAX: Final = 1024
+VERSION_FLOOR_MAX: Final = 2**63 - 2**58
+"""Leaves a restored cluster a billion Paxos rounds."""
+
+Natural = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
+Entry = tuple[Annotated[bytes, Meta(min_length=1)], bytes, Natural, Natural]
+"""Key, value, version, and expiry in Unix milliseconds (0 for none)."""
+Block = Annotated[list[Entry], Meta(min_length=1, max_length=BLOCK_KEYS_MAX)]
+
+
+class Source(Struct, frozen=True):
+    """The cluster as seen by a user who may read every key."""
+
+    nodes: tuple[int, ...]
+    version_floor: Natural
+
+
+class Versions(Struct, frozen=True):
+    """A bound on the versions in part of one node's records, including those of deleted keys."""
+
+    highest: Natural
+    next_key: bytes | None
+
+
+class BeginRestore(Struct, frozen=True):
+    """Claims an empty cluster for a file, or resumes that file's restore."""
+
+    digest: Digest
+    version_floor: Annotated[int, Meta(ge=0, le=VERSION_FLOOR_MAX)]
+    longest_key: Natural
+    longest_value: Natural
+
+
+class RestoreBlock(Struct, frozen=True):
+    """Keys to create."""
+
+    digest: Digest
+    entries: Block
+
+
+class RestoreProgress(Struct, frozen=True):
+    """The value of RESTORE_KEY: the first `keys` entries of the file have been written."""
+
+    digest: Digest
+    keys: Natural = 0
+    finished: bool = False
+
+
+class Compacted(Struct, frozen=True):
+    """The size of one node's files."""
+
+    node: int
+    bytes_before: int
+    bytes_after: int
