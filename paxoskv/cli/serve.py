@@ -97,6 +97,12 @@ def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -
     help="Address at which peers reach this node, unless their own cluster.toml gives one.",
 )
 @click.option(
+    "--tls-dir",
+    type=UserPath(file_okay=False),
+    envvar="PAXOSKV_TLS_DIR",
+    help="Directory with ca.crt, tls.crt and tls.key. Enables TLS on the client and peer ports.",
+)
+@click.option(
     "--cache-bytes",
     type=Size(),
     default="256m",
@@ -182,6 +188,7 @@ def serve(
     listen_http: str | None,
     advertise_client: str | None,
     advertise_peer: str | None,
+    tls_dir: Path | None,
     cache_bytes: int,
     journal_bytes: int,
     operations_max: int,
@@ -240,6 +247,7 @@ def serve(
 
     given = {
         "data": data,
+        "tls_dir": str(tls_dir.absolute()) if tls_dir else None,
         "listen_client": listen_client,
         "listen_peer": listen_peer,
         "client": advertise_client,

@@ -21,6 +21,7 @@ from typing import Final
 from paxoskv.cluster.membership import Identity
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
+from paxoskv.security import tls
 from paxoskv.server import config, node_files
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.storage import datafile
@@ -54,13 +55,19 @@ _ONE_NODE_VARIABLES: Final = frozenset(
         "REJOIN",
         "REPLACE",
         "STANDBY",
+        "TLS_DIR",
         "ZONE",
     )
 )
 
 
 def prepare(
-    folder: Path, nodes: int | None, base_port: int | None, mode: str | None, replicas: int | None = None
+    folder: Path,
+    nodes: int | None,
+    base_port: int | None,
+    mode: str | None,
+    replicas: int | None = None,
+    secure: bool = False,
 ) -> ClusterConfig:
     """Load the configuration in `folder`, creating it if the directory is new or empty.
 
@@ -71,7 +78,9 @@ def prepare(
     path = folder / CONFIG_NAME
     try:
         if not path.exists():
-            _create_config(path, nodes or 3, BASE_PORT if base_port is None else base_port, mode or "paxos", replicas)
+            _create_config(
+                path, nodes or 3, BASE_PORT if base_port is None else base_port, mode or "paxos", replicas, secure
+            )
             return config.load(path)
     except OSError as error:
         raise ConfigurationError(
@@ -79,6 +88,10 @@ def prepare(
         ) from None
     found = config.load(path)
     check_settings(found, nodes, base_port, mode, replicas)
+    if secure and not all(node.tls_dir for node in found.nodes.values()):
+        raise ConfigurationError(
+            f"{folder} holds a cluster without TLS; see docs/guides/secure.md, or use another --dir"
+        )
     found = _without_departed(found)
     missing = _without_data(found)
     # A replacement node may not have been started yet.
@@ -214,7 +227,7 @@ def _log_path(configuration: ClusterConfig, number: int) -> Path:
     return configuration.path.parent / f"node-{number}.log"
 
 
-def _create_config(path: Path, nodes: int, base_port: int, mode: str, replicas: int | None) -> None:
+def _create_config(path: Path, nodes: int, base_port: int, mode: str, replicas: int | None, secure: bool) -> None:
     """Write a new cluster's configuration. Raises OSError too."""
     folder = path.parent
     if folder.exists() and not folder.is_dir():
@@ -230,7 +243,9 @@ def _create_config(path: Path, nodes: int, base_port: int, mode: str, replicas: 
     ]
     try:
         path.touch(mode=0o600)
-        path.write_text(config.render(f"local-{secrets.token_hex(4)}", mode, entries, replicas), encoding="utf-8")
+        path.write_text(
+            config.render(f"local-{secrets.token_hex(4)}", mode, entries, replicas, secure), encoding="utf-8"
+        )
     except OSError:
         path.unlink(missing_ok=True)  # A partial file would block the next attempt.
         raise
@@ -444,10 +459,16 @@ class LocalCluster:
             _close_pipe(node.process)
 
 
+def _connect(node: NodeConfig) -> socket.socket:
+    context = tls.client_context(node.tls_dir / tls.CA_FILE) if node.tls_dir else None
+    connection = socket.create_connection(node.client, timeout=1.0)
+    return context.wrap_socket(connection, server_hostname=node.client.host) if context else connection
+
+
 def answers(node: NodeConfig, cluster: str) -> bool:
     """Whether the expected node completes a handshake on its client port. Id 0 matches any node."""
     try:
-        with socket.create_connection((node.client.host, node.client.port), timeout=1.0) as connection:
+        with _connect(node) as connection:
             connection.sendall(client.pack_legacy_hello())  # Nodes of every release accept it.
             frames = framing.FrameBuffer(64 * 1024)
             while data := connection.recv(65536):

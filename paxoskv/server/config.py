@@ -23,7 +23,7 @@ RAFT_IS_NOT_SHARDED = (
 
 @dataclass(frozen=True, slots=True)
 class DataSetting:
-    """A data directory as written. It is expanded on use, because other nodes' variables need not be set here."""
+    """A directory as written. It is expanded on use, because other nodes' variables need not be set here."""
 
     text: str
     base: Path
@@ -49,6 +49,12 @@ class NodeConfig:
     listen_peer: Address
     data_setting: DataSetting
     zone: str = ""
+    tls_setting: DataSetting | None = None
+
+    @property
+    def tls_dir(self) -> Path | None:
+        """The certificate directory, or None for plain text. Raises ConfigurationError if it cannot be expanded."""
+        return self.tls_setting.expand().path if self.tls_setting else None
 
     def as_member(self, disk: str = "") -> Member:
         """Return the node's entry for a cluster map."""
@@ -179,6 +185,7 @@ def _node(table: NodeTable, path: Path) -> NodeConfig:
         peer if table.listen_peer is None else address("listen_peer", table.listen_peer),
         DataSetting(table.data or f"node-{table.id}", path.parent, f"{path}: 'data' of node {table.id}"),
         table.zone,
+        DataSetting(table.tls_dir, path.parent, f"{path}: 'tls_dir' of node {table.id}") if table.tls_dir else None,
     )
 
 
@@ -219,7 +226,9 @@ def flag_address(setting: str, text: str) -> Address:
 
 
 def override(node: NodeConfig, overrides: dict[str, str]) -> NodeConfig:
-    """Apply the process's address and data directory flags."""
+    """Apply the process's address and directory flags."""
+
+    tls_flag = DataSetting(overrides["tls_dir"], Path(), "--tls-dir") if "tls_dir" in overrides else None
 
     def address(name: str, default: Address) -> Address:
         return flag_address(name, overrides[name]) if name in overrides else default
@@ -234,10 +243,13 @@ def override(node: NodeConfig, overrides: dict[str, str]) -> NodeConfig:
         listen_client=address("listen_client", node.listen_client),
         listen_peer=address("listen_peer", node.listen_peer),
         data_setting=DataSetting(overrides["data"], Path(), "--data") if "data" in overrides else node.data_setting,
+        tls_setting=tls_flag or node.tls_setting,
     )
 
 
-def render(cluster: str, mode: str, nodes: list[tuple[int, str, str, str]], replicas: int | None = None) -> str:
+def render(
+    cluster: str, mode: str, nodes: list[tuple[int, str, str, str]], replicas: int | None = None, secure: bool = False
+) -> str:
     """Return the text of a cluster.toml. Each node is (id, client address, peer address, data directory)."""
     lines = [
         "# A paxoskv cluster. Every node reads the same file; see docs/reference/configuration.md.",
@@ -249,4 +261,6 @@ def render(cluster: str, mode: str, nodes: list[tuple[int, str, str, str]], repl
         lines.append(f"replicas = {replicas}")
     for number, client, peer, data in nodes:
         lines += ["", "[[nodes]]", f"id = {number}", f'client = "{client}"', f'peer = "{peer}"', f'data = "{data}"']
+        if secure:
+            lines.append(f'tls_dir = "certs/node-{number}"')
     return "\n".join(lines) + "\n"

@@ -47,6 +47,7 @@ class NodeTable(Struct, forbid_unknown_fields=True):
     zone: Zone = ""
     listen_client: str | None = None
     listen_peer: str | None = None
+    tls_dir: Annotated[str, Meta(pattern=r"\A[^\x00]+\Z")] | None = None
     data: Annotated[str, Meta(pattern=r"\A[^\x00]+\Z")] | None = None
 
 
@@ -65,6 +66,7 @@ _EXPECTED = {
     "peer": 'an address, such as peer = "10.0.0.1:7501"',
     "listen_client": 'an address, such as listen_client = "0.0.0.0:7401"',
     "listen_peer": 'an address, such as listen_peer = "0.0.0.0:7501"',
+    "tls_dir": 'a directory, such as tls_dir = "/etc/paxoskv/tls"',
     "data": 'a directory, such as data = "/var/lib/paxoskv"',
 }
 # Characters that word processors and web pages introduce, by Unicode category.

@@ -8,6 +8,7 @@ from paxoskv.cluster.map import ClusterMap
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.exits import Exit
 from paxoskv.server.logs import NodeLog
+from paxoskv.server.tls import NodeTls
 from paxoskv.wire import peer
 from paxoskv.wire.vitals import Vitals
 
@@ -36,6 +37,7 @@ class NodeContext:
         self.vitals = Vitals()
         self.log = log
         self.data_path = config.node(number).data
+        self.tls = NodeTls(config.node(number).tls_dir, log)
         self.loop = asyncio.get_running_loop()
         self.exit: asyncio.Future[Exit] = self.loop.create_future()
         self.stopped = False
@@ -56,6 +58,11 @@ class NodeContext:
     def uptime_s(self) -> float:
         """Seconds since the node started."""
         return time.monotonic() - self._started_at
+
+    def check_certificate(self, transport: asyncio.BaseTransport, node: int) -> None:
+        """Raise ProtocolError if TLS is in use and the connection's certificate is not this peer's."""
+        addresses = {member.id: member.peer for member in self.cluster_map.members}
+        self.tls.check_peer(transport, self.config.cluster, node, addresses.get(node) or None)
 
     def request_exit(self, reason: Exit) -> None:
         """Begin a graceful shutdown. The first reason counts."""

@@ -24,6 +24,7 @@ from paxoskv.server.logs import NodeLog
 from paxoskv.server.node_files import SavedSettings, Ticket
 from paxoskv.server.standby import StandbyProtocol
 from paxoskv.server.startup import Startup
+from paxoskv.server.tls import NodeTls
 from paxoskv.storage import datafile, locking
 from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.sqlite import SqliteStorage
@@ -47,6 +48,7 @@ def issue_ticket(directory: Path) -> Ticket:
 async def join(startup: Startup, ask: Ask, log: NodeLog) -> None:
     """Wait for admission and prepare the data directory. Raises PaxosKVError if the request can never succeed."""
     own = startup.joining_node()
+    tls = NodeTls(own.tls_dir, log)
     lock = locking.lock(own.data)
     try:
         if not startup.must_join():
@@ -58,7 +60,8 @@ async def join(startup: Startup, ask: Ask, log: NodeLog) -> None:
         _set_aside_database(own.data)
         # Find an unusable client port now: an admitted node that cannot start costs the cluster a vote.
         (await listen(own.listen_client, asyncio.Protocol, "client")).close()
-        with contextlib.closing(await listen(own.listen_peer, lambda: StandbyProtocol(candidate), "peer")):
+        port = await listen(own.listen_peer, lambda: tls.accept_peer(lambda: StandbyProtocol(candidate)), "peer")
+        with contextlib.closing(port):
             admission = await _wait_for_admission(ask, endpoints, request, log)
     finally:
         locking.unlock(lock)
@@ -117,4 +120,5 @@ def _settings(own: NodeConfig, admission: Admission) -> SavedSettings:
         "limits": {"key_bytes_max": admission.key_bytes_max, "value_bytes_max": admission.value_bytes_max},
         "nodes": [{"id": admission.node, **addresses}],
     }
-    return SavedSettings(admission.node, document, str(own.data.absolute() / node_files.SETTINGS), {})
+    flags = {"tls_dir": str(own.tls_dir.absolute())} if own.tls_dir else {}
+    return SavedSettings(admission.node, document, str(own.data.absolute() / node_files.SETTINGS), flags)

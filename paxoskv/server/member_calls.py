@@ -63,8 +63,8 @@ class MemberCalls:
         if replaced is None:
             return lambda current: None
         try:
-            candidate = await _find_candidate(change.standby or replaced.peer)
-            await _check_reachable(candidate)
+            candidate = await _find_candidate(self._context, change.standby or replaced.peer)
+            await _check_reachable(self._context, candidate)
         except Unavailable as error:
             raise Unavailable(
                 f"{error}; start the new node with `paxoskv serve --join ... --standby`, and pass its peer address "
@@ -82,7 +82,7 @@ class MemberCalls:
 
         if self._admission(candidate) is None:
             try:
-                await _check_reachable(candidate)
+                await _check_reachable(self._context, candidate)
                 if request.standby:
                     return wire.JoinReply(reason=f"run `paxoskv member replace ID --with {candidate.peer}`")
                 await self._members.begin(plan)
@@ -108,15 +108,15 @@ class MemberCalls:
         return None
 
 
-async def _find_candidate(address: str) -> wire.Candidate:
-    candidate = await standby.probe(standby.parse_address(address))
+async def _find_candidate(context: NodeContext, address: str) -> wire.Candidate:
+    candidate = await standby.probe(context, standby.parse_address(address))
     if candidate is None:
         raise Unavailable(f"no node is waiting to join at {address}")
     return candidate
 
 
-async def _check_reachable(candidate: wire.Candidate) -> None:
+async def _check_reachable(context: NodeContext, candidate: wire.Candidate) -> None:
     """Raise Unavailable unless the candidate answers at the peer address that it advertises."""
     standby.parse_address(candidate.client)
-    if await _find_candidate(candidate.peer) != candidate:
+    if await _find_candidate(context, candidate.peer) != candidate:
         raise Unavailable(f"another node answers at {candidate.peer}; check --advertise-peer")

@@ -200,6 +200,7 @@ class PeerLink:
                 connection = await self._dial()
                 async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                     self.version, hello = await connection.handshake
+                self._context.check_certificate(connection.transport, hello.node)
                 self._check_reply(hello)
                 self._connection = connection
                 backoff = _BACKOFF_S_MIN
@@ -282,13 +283,12 @@ class PeerLink:
 
     async def _connect(self) -> "_Outgoing":
         """Connect to one of the peer's addresses. Raises OSError with the reasons."""
-        loop = asyncio.get_running_loop()
         name, port = self.target.peer
         reasons: list[str] = []
         for host, seconds in await self._name.attempts(_CONNECT_TIMEOUT_S):
             try:
                 async with asyncio.timeout(seconds):
-                    return (await loop.create_connection(self._new_connection, host, port))[1]
+                    return await self._context.tls.dial(self._new_connection, host, port)
             except OSError as error:
                 reason = os.strerror(error.errno) if error.errno else "no answer"
                 reasons.append(reason if host == name else f"{host}: {reason}")

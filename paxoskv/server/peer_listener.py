@@ -136,6 +136,8 @@ class PeerConnection(asyncio.Protocol):
 
     def _handshake(self, body: bytes) -> None:
         _, hello = peer.parse_hello(framing.unpack(body))
+        assert self._transport is not None
+        self._context.check_certificate(self._transport, hello.node)
         self._host.check_hello(hello)
         self._hello = hello
         self._listener.clear_pending(self)

@@ -72,7 +72,7 @@ class Reconciler:
         config, maps = self._context.config, self._peers.maps
         try:
             for node in maps.applicants().keys() - self._context.cluster_map.ids:
-                await standby.probe(config.node(node).peer)
+                await standby.probe(self._context, config.node(node).peer)
             await self._members.begin(lambda current: move_plan.from_file(current, config, maps.applicants()))
         except PaxosKVError as error:
             self._warn("cluster.toml not applied", str(error))

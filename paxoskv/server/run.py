@@ -167,11 +167,13 @@ async def _serve_from(
         _die(log, "bug, the process ends", message=context.get("message"), error=repr(context.get("exception")))
 
     asyncio.get_running_loop().set_exception_handler(on_exception)
+    tls, clients = node.context.tls, node.clients
     servers = [
-        await listen(own.listen_client, node.clients.accept, "client"),
-        await listen(own.listen_peer, node.peers.listener.accept, "peer"),
+        await listen(own.listen_client, lambda: tls.accept_client(clients.accept, clients.free_connections), "client"),
+        await listen(own.listen_peer, lambda: tls.accept_peer(node.peers.listener.accept), "peer"),
     ]
     bound = [[Address(*each.getsockname()[:2]) for each in server.sockets] for server in servers]
+    tls.warn_if_exposed(bound[0] + bound[1], "login" in node.cluster.features)
     if is_hidden(config, number, bound[1]):
         log.warning(
             "listens on loopback alone",
@@ -184,6 +186,7 @@ async def _serve_from(
 
         await start_http(node, storage, options.listen_http)
     node.start()
+    node.context.spawn(tls.reload_on_change())
     node.context.spawn(saved.follow(node.context))
     node.context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))
     node.context.spawn(_give_back_memory())

@@ -7,12 +7,15 @@ a small cluster for good, so the admitting member first connects to the advertis
 import asyncio
 import contextlib
 import os
+import ssl
 from typing import Final, cast
 
 import msgspec
 
 from paxoskv.core.address import Address
-from paxoskv.core.errors import BadRequest, Unavailable
+from paxoskv.core.errors import BadRequest, ProtocolError, Unavailable
+from paxoskv.security.tls import explain_failure
+from paxoskv.server.context import NodeContext
 from paxoskv.wire import framing, peer
 from paxoskv.wire.members import Candidate
 
@@ -22,7 +25,7 @@ _REPLY_BYTES_MAX: Final = 4096
 
 
 class StandbyProtocol(asyncio.Protocol):
-    """Describes the waiting node to a probe, and closes any other connection."""
+    """Describes the waiting node to a probe, and refuses any other connection."""
 
     def __init__(self, candidate: Candidate) -> None:
         self._candidate = candidate
@@ -36,7 +39,8 @@ class StandbyProtocol(asyncio.Protocol):
         self._received += data
         if self._received == _PROBE:
             self._transport.write(framing.pack(self._candidate))
-        if len(self._received) >= len(_PROBE):
+        elif len(self._received) >= len(_PROBE):
+            self._transport.write(framing.pack((peer.GOODBYE, "the node at this address is waiting to join")))
             self._transport.close()
 
 
@@ -48,17 +52,30 @@ def parse_address(text: str) -> Address:
         raise BadRequest(f"{text!r} is not an address; {error}") from None
 
 
-async def probe(address: Address) -> Candidate | None:
-    """Return the node that waits at this address, or None if something else listens. Raises Unavailable."""
+async def probe(context: NodeContext, address: Address) -> Candidate | None:
+    """Return the node that waits at this address, or None if something else listens.
+
+    Raises Unavailable if nothing does, and BadRequest if its certificate would be refused.
+    """
     try:
         async with asyncio.timeout(_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(*address)
-            with contextlib.closing(writer), contextlib.suppress(EOFError, ConnectionError, *framing.MALFORMED):
+            reader, writer = await asyncio.open_connection(*address, ssl=context.tls.dial_context)
+            with contextlib.closing(writer):
                 writer.write(_PROBE)
-                length = int.from_bytes(await reader.readexactly(framing.LENGTH_BYTES))
-                if length <= _REPLY_BYTES_MAX:
-                    return msgspec.msgpack.decode(await reader.readexactly(length), type=Candidate)
+                if candidate := await _read_candidate(reader):
+                    context.tls.check_peer(writer.transport, context.config.cluster, candidate.id, candidate.peer)
+                return candidate
+    except (ssl.SSLError, ProtocolError) as error:
+        reason = explain_failure(error) if isinstance(error, OSError) else str(error)
+        raise BadRequest(f"the node at {address} cannot be a peer; check its --tls-dir ({reason})") from None
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or "no answer"
         raise Unavailable(f"the cluster cannot reach {address} ({reason})") from None
+
+
+async def _read_candidate(reader: asyncio.StreamReader) -> Candidate | None:
+    with contextlib.suppress(EOFError, ConnectionError, *framing.MALFORMED):
+        length = int.from_bytes(await reader.readexactly(framing.LENGTH_BYTES))
+        if length <= _REPLY_BYTES_MAX:
+            return msgspec.msgpack.decode(await reader.readexactly(length), type=Candidate)
     return None

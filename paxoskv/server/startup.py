@@ -59,11 +59,11 @@ class Startup:
                 f"belongs to node {saved.node}, which was removed from its cluster",
                 "Delete the directory. To add this machine again, use `paxoskv serve --join` with an empty one.",
             )
-        addresses = {name: value for name, value in self.overrides.items() if name != "data"}
+        flags = {name: value for name, value in self.overrides.items() if name != "data"}
         if self.file is None:
             saved = self._require(saved)
             settings = SavedSettings(
-                saved.node, saved.config, saved.config_path, saved.overrides | addresses, saved.departed
+                saved.node, saved.config, saved.config_path, saved.overrides | flags, saved.departed
             )
         else:
             has_rejoined = self.rejoin and saved is not None and saved.node not in self.file.nodes
@@ -73,7 +73,7 @@ class Startup:
             ]
             document = self.file.document | {"nodes": tables}
             settings = SavedSettings(
-                number, document, str(self.file.path.absolute()), addresses, saved.departed if saved else ()
+                number, document, str(self.file.path.absolute()), flags, saved.departed if saved else ()
             )
         try:
             cluster = config.from_document(settings.config, Path(settings.config_path))
@@ -100,7 +100,8 @@ class Startup:
         """Return the addresses and zone with which to join. Raises ConfigurationError."""
         if self.file is not None:
             return replace(config.override(self.file.node(self.node), self.overrides), id=0)
-        given = {name: config.flag_address(name, text) for name, text in self.overrides.items() if name != "data"}
+        names = self.overrides.keys() - {"data", "tls_dir"}
+        given = {name: config.flag_address(name, self.overrides[name]) for name in sorted(names)}
         for port in ("client", "peer"):
             address = given.get(port) or given.get(f"listen_{port}")
             if address is None or address.host in ("0.0.0.0", "::"):
@@ -108,7 +109,7 @@ class Startup:
             given = {port: address, f"listen_{port}": address} | given
         if given["client"] == given["peer"]:
             raise ConfigurationError(f"the client and peer addresses are both {given['peer']}; use two ports")
-        return NodeConfig(
+        node = NodeConfig(
             self.node,
             given["client"],
             given["peer"],
@@ -117,6 +118,7 @@ class Startup:
             self.data_setting,
             self.zone,
         )
+        return config.override(node, self.overrides)
 
 
 def find_node(file: ClusterConfig, name: str) -> int:

@@ -200,6 +200,7 @@ async def _refusal(cluster: LocalCluster, hello: peer.PeerHello) -> str:
 async def test_mismatched_handshakes_are_refused_with_the_reason(cluster: LocalCluster) -> None:
     name = cluster.config.cluster
     right = peer.PeerHello("paxos", name, 1, 2, 1, 7, "not its disk", 0, True, (1, 2, 3), 1024, 1 << 20)
+    right = replace(right, capabilities=peer.CAPABILITIES)
     assert "belongs to cluster 'other'" in await _refusal(cluster, replace(right, cluster="other"))
     assert "raft mode" in await _refusal(cluster, replace(right, mode="raft"))
     assert "epoch 2" in await _refusal(cluster, replace(right, epoch=2))
