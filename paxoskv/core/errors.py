@@ -103,6 +103,12 @@ class PermissionDenied(PaxosKVError):
     code, status = "permission-denied", 25
 
 
+class TimestampRefused(Unavailable):
+    """The write's timestamp was too old or in the future, usually because node clocks disagree. Nothing changed."""
+
+    code, status = "timestamp-refused", 20
+
+
 class NotReached(PaxosKVError):
     """The client could not connect to any node. The operation was not sent."""
 
@@ -119,6 +125,12 @@ class OutcomeUnknown(PaxosKVError):
     """The deadline passed, or the connection broke, after the operation was sent: it may have happened."""
 
     code, status, definite = "outcome-unknown", 32, False
+
+
+class ValueUnavailable(OutcomeUnknown):
+    """A resent write took effect once, but the value that it returned was over 64 bytes and was not kept."""
+
+    code, status = "value-unavailable", 33
 
 
 class ProtocolError(PaxosKVError):

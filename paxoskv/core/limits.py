@@ -1,6 +1,6 @@
 """Bounds: those that clients, nodes and peers of one cluster share, and those of one engine."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 SLICE_BYTES: Final = 256 * 1024
@@ -24,6 +24,15 @@ class Limits:
     def frame_bytes_max(self) -> int:
         """Length of the longest frame on either port: a cas of two largest values, or a full batch, and room."""
         return 2 * self.value_bytes_max + 1024 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Retention:
+    """Limits on one table of results of retryable writes. Safety does not depend on them."""
+
+    age_ms: int = 5000
+    entries: int = 512
+    table_bytes: int = 16 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,3 +71,5 @@ class Capacity:
     would see late: they go to another node."""
     page_bytes: int = 256 * 1024
     """Of keys and values in a page of a scan, though never less than one key."""
+    retention: Retention = field(default_factory=Retention)
+    """Stored results of retryable writes. Raft replicas must apply the same limits."""

@@ -1,0 +1,154 @@
+"""Operation ids of retryable writes, and the rules that a client follows (docs/internals/retryable-writes.md).
+
+`Operation.retry` and a request's `retry` field hold the same bytes:
+
+    timestamp  u48  milliseconds since the epoch, by the cluster's time
+    serial     u80  a counter that each client starts at a random value
+    resent     u8   0 in the first copy of a write, 1 in all others
+    acknowledgements: the ids of the client's earlier writes on this key whose results it no longer needs
+
+The timestamp and serial together are the operation id.
+"""
+
+from enum import Enum
+from typing import Final
+
+from paxoskv.core import errors
+from paxoskv.core.operations import ERROR_STATUS_MIN, OK
+from paxoskv.core.results import Result
+
+TIMESTAMP_BYTES: Final = 6
+TIMESTAMP_MAX: Final = 2**48 - 1
+ID_BYTES: Final = 16
+HEADER_BYTES: Final = ID_BYTES + 1
+SEED_BITS: Final = 79
+"""One bit less than a serial, so that the counter never overflows."""
+ACKNOWLEDGEMENTS_MAX: Final = 512
+REFUSED: Final = errors.TimestampRefused.status
+VALUE_UNAVAILABLE: Final = errors.ValueUnavailable.status
+
+_SERIAL_BITS: Final = 80
+_BYTES_MAX: Final = HEADER_BYTES + ACKNOWLEDGEMENTS_MAX * ID_BYTES
+_UNSENT_BYTES_MAX: Final = 8 * 1024 * 1024
+# Memory overhead per key with unsent acknowledgements.
+_KEY_BYTES: Final = 128
+
+
+def is_well_formed(retry: object) -> bool:
+    """Whether this is a valid `Operation.retry`. Empty bytes are valid and mean no id."""
+    if type(retry) is not bytes:
+        return False
+    size = len(retry)
+    return not size or (HEADER_BYTES <= size <= _BYTES_MAX and size % ID_BYTES == 1 and retry[ID_BYTES] <= 1)
+
+
+def timestamp_of(retry: bytes) -> int:
+    """Return the timestamp of an `Operation.retry` or of an id."""
+    return int.from_bytes(retry[:TIMESTAMP_BYTES], "big")
+
+
+def refusal(now_ms: int, evicted: int) -> Result:
+    """Build the result of a refused copy. `version` carries the watermark and `expires_at` the node's time (R14)."""
+    return Result(REFUSED, b"the write's timestamp is too old or in the future; check the clocks", evicted, now_ms)
+
+
+def without_value(result: Result) -> Result:
+    """Replace a result whose value is too large to keep (R17). The new value is one byte: the original status."""
+    return Result(VALUE_UNAVAILABLE, bytes((result.status,)), result.version, result.expires_at)
+
+
+class WriteIds:
+    """One client's source of operation ids. A restarted or forked client needs a new one."""
+
+    def __init__(self, seed: int) -> None:
+        """`seed` is SEED_BITS random bits."""
+        self._serial = seed
+        self._unsent: dict[bytes, bytes] = {}
+        """Acknowledgements that wait for the next write on their key."""
+        self._unsent_bytes = 0
+
+    def issue(self, key: bytes, timestamp_ms: int) -> bytes:
+        """Return `Operation.retry` for the first copy of a new write. It may be sent only once (R1)."""
+        self._serial += 1
+        header = ((timestamp_ms << _SERIAL_BITS | self._serial) << 8).to_bytes(HEADER_BYTES, "big")
+        acknowledged = self._unsent.pop(key, None)
+        if acknowledged is None:
+            return header
+        self._unsent_bytes -= _KEY_BYTES + len(key) + len(acknowledged)
+        return header + acknowledged
+
+    def acknowledge(self, key: bytes, first: bytes) -> None:
+        """Release the stored result of a write that was sent exactly once and has been answered (R8)."""
+        if self._unsent_bytes > _UNSENT_BYTES_MAX:
+            # A lost acknowledgement only leaves its entry to be evicted.
+            self._unsent, self._unsent_bytes = {}, 0
+        earlier = self._unsent.get(key)
+        if earlier is None:
+            self._unsent[key] = first[:ID_BYTES]
+            self._unsent_bytes += _KEY_BYTES + len(key) + ID_BYTES
+        elif len(earlier) < ACKNOWLEDGEMENTS_MAX * ID_BYTES:
+            self._unsent[key] = earlier + first[:ID_BYTES]
+            self._unsent_bytes += ID_BYTES
+
+
+class Verdict(Enum):
+    """What a client knows about a write after one of its copies has ended."""
+
+    DONE = 0
+    """This copy's result is the write's result."""
+    WAIT = 1
+    """Another copy is still in flight."""
+    FAILED = 2
+    """The write has had no effect and never will. Report the error, or issue the write under a new id."""
+    UNKNOWN = 3
+    """No copy is in flight, and one may have executed. Resend, or report OutcomeUnknown."""
+
+
+class WriteCopies:
+    """Tracks the copies of one write. Report the end of each copy once, with `on_result` or `on_lost`."""
+
+    __slots__ = ("_failed", "_first", "in_flight", "reissue_timestamp", "sent")
+
+    def __init__(self, first: bytes) -> None:
+        """`first` is the copy from `WriteIds.issue`, which counts as sent."""
+        self._first = first
+        self._failed = 0
+        self.sent = 1
+        self.in_flight = 1
+        self.reissue_timestamp = 0
+        """After a refusal, the timestamp for the write's next id (R14). Otherwise 0."""
+
+    @property
+    def may_acknowledge(self) -> bool:
+        """Whether a write that is DONE may be acknowledged (R8)."""
+        return self.sent == 1
+
+    def resend(self) -> bytes:
+        """Count another copy and return its `Operation.retry` (R1)."""
+        self.sent += 1
+        self.in_flight += 1
+        return self._first[:ID_BYTES] + b"\1" + self._first[HEADER_BYTES:]
+
+    def on_result(self, result: Result) -> Verdict:
+        """Handle a node's answer to one copy (R9)."""
+        status = result.status
+        self.in_flight -= 1
+        if status < ERROR_STATUS_MIN:
+            return Verdict.DONE
+        if status == VALUE_UNAVAILABLE:
+            # If the only execution changed nothing, a new write can get a complete result.
+            return Verdict.DONE if result.value == bytes((OK,)) else Verdict.FAILED
+        if status == REFUSED:
+            self.reissue_timestamp = min(max(result.expires_at, result.version + 1), TIMESTAMP_MAX)
+        self._failed += errors.BY_STATUS.get(status, errors.OutcomeUnknown).definite
+        return self._verdict()
+
+    def on_lost(self) -> Verdict:
+        """Handle a copy that will get no answer, for example because its connection broke."""
+        self.in_flight -= 1
+        return self._verdict()
+
+    def _verdict(self) -> Verdict:
+        if self._failed == self.sent:
+            return Verdict.FAILED
+        return Verdict.WAIT if self.in_flight else Verdict.UNKNOWN
