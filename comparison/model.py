@@ -166,7 +166,7 @@ class Model:
     def _engine(self, number: int, voters: int) -> Engine[Any]:
         rng, every = random.Random(f"{number}"), tuple(range(1, voters + 1))
         if self.setting.mode == "raft":
-            return RaftEngine(number, 1, every, rng, stored=0)
+            return RaftEngine(number, 1, ClusterMap.of(every), rng, stored=0)
         return PaxosEngine(number, 1, self._placement.map, rng, stored=0)
 
     def measure(self, operations_min: int) -> Counts:

@@ -3,12 +3,12 @@
 Section numbers refer to "the dissertation": Ongaro, *Consensus: Bridging Theory and Practice* (2014).
 
 `engine` connects these components:
-- Consensus: `election`, `leader`, `follower`, `log`, `snapshot`.
+- Consensus: `election`, `leader`, `follower`, `log`, `snapshot`, `membership`.
 - Client requests: `origin`, `scanner`, `lag`.
 - State machine: `applier`, `machine`, `records`, `loads`.
 - Durability: `journal`, `checkpoint`, `recovery`.
 - Expiry and tombstones: `cleanup`, `purge`.
-- Data formats: `entry`, `messages`.
+- Data formats: `entry`, `configuration`, `messages`.
 
-The *base* is a checkpoint's or snapshot's metadata: its last included index and term, and the session table.
+The *base* is checkpoint or snapshot metadata: the last included index and term, the sessions and the configuration.
 """

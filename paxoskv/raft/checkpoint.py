@@ -1,6 +1,7 @@
 """Checkpoints: flush dirty records in slices, then write the base that allows the journal to be trimmed.
 
-The base is the msgpack array `[index, term, sessions, current term, vote, unapplied entries]`. `recovery` reads it.
+The base is the msgpack array `[index, term, sessions, current term, vote, unapplied entries]`. After the first
+membership change, the chosen map and the applied configuration (or nil) follow. `recovery` reads it.
 """
 
 import sys
@@ -52,9 +53,10 @@ class Checkpointer:
         # The journal will be trimmed, so the base must preserve the term, the vote and the unapplied entries.
         base = self._machine.base()
         tail = [entry.encoded for entry in self._log.after(base.index, sys.maxsize)]
-        self._base_blob = msgpack.packb(
-            (base.index, base.term, base.sessions, self._election.term, self._election.vote, tail)
-        )
+        fields: list[object] = [base.index, base.term, base.sessions, self._election.term, self._election.vote, tail]
+        if self._context.map.epoch:
+            fields += [self._context.map.encode(), None if base.configuration is None else base.configuration.encode()]
+        self._base_blob = msgpack.packb(fields)
         self._base_index = base.index
         return self._machine.records.begin_checkpoint() + 1
 

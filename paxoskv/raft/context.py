@@ -4,7 +4,9 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.placement import ReplicaSet
+from paxoskv.cluster.quorum import is_quorum, majority
 from paxoskv.core.context import EngineContext
 from paxoskv.core.engine import Event
 from paxoskv.core.limits import Capacity
@@ -102,11 +104,16 @@ class Context(EngineContext[Message]):
     """Adds peers, settings and process pause detection to the common engine context."""
 
     def __init__(
-        self, node: int, nodes: tuple[int, ...], rng: random.Random, timing: Timing, flow: Flow, capacity: Capacity
+        self, node: int, first_map: ClusterMap, rng: random.Random, timing: Timing, flow: Flow, capacity: Capacity
     ) -> None:
-        super().__init__(node, rng, capacity, len(nodes) // 2 + 1)
-        self.peers = tuple(sorted(set(nodes) - {node}))
-        self.replicas = ReplicaSet(tuple(sorted(nodes)))
+        super().__init__(node, rng, capacity, majority(first_map.ids))
+        self.map = first_map
+        """The newest map known to be committed. `membership` maintains this and the next four fields."""
+        self.peers = tuple([peer for peer in first_map.ids if peer != node])
+        self.voters = ReplicaSet(() if first_map.epoch else first_map.ids)
+        """Empty on a new member until its log has a configuration."""
+        self.is_member = True
+        self.is_electable = node in self.voters.nodes
         self.timing = timing
         self.flow = flow
         self.leader = 0
@@ -117,6 +124,9 @@ class Context(EngineContext[Message]):
         """Time at which this engine started."""
         self.resumed_at = float("-inf")
         """Time at which the process last resumed from a pause. Silence before then does not indicate a failed peer."""
+
+    def reaches_quorum(self) -> bool:
+        return is_quorum(self.voters, {self.node, *self.up})
 
     @property
     def has_lost_quorum(self) -> bool:

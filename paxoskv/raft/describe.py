@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from itertools import repeat
 from typing import Any
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.operations import KIND_NAMES
 from paxoskv.core.text import shown, text, words
 from paxoskv.raft import messages
@@ -54,6 +55,8 @@ def message(sent: Message) -> list[Description]:
         fields["index"] = sent.index
     elif isinstance(sent, messages.HardState):
         fields["vote"] = sent.vote
+    elif isinstance(sent, (messages.ProposeMap, messages.ChosenMap)):
+        fields["epoch"] = ClusterMap.decode(sent.map).epoch
     return [fields]
 
 

@@ -159,11 +159,15 @@ class Election:
             and context.now > self._pre_candidate_since + _ISOLATION_TIMEOUTS * context.timing.election_s
         )
 
+    @property
+    def _is_eligible(self) -> bool:
+        return self.may_campaign and self._context.is_electable and not self.joining
+
     def _start_pre_vote(self) -> None:
         self.reset_timeout()
-        if not self.may_campaign or self.joining or (self.honors_leases and self._hears_leader):
+        if not self._is_eligible or (self.honors_leases and self._hears_leader):
             return
-        if self._context.quorum == 1:
+        if self._context.voters.nodes == (self._context.node,):
             self._campaign(by_transfer=False)
             return
         self.counters["trials"] += 1
@@ -190,7 +194,7 @@ class Election:
         self._voters.add(voter)
         # The candidate's own vote must be durable. Otherwise it could crash, win the same term again and create a
         # second entry with the same index and term.
-        if not is_quorum(self._context.replicas, self._voters) or self._context.node not in self._voters:
+        if not is_quorum(self._context.voters, self._voters) or self._context.node not in self._voters:
             return
         if self.role == PRE_CANDIDATE:
             self._campaign(by_transfer=False)
@@ -242,7 +246,7 @@ class Election:
 
     def on_campaign(self, sender: int, message: Campaign) -> None:
         """Start an election immediately because the leader is transferring leadership to this node."""
-        if message.term == self.term and self.role == FOLLOWER and self.may_campaign and not self.joining:
+        if message.term == self.term and self.role == FOLLOWER and self._is_eligible:
             self._campaign(by_transfer=True)
 
     # Timers.

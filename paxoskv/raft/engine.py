@@ -9,6 +9,8 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.reconfiguration import MoveProgress
 from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES, Capacity
@@ -26,6 +28,7 @@ from paxoskv.raft.leader import Leader
 from paxoskv.raft.loads import Loads
 from paxoskv.raft.log import Log
 from paxoskv.raft.machine import StateMachine
+from paxoskv.raft.membership import Membership
 from paxoskv.raft.messages import Message
 from paxoskv.raft.origin import Origin
 from paxoskv.raft.purge import Purge
@@ -41,19 +44,25 @@ LOG_BYTES_MAX: Final = 32 * 1024 * 1024
 LOG_HELD: Final = 4
 # Terms grow by one, so a single peer this far ahead is faulty. Adopting its term could exhaust the term space.
 TERMS_AHEAD_MAX: Final = 2**32
-# These messages do not advance the term automatically. Votes have their own rules, and a checkpoint report is valid in
-# any term and should not depose a leader.
-_OF_ANY_TERM: Final = (messages.VoteRequest, messages.Vote, messages.Checkpointed)
+# These messages do not advance the term automatically. Votes have their own rules, and reports of checkpoints and
+# maps are valid in any term and should not depose a leader.
+_OF_ANY_TERM: Final = (
+    messages.VoteRequest,
+    messages.Vote,
+    messages.Checkpointed,
+    messages.ChosenMap,
+    messages.ProposeMap,
+)
 
 
 class RaftEngine:
-    """One replica of a Raft cluster. `core.engine.Engine` documents the public methods."""
+    """One replica of a Raft cluster. `Engine` and `ClusterEngine` document the public methods."""
 
     def __init__(
         self,
         node: int,
         incarnation: int,
-        nodes: tuple[int, ...],
+        first_map: ClusterMap,
         rng: random.Random,
         *,
         timing: Timing | None = None,
@@ -76,7 +85,7 @@ class RaftEngine:
         - `joining`: no incarnation of this node has called `joined` yet.
         """
         self.node = node
-        self.context = Context(node, nodes, rng, timing or Timing(), flow or Flow(), capacity or Capacity())
+        self.context = Context(node, first_map, rng, timing or Timing(), flow or Flow(), capacity or Capacity())
         self.log = Log()
         self.records = Records(cache_bytes, stored)
         self.machine = StateMachine(node, incarnation, self.records)
@@ -96,8 +105,16 @@ class RaftEngine:
         self.cleanup = Cleanup(self.context, self.machine, self.election, self.purge, self.pages, self._get, sweeps)
         self.applier = Applier(self.context, self.log, self.machine, self.journal, self.loads, self.origin)
         self.checkpointer = Checkpointer(self.context, self.log, self.machine, self.election, self.journal, self.purge)
+        self.membership = Membership(self.context, self.log, self.journal, self._on_peers_changed)
         self.recovery = Recovery(
-            self.context, self.log, self.machine, self.election, self.follower, self.purge, has_records=stored != 0
+            self.context,
+            self.log,
+            self.machine,
+            self.election,
+            self.follower,
+            self.purge,
+            self.membership,
+            has_records=stored != 0,
         )
         self.origin.on_scan = self.scanner.take
         self._incarnations: dict[int, int] = {}
@@ -133,6 +150,8 @@ class RaftEngine:
             messages.Stored: self._on_stored,
             messages.HardState: self._ignore,
             messages.Checkpointed: self._on_checkpointed,
+            messages.ProposeMap: self._on_propose_map,
+            messages.ChosenMap: self._on_chosen_map,
         }
 
     # Client requests.
@@ -172,6 +191,7 @@ class RaftEngine:
             if message.term > election.term and kind not in _OF_ANY_TERM:
                 election.become_follower(message.term, 0)
             self._handlers[kind](sender, message)
+            self.membership.refresh()
 
     def record_peer_activity(self, peer: int, now: float) -> None:
         # On a slow link, one entry can delay the heartbeats behind it for longer than the election timeout.
@@ -200,11 +220,11 @@ class RaftEngine:
         return True
 
     def _on_appended(self, sender: int, message: Any) -> None:
-        if self.leader is not None and message.term == self.election.term:
+        if self.leader is not None and message.term == self.election.term and sender in self.leader.followers:
             self.leader.on_appended(sender, message)
 
     def _on_rejected(self, sender: int, message: Any) -> None:
-        if self.leader is not None and message.term == self.election.term:
+        if self.leader is not None and message.term == self.election.term and sender in self.leader.followers:
             self.leader.on_rejected(sender, message)
 
     def _on_campaign(self, sender: int, message: Any) -> None:
@@ -229,8 +249,47 @@ class RaftEngine:
         """Ignore a message type that belongs only in the journal."""
 
     def _on_stored(self, sender: int, message: Any) -> None:
-        if self.leader is not None and message.term == self.election.term:
+        if self.leader is not None and message.term == self.election.term and sender in self.leader.followers:
             self.leader.on_stored(sender, message)
+
+    # Membership.
+
+    @property
+    def cluster_map(self) -> ClusterMap:
+        return self.context.map
+
+    def propose_map(self, successor: ClusterMap, now: float) -> None:
+        self.context.advance(now)
+        if successor.epoch != self.context.map.epoch + 1:
+            return
+        if self.leader is not None:
+            self.membership.propose(successor)
+        elif self.election.leader:
+            self.context.send(self.election.leader, messages.ProposeMap(self.election.term, successor.encode()))
+
+    def offer_map(self, chosen: ClusterMap, now: float) -> None:
+        self.context.advance(now)
+        self.membership.learn(chosen)
+
+    def move_progress(self) -> MoveProgress:
+        move = self.context.map.move
+        is_joining = move is not None and self.node in move.joining
+        # A new member's first configuration arrives at the end of its snapshot, whose size is not known in advance.
+        synced = not is_joining or self.machine.configuration is not None
+        copied_keys = self.follower.copied_keys if is_joining else 0
+        return MoveProgress(self.membership.durable_epoch, synced, copied_keys, float(synced), purging=False)
+
+    def _on_propose_map(self, sender: int, message: Any) -> None:
+        if self.leader is not None:
+            self.membership.propose(ClusterMap.decode(message.map))
+
+    def _on_chosen_map(self, sender: int, message: Any) -> None:
+        self.membership.learn(ClusterMap.decode(message.map))
+
+    def _on_peers_changed(self) -> None:
+        self.purge.peers_changed()
+        if self.leader is not None:
+            self.leader.peers_changed()
 
     # Roles.
 
@@ -249,6 +308,7 @@ class RaftEngine:
             self.context.note("leader lost", leader=self.context.leader)
         self.context.leader = election.leader
         self.follower.leader_changed()
+        self.membership.leader_changed()
         self.origin.leader_changed()
         if election.role == LEADER:
             self._counters["terms_led"] += 1
@@ -273,6 +333,7 @@ class RaftEngine:
             self.follower.peer_restarted(peer)
             self.context.sends.pop(peer, None)
         self.context.peer_up(peer)
+        self.membership.announce(peer, self.election.term)
         if self.leader is not None:
             self.leader.peer_up(peer)
         elif peer == self.election.leader:
@@ -281,6 +342,7 @@ class RaftEngine:
     def peer_lost(self, peer: int, now: float) -> None:
         self.context.advance(now)
         self.context.peer_lost(peer)
+        self._on_peers_changed()
         if peer == self.election.leader:
             self.election.leader_lost()
 
@@ -298,6 +360,7 @@ class RaftEngine:
         self.journal.committed(sequence)
         self.follower.committed(sequence)
         self.election.committed(sequence)
+        self.membership.committed(sequence)
 
     def recover(self, journal: Sequence[Message]) -> list[bytes]:
         if missing := self.recovery.replay_row(journal):
@@ -435,6 +498,8 @@ class RaftEngine:
             return f"node {self.node} does not lead; {leads}"
         if type(argument) is not int or argument not in self.context.peers:
             return f"the target must be one of the nodes {', '.join(map(str, self.context.peers))}, not {argument!r}"
+        if argument not in self.context.voters.new:
+            return f"node {argument} is joining or leaving the cluster and cannot lead"
         if argument not in self.context.up:
             return f"node {argument} cannot be reached from the leader"
         self.leader.transfer(argument)
@@ -459,7 +524,8 @@ class RaftEngine:
         self.origin.has_internal_work = False
         if leader is not None:
             leader.durable = self.journal.durable_index
-            leader.commit()
+            if leader.commit():
+                self.membership.refresh()
         before = self.machine.applied_operations
         if self.machine.applied < self.log.committed:
             self.applier.apply()
@@ -475,6 +541,7 @@ class RaftEngine:
             self.cleanup.scheduler.tick()
         if self.machine.expiring or self.machine.absent:
             self.cleanup.schedule()
+        self.membership.end_iteration(self.election.term)
         self._effects = Effects()
         context.end_iteration(effects)
         effects.events, context.events = context.events, ()
@@ -500,13 +567,16 @@ class RaftEngine:
         self.log.compact(self._log_bytes, held)
 
     def _lead(self, leader: Leader) -> None:
+        if not self.context.is_member and not leader.target:
+            self._hand_over()
         self.origin.request(self._read_here)
         leader.begin_round()
         is_behind = self.log.is_behind(self.machine.applied, self.context.capacity.unapplied_bytes)
         if not is_behind and self.journal.takes_entries(open_term=self.log.last_index < leader.first):
-            for message in leader.propose():
+            for message in leader.propose(self.membership.next_configuration(leader)):
                 self.journal.append(message, message.previous_index + 1)
                 self.loads.prefetch(message.entries)
+                self.membership.refresh()
         scan = leader.replicate(may_scan=not self._scan_out)
         if scan is not None:
             self._scan_out = True

@@ -7,6 +7,7 @@ Both types are msgpack arrays:
 - Batch: `[origin, incarnation, number, kinds, keys, arguments, conditions, expiries]`. The last five are columns with
   one item per operation. `conditions` and `expiries` are empty if unused.
 - Entry: `[term, value_bytes_max, wall_ms, batch, ...]`, with each batch as encoded by its origin.
+  A configuration entry has `[configuration]` in place of the batches.
 
 An entry carries the leader's value size limit and wall clock so that all replicas apply it identically.
 """
@@ -18,13 +19,11 @@ import msgpack
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Argument, Condition, Expiry
+from paxoskv.raft.configuration import POSITION_BITS, Configuration, decode_configuration
 
 NUMBER_MAX: Final = 2**63 - 1
 NODE_MAX: Final = 255
 INCARNATION_MAX: Final = 2**24 - 1
-POSITION_BITS: Final = 20
-INDEX_MAX: Final = 2**43 - 1
-"""Largest index that fits in a key version, which combines the index with the operation's position in the entry."""
 BATCH_OPERATIONS_MAX: Final = 2 ** (POSITION_BITS - 2)
 ENTRY_OPERATIONS_MAX: Final = 2**POSITION_BITS - 1
 
@@ -71,15 +70,24 @@ class Batch:
 class Entry:
     """One log entry. `batches` is empty for a term's initial no-op and is released once the entry is applied."""
 
-    __slots__ = ("batches", "encoded", "term", "value_bytes_max", "wall_ms")
+    __slots__ = ("batches", "configuration", "encoded", "term", "value_bytes_max", "wall_ms")
 
     def __init__(
-        self, term: int, value_bytes_max: int, wall_ms: int, batches: Sequence[Batch], encoded: bytes = b""
+        self,
+        term: int,
+        value_bytes_max: int,
+        wall_ms: int,
+        batches: Sequence[Batch],
+        encoded: bytes = b"",
+        configuration: Configuration | None = None,
     ) -> None:
         self.term = term
         self.value_bytes_max = value_bytes_max
         self.wall_ms = wall_ms
         self.batches: Sequence[Batch] = batches
+        self.configuration = configuration
+        if configuration is not None and not encoded:
+            encoded = _PACKER.pack((term, value_bytes_max, wall_ms, (configuration.encode(),)))
         self.encoded: bytes = encoded or _PACKER.pack(
             (term, value_bytes_max, wall_ms, *[batch.encoded for batch in batches])
         )
@@ -129,6 +137,8 @@ def decode_entry(encoded: bytes) -> Entry:
         0 < term <= NUMBER_MAX and 0 < value_bytes_max <= NUMBER_MAX and 0 <= wall_ms <= NUMBER_MAX
     ):
         raise ValueError("an entry must start with a valid term, value size limit and timestamp")
+    if len(batches) == 1 and type(batches[0]) is tuple and list(map(type, batches[0])) == [bytes]:
+        return Entry(term, value_bytes_max, wall_ms, (), encoded, decode_configuration(batches[0][0]))
     if not _BYTES.issuperset(map(type, batches)):
         raise ValueError("batches in an entry must be byte strings")
     decoded = tuple([decode_batch(batch) for batch in batches])

@@ -25,7 +25,7 @@ from paxoskv.raft.messages import (
     Rejected,
     Stored,
 )
-from paxoskv.raft.origin import BEHIND, HANGING, LEADERLESS, Origin
+from paxoskv.raft.origin import BEHIND, HANGING, LEADERLESS, REMOVED, Origin
 
 
 class Follower:
@@ -61,6 +61,8 @@ class Follower:
         """(journal sequence, peer, reply) for snapshot replies waiting for the disk."""
         self._newest_snapshot = (0, 0)
         """(term, number) of the newest snapshot from which a chunk has arrived."""
+        self.copied_keys = 0
+        """Records received in snapshots."""
         self.counters = dict.fromkeys(
             ("ignored_while_disk_hangs", "ignored_while_behind", "chunks_taken", "snapshots_taken"), 0
         )
@@ -145,6 +147,7 @@ class Follower:
         self.take_records(message)
         self._journal.store(message)
         self.counters["chunks_taken"] += 1
+        self.copied_keys += len(message.keys)
         answer = Stored(message.term, message.snapshot, message.number)
         self._stored.append((self._journal.sequence, sender, answer))
 
@@ -185,7 +188,7 @@ class Follower:
 
     def install(self, base: Base) -> None:
         """Advance the log and state machine to `base`, which the records already reflect."""
-        if not self._log.rebase(base.index, base.term):
+        if not self._log.rebase(base.index, base.term, base.configuration):
             # The log was discarded, so only its applied prefix still counts as durable.
             self._journal.rewind(self._machine.applied)
         self._machine.rebase(base)
@@ -229,6 +232,8 @@ class Follower:
         context = self._context
         election = self._election
         leader = election.leader
+        if not context.is_member:
+            self._origin.refuse(REMOVED)
         if not leader or leader not in context.up:
             if election.is_isolated:
                 self._origin.refuse(LEADERLESS)

@@ -12,7 +12,7 @@ from typing import Final
 
 from paxoskv.core.engine import Effects
 from paxoskv.raft.context import Context
-from paxoskv.raft.messages import Append, Chunk, HardState, Install, Message
+from paxoskv.raft.messages import Append, ChosenMap, Chunk, HardState, Install, Message
 
 # Timeout for a checkpoint slice, as a multiple of the timeout for a journal commit.
 _SLICE_TIMEOUT_FACTOR: Final = 5
@@ -60,6 +60,10 @@ class Journal:
     def store(self, message: Chunk) -> None:
         """Journal a snapshot chunk."""
         self._add(message, sum(map(len, message.records)))
+
+    def store_map(self, message: ChosenMap) -> None:
+        """Journal a committed cluster map."""
+        self._add(message, 0)
 
     def install(self, message: Install, last_index: int) -> None:
         """Journal a snapshot installation, after which the log ends at `last_index`."""

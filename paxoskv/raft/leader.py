@@ -11,7 +11,9 @@ entries are committed with them (3.6.2).
 from collections import deque
 from typing import Any, Final
 
+from paxoskv.cluster.quorum import is_quorum, majority
 from paxoskv.core.engine import Scan
+from paxoskv.raft.configuration import Configuration
 from paxoskv.raft.context import Context
 from paxoskv.raft.entry import ENTRY_OPERATIONS_MAX, Batch, Entry
 from paxoskv.raft.log import Log
@@ -27,6 +29,7 @@ from paxoskv.raft.messages import (
     Stored,
 )
 from paxoskv.raft.origin import Origin
+from paxoskv.raft.progress import Progress
 from paxoskv.raft.snapshot import Sender
 
 # Maximum total size of uncommitted entries.
@@ -38,69 +41,8 @@ _PROBE_HEARTBEATS: Final = 10
 _SNAPSHOT_RESENDS: Final = 4
 
 
-class Progress:
-    """The leader's replication state for one follower."""
-
-    __slots__ = (
-        "applied",
-        "catching_up",
-        "declined",
-        "flight_bytes",
-        "flights",
-        "heard_at",
-        "match",
-        "next",
-        "paused",
-        "probe",
-        "probed_at",
-        "probing",
-        "round",
-        "round_asked",
-        "sender",
-        "sent_at",
-        "told",
-    )
-
-    def __init__(self, next_index: int, now: float) -> None:
-        self.match = 0
-        """Highest index known to be durably replicated (matchIndex)."""
-        self.next = next_index
-        """Index of the next entry to send (nextIndex)."""
-        self.probing = False
-        """Whether the leader is searching for the point where the logs diverge, one message at a time."""
-        self.probe = 0
-        """`previous_index` of the current probe, which identifies replies to it."""
-        self.probed_at = float("-inf")
-        """Time at which a probe with entries was last sent."""
-        self.paused = False
-        """Whether a probe is in flight."""
-        self.flights: deque[tuple[int, int]] = deque()
-        """(last index, bytes) of each unacknowledged Append with entries."""
-        self.flight_bytes = 0
-        self.heard_at = now
-        self.round = 0
-        """Last read round acknowledged."""
-        self.round_asked = 0
-        """Last read round sent."""
-        self.applied = -1
-        """Applied index reported in the last rejection, or -1 if unknown."""
-        self.sent_at = float("-inf")
-        self.told = 0
-        """Highest commit index sent."""
-        self.sender: Sender | None = None
-        self.catching_up = False
-        """Whether the follower was sent a snapshot and has not yet reached the commit index."""
-        self.declined = 0
-        """Number of leadership transfers to this follower that timed out."""
-
-    def rewind(self, next_index: int) -> None:
-        """Resume probing from `next_index`, treating everything in flight as lost."""
-        self.next = next_index
-        self.probe = next_index - 1
-        self.flights.clear()
-        self.flight_bytes = 0
-        self.probing = True
-        self.paused = False
+def _track(context: Context, log: Log, peer: int) -> Progress:
+    return Progress(log.last_index + 1, context.now, is_founder=context.map.ranges[0].entered(peer) == 0)
 
 
 class Round:
@@ -135,7 +77,8 @@ class Leader:
         """Index of the term's first entry. The commit index may be stale until that entry commits."""
         self.target = 0
         """Target of the current leadership transfer, or 0."""
-        self.followers = {peer: Progress(self.first, context.now) for peer in context.peers}
+        self.followers = {peer: _track(context, log, peer) for peer in sorted({*context.peers, *context.up})}
+        """Includes removed nodes while they are connected, so that their clients' last writes are answered."""
         self._context = context
         self._log = log
         self._machine = machine
@@ -179,6 +122,35 @@ class Leader:
             0,
         )
 
+    # Membership.
+
+    def peers_changed(self) -> None:
+        """Track new members, and drop removed nodes that have disconnected."""
+        context = self._context
+        self.followers = {
+            peer: self.followers.get(peer) or _track(context, self._log, peer)
+            for peer in sorted({*context.peers, *context.up})
+        }
+        if self.target not in context.peers:
+            self.target = 0
+
+    def caught_up_nodes(self, index: int) -> set[int]:
+        """Return this node and the responsive followers that have stored `index` and are close to the commit index."""
+        least = max(index, self._log.committed - self._context.capacity.lag)
+        peers = [peer for peer, each in self.followers.items() if each.match >= least and self._is_responsive(peer)]
+        return {self._context.node, *peers}
+
+    def _log_start(self, follower: Progress) -> int:
+        """Index after which entries can be sent to a peer. Only founding members may replay the whole log (T2)."""
+        log = self._log
+        return log.base_index if log.base_index or follower.is_founder else min(1, log.last_index)
+
+    def _may_send_snapshot(self, peer: int) -> bool:
+        """Whether all nodes keep the tombstones after the applied index for this peer (T2)."""
+        entered = self._context.map.ranges[0].entered(peer)
+        applied = self._machine.configuration
+        return entered is not None and entered <= (0 if applied is None else applied.map.epoch)
+
     # Proposals.
 
     def on_forward(self, sender: int, message: Forward) -> None:
@@ -194,8 +166,8 @@ class Leader:
                 self._context.send(sender, Expected(self.term, number))
                 return
 
-    def propose(self) -> list[Append]:
-        """Append waiting batches to the log. Returns the messages to journal."""
+    def propose(self, configuration: Configuration | None) -> list[Append]:
+        """Append `configuration`, if any, and the waiting batches to the log. Returns the messages to journal."""
         log = self._log
         before = log.last_index
         if before < self.first:
@@ -203,6 +175,11 @@ class Leader:
             self._append([] if self.target else self._take_batches())
         elif self.target or self._open_bytes >= _OPEN_BYTES_MAX:
             return []
+        elif configuration is not None:
+            self._append_entry([], configuration)
+            self._lease_until = float("-inf")  # The previous voters granted it.
+            if batches := self._take_batches():
+                self._append(batches)
         elif (self._incoming or not self._origin.is_idle) and (batches := self._take_batches()):
             self._append(batches)
         else:
@@ -235,8 +212,8 @@ class Leader:
             count += len(batch.keys)
         self._append_entry(part)
 
-    def _append_entry(self, batches: list[Batch]) -> None:
-        entry = Entry(self.term, self._value_bytes_max, self._context.wall_ms, batches)
+    def _append_entry(self, batches: list[Batch], configuration: Configuration | None = None) -> None:
+        entry = Entry(self.term, self._value_bytes_max, self._context.wall_ms, batches, configuration=configuration)
         index = self._log.append(entry)
         self._open.append((index, len(entry.encoded)))
         self._open_bytes += len(entry.encoded)
@@ -267,7 +244,7 @@ class Leader:
         for peer, follower in self.followers.items():
             if peer not in self._context.up:
                 continue
-            if follower.sender is not None or follower.next <= log.base_index:
+            if follower.sender is not None or follower.next <= self._log_start(follower):
                 # The engine tracks only one snapshot scan at a time.
                 scan = self._send_snapshot(peer, follower, may_scan and scan is None) or scan
             elif follower.next <= last:
@@ -312,9 +289,9 @@ class Leader:
     def _send_empty(self, peer: int, follower: Progress) -> None:
         """Send a heartbeat, whose consistency check also detects lost entries."""
         previous = follower.probe if follower.probing else follower.next - 1
-        if self._log.term_at(previous) is None:
+        if not self._log_start(follower) <= previous <= self._log.last_index:
             # That index was compacted. Move the probe too, or the reply would be discarded as stale.
-            previous = follower.probe = self._log.base_index
+            previous = follower.probe = self._log_start(follower)
         self._send(peer, follower, self._message(previous, []))
 
     def on_appended(self, sender: int, message: Appended) -> None:
@@ -377,10 +354,12 @@ class Leader:
 
     def record_contact(self, sender: int) -> None:
         """Record that a follower in the current term is alive."""
-        self.followers[sender].heard_at = self._context.now
+        if sender in self.followers:
+            self.followers[sender].heard_at = self._context.now
 
     def peer_up(self, peer: int) -> None:
         """Probe a reconnected follower, which may have lost messages or restarted."""
+        self.peers_changed()
         follower = self.followers[peer]
         follower.applied = -1
         follower.rewind((follower.match or self._log.last_index) + 1)
@@ -391,8 +370,10 @@ class Leader:
     def commit(self) -> bool:
         """Advance the commit index. Returns whether it changed."""
         log = self._log
-        matches = sorted([self.durable, *[follower.match for follower in self.followers.values()]], reverse=True)
-        index = matches[self._context.quorum - 1]
+        voters = self._context.voters
+        index = self._majority_match(voters.old)
+        if voters.is_joint:
+            index = min(index, self._majority_match(voters.new))
         if index <= log.committed or log.term_at(index) != self.term:
             return False
         for committed in range(max(log.committed, log.base_index) + 1, index + 1):
@@ -406,6 +387,13 @@ class Leader:
             for node, number in early:
                 self.read(node, number)
         return True
+
+    def _majority_match(self, voters: tuple[int, ...]) -> int:
+        """Highest index that a majority of `voters` has stored."""
+        stored = {peer: follower.match for peer, follower in self.followers.items()}
+        stored[self._context.node] = self.durable
+        matches = sorted([stored.get(voter, 0) for voter in voters], reverse=True)
+        return matches[majority(voters) - 1]
 
     # Reads.
 
@@ -426,13 +414,13 @@ class Leader:
     def _is_confirmed(self, node: int, round_: int) -> bool:
         """Whether a majority was still in this term after the read arrived, which rules out a newer leader.
 
-        The leader and the requesting node both count. With three nodes, a follower's request is therefore sufficient.
+        The leader and the requesting node count if they are voters. With three, a follower's request is sufficient.
         """
-        heard = 1
+        heard = [self._context.node]
         for peer, follower in self.followers.items():
             if peer == node or (round_ and follower.round >= round_):
-                heard += 1
-        return heard >= self._context.quorum
+                heard.append(peer)
+        return is_quorum(self._context.voters, heard)
 
     def _answer_read(self, node: int, number: int, index: int) -> None:
         if node == self._context.node:
@@ -473,6 +461,9 @@ class Leader:
     # Snapshots.
 
     def _send_snapshot(self, peer: int, follower: Progress, may_scan: bool) -> tuple[Sender, Scan] | None:
+        if not self._may_send_snapshot(peer):
+            follower.sender, follower.catching_up = None, False
+            return None
         if follower.sender is None:
             if follower.applied < 0:
                 # A heartbeat makes the follower report its applied index.
@@ -549,7 +540,10 @@ class Leader:
         lately = [
             (-follower.declined, follower.match, peer)
             for peer, follower in self.followers.items()
-            if peer in context.up and follower.heard_at > since and follower.sender is None
+            if peer in context.up
+            and follower.heard_at > since
+            and follower.sender is None
+            and peer in context.voters.new
         ]
         return max(lately)[2] if lately else 0
 
@@ -586,7 +580,8 @@ class Leader:
         if self._checked_at + timing.election_s > now:
             return True
         since = now - timing.election_s
-        return 1 + sum([follower.heard_at > since for follower in self.followers.values()]) >= context.quorum
+        heard = [peer for peer, follower in self.followers.items() if follower.heard_at > since]
+        return is_quorum(context.voters, [context.node, *heard])
 
     def status(self) -> dict[str, Any]:
         """Each follower's state."""

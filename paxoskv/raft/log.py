@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from paxoskv.raft.configuration import Configuration
 from paxoskv.raft.entry import Entry
 
 # Memory overhead of an applied entry: the Entry, its timestamp, the bytes header and a list slot.
@@ -28,6 +29,8 @@ class Log:
         self.unapplied_bytes = 0
         """Size of the entries that are not yet applied."""
         self.truncations = 0
+        self.configurations: list[tuple[int, Configuration]] = []
+        """(index, configuration), ascending, including compacted ones. Empty until the first membership change."""
         self._entries: list[Entry] = []
 
     @property
@@ -54,6 +57,8 @@ class Log:
         """Append an entry and return its index."""
         assert entry.term >= self.last_term, "(L1)"
         self._entries.append(entry)
+        if entry.configuration is not None:
+            self.configurations.append((self.last_index, entry.configuration))
         size = len(entry.encoded) + ENTRY_BYTES
         self.bytes += size
         self.unapplied_bytes += size
@@ -105,6 +110,7 @@ class Log:
         self.bytes -= size
         self.unapplied_bytes -= size
         del self._entries[offset:]
+        self.configurations = [each for each in self.configurations if each[0] < index]
         self.truncations += 1
 
     def after(self, index: int, bytes_max: int) -> list[Entry]:
@@ -141,7 +147,7 @@ class Log:
             self.bytes -= size
             self.base_index += count
 
-    def rebase(self, index: int, term: int) -> bool:
+    def rebase(self, index: int, term: int, configuration: Configuration | None = None) -> bool:
         """Move the base to a snapshot. Returns whether the log matched there; if not, all entries are discarded."""
         follows = self.term_at(index) == term
         if follows:
@@ -149,6 +155,9 @@ class Log:
         else:
             assert index > self.committed, "(L2)"
             self._entries = []
+        self.configurations = [each for each in self.configurations if follows and each[0] > index]
+        if configuration is not None:
+            self.configurations.insert(0, (index, configuration))
         self.bytes = self.unapplied_bytes = _size(self._entries)
         self.base_index, self.base_term = index, term
         self.committed = max(self.committed, index)

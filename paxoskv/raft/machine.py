@@ -18,7 +18,8 @@ from typing import Final, NamedTuple
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Argument, Condition, Expiry, Operation
 from paxoskv.core.results import Result
-from paxoskv.raft.entry import POSITION_BITS, Batch, Entry
+from paxoskv.raft.configuration import POSITION_BITS, Configuration
+from paxoskv.raft.entry import Batch, Entry
 from paxoskv.raft.records import Record, Records
 from paxoskv.records.cache import DIRTY
 
@@ -40,6 +41,8 @@ class Base:
     term: int
     sessions: tuple[tuple[int, int, int], ...]
     """(origin, incarnation, number), ascending."""
+    configuration: Configuration | None = None
+    """None until the first membership change."""
 
 
 ALREADY_APPLIED: Final = Result(
@@ -70,6 +73,8 @@ class StateMachine:
         self.rebased_at = 0
         """Index of the last restored checkpoint or snapshot. This process applied every later entry."""
         self.sessions: dict[int, Session] = {}
+        self.configuration: Configuration | None = None
+        """The last configuration applied."""
         # Progress within a partly applied entry: completed batches, completed operations of the next batch, and the
         # results of both for local clients.
         self._batches = 0
@@ -83,12 +88,21 @@ class StateMachine:
     def base(self) -> Base:
         """Return the metadata for a checkpoint or snapshot of the current state."""
         sessions = sorted((origin, *session) for origin, session in self.sessions.items())
-        return Base(self.applied, self.applied_term, tuple(sessions))
+        return Base(self.applied, self.applied_term, tuple(sessions), self.configuration)
+
+    def version_before(self, index: int) -> int:
+        """Return the version that precedes the first operation of an applied entry, or of the next one."""
+        return index << POSITION_BITS if self.configuration is None else self.configuration.version_before(index)
+
+    def index_of(self, version: int) -> int:
+        """Return the index of the entry that assigned a version. For an unapplied entry, this is an upper bound."""
+        return version >> POSITION_BITS if self.configuration is None else self.configuration.index_of(version)
 
     def rebase(self, base: Base) -> None:
         """Advance to `base`, which the records already reflect."""
         assert base.index >= self.applied
         self.applied, self.applied_term = base.index, base.term
+        self.configuration = base.configuration
         self.absent_at = self.rebased_at = base.index
         self.sessions = {origin: Session(incarnation, number) for origin, incarnation, number in base.sessions}
         self._batches = self._operations = 0
@@ -101,7 +115,7 @@ class StateMachine:
         entry's records need not fit in memory together, and may be flushed partway through (M1).
         """
         assert index == self.applied + 1, "(S5) entries are applied in the order of the log"
-        version = index << POSITION_BITS
+        version = self.version_before(index)
         for position, batch in enumerate(entry.batches):
             count = len(batch.keys)
             if position == self._batches:
@@ -119,6 +133,8 @@ class StateMachine:
             version += count
         for batch in entry.batches:
             advance_session(self.sessions, batch)
+        if entry.configuration is not None:
+            self.configuration = entry.configuration
         self.applied = index
         self.applied_term = entry.term
         found, self._found, self._batches = self._found, [], 0
@@ -186,7 +202,7 @@ class StateMachine:
                 if results is not None:
                     results.append(ALREADY_APPLIED)
                 if record.value is None:
-                    self.absent_at = version >> POSITION_BITS
+                    self.absent_at = self.applied + 1
                     self.absent.append(key)
                 continue
             old = record.value
@@ -222,7 +238,7 @@ class StateMachine:
                         continue
                     value = None
                 if value is None:
-                    self.absent_at = version >> POSITION_BITS
+                    self.absent_at = self.applied + 1
                     self.absent.append(key)
             record.value = value
             record.version = version

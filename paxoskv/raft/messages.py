@@ -10,7 +10,8 @@ from typing import Annotated
 from msgspec import Meta
 
 from paxoskv.core.message import Fields, Key
-from paxoskv.raft.entry import INDEX_MAX, NODE_MAX, NUMBER_MAX, Batch, Entry
+from paxoskv.raft.configuration import INDEX_MAX
+from paxoskv.raft.entry import NODE_MAX, NUMBER_MAX, Batch, Entry
 from paxoskv.raft.machine import Base
 
 # The engine also limits how far a term may be ahead of its own (`TERMS_AHEAD_MAX`).
@@ -150,6 +151,20 @@ class Checkpointed(Fields, tag=14):
     index: Index
 
 
+class ProposeMap(Fields, tag=15):
+    """Asks the leader to append an encoded cluster map."""
+
+    term: Term
+    map: bytes
+
+
+class ChosenMap(Fields, tag=16):
+    """Reports an encoded cluster map that is committed. Also journaled."""
+
+    term: Term
+    map: bytes
+
+
 class HardState(Fields, tag=13):
     """The current term and the node voted for, or 0. Used only in the journal."""
 
@@ -173,4 +188,6 @@ Message = (
     | Stored
     | HardState
     | Checkpointed
+    | ProposeMap
+    | ChosenMap
 )

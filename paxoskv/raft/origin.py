@@ -385,6 +385,9 @@ HANGING: Final = Result(
 LEADERLESS: Final = Result(
     errors.Unavailable.status, b"this node has found no leader; nothing was changed, ask another node", 0
 )
+REMOVED: Final = Result(
+    errors.Unavailable.status, b"this node was removed from the cluster; nothing was changed, ask another node", 0
+)
 _UNREAD: Final = Result(
     errors.Unavailable.status,
     b"this node's disk has not read the key yet; nothing was changed, ask another node",

@@ -9,6 +9,9 @@ or later. To later operations, a tombstone and a missing record are equivalent.
 Each node therefore purges independently of the log and the leader. Nodes report their stored bases to each other. A
 peer that is down, or has not reported since this process started, holds back all tombstones after its last known base.
 
+(T2) Tombstones from before a node joined may be gone, so it must never hold the values that they deleted. It starts
+from a snapshot whose base lists it, not from the first log entry. A removed node gets no snapshots. See `leader`.
+
 New tombstones are tracked in a bounded queue. The others, including those from before startup or from a snapshot, are
 found by scanning storage. A scanned page may be stale, so each record is loaded and checked before it is purged.
 """
@@ -19,7 +22,6 @@ from typing import Final
 
 from paxoskv.core.scan import LocalPages
 from paxoskv.raft.context import Context
-from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.messages import Checkpointed
 from paxoskv.raft.records import tombstone_version
@@ -80,7 +82,12 @@ class Purge:
 
     def on_checkpointed(self, sender: int, message: Checkpointed) -> None:
         """Record a peer's stored base. Reports may arrive out of order."""
-        self._bases[sender] = max(self._bases[sender], message.index)
+        if sender in self._bases:
+            self._bases[sender] = max(self._bases[sender], message.index)
+
+    def peers_changed(self) -> None:
+        """Wait for the bases of new members, and no longer for those of removed ones."""
+        self._bases = {peer: self._bases.get(peer, 0) for peer in self._context.peers}
 
     def announce_base(self, peer: int, term: int) -> None:
         """Report this node's stored base to a peer."""
@@ -117,7 +124,7 @@ class Purge:
             # With few writes, nothing else may trigger a checkpoint for days.
             if self._purged or self._machine.absent_at > self.base:
                 self.wants_checkpoint = True
-        self._watermark = min([self.base, *self._bases.values()])
+        self._watermark = max(self._watermark, min([self.base, *self._bases.values()]))
         if (
             self._start is None
             and min(self._watermark, max(self._missed_at, self._machine.rebased_at)) > self._scanned_watermark
@@ -189,4 +196,4 @@ class Purge:
 
     def _is_old(self, version: int) -> bool:
         """Whether a tombstone with this version may be purged (T1). Version 0 is not a tombstone."""
-        return 0 < version >> POSITION_BITS <= self._watermark
+        return 0 < self._machine.index_of(version) <= self._watermark

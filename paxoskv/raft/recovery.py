@@ -2,14 +2,17 @@
 
 from collections.abc import Sequence
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.raft import entry as entries
 from paxoskv.raft import messages
 from paxoskv.raft.checkpoint import BASE_KEY
+from paxoskv.raft.configuration import decode_configuration
 from paxoskv.raft.context import Context
 from paxoskv.raft.election import Election
 from paxoskv.raft.follower import Follower
 from paxoskv.raft.log import Log
 from paxoskv.raft.machine import Base, StateMachine
+from paxoskv.raft.membership import Membership
 from paxoskv.raft.messages import Message
 from paxoskv.raft.purge import Purge
 
@@ -25,6 +28,7 @@ class Recovery:
         election: Election,
         follower: Follower,
         purge: Purge,
+        membership: Membership,
         has_records: bool,
     ) -> None:
         self._context = context
@@ -33,6 +37,7 @@ class Recovery:
         self._election = election
         self._follower = follower
         self._purge = purge
+        self._membership = membership
         self._base_wanted = has_records
         """Whether the stored base has yet to be loaded."""
         self.recovered_index = 0
@@ -58,6 +63,7 @@ class Recovery:
             return missing
         self._replayed = 0
         self.recovered_index = self._log.committed
+        self._membership.refresh()
         return []
 
     def _apply_recovered(self, least: int) -> list[bytes]:
@@ -93,6 +99,8 @@ class Recovery:
                 log.committed = max(log.committed, min(message.committed, verified))
         elif isinstance(message, messages.HardState):
             self._election.restore(message)
+        elif isinstance(message, messages.ChosenMap):
+            self._membership.restore(ClusterMap.decode(message.map))
         elif isinstance(message, messages.Chunk):
             # Skip chunks older than the base: they could resurrect a key whose tombstone has been purged.
             if message.index >= self._machine.applied + self._machine.is_mid_entry:
@@ -107,9 +115,14 @@ class Recovery:
         self._base_wanted = False
         if blob is None:
             return
-        index, term, sessions, voted_term, vote, tail = entries.unpack(blob)
+        index, term, sessions, voted_term, vote, tail, *membership = entries.unpack(blob)
+        configuration = None
+        if membership:
+            chosen, applied = membership
+            self._membership.restore(ClusterMap.decode(chosen))
+            configuration = None if applied is None else decode_configuration(applied)
         self._purge.base = index
-        self._follower.install(Base(index, term, sessions))
+        self._follower.install(Base(index, term, sessions, configuration))
         self._election.restore(messages.HardState(voted_term, vote))
         for encoded in tail:
             self._log.append(entries.decode_entry(encoded))

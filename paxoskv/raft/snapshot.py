@@ -14,7 +14,6 @@ from collections.abc import Sequence
 from paxoskv.core.engine import Scan
 from paxoskv.core.scan import after
 from paxoskv.raft.context import Context, ResendTimer, Transit
-from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.messages import Chunk, Install
 from paxoskv.raft.records import VERSION_BYTES
@@ -35,7 +34,7 @@ class Sender:
         self._context = context
         self._records = machine.records
         self._term = term
-        self._version_min = since + 1 << POSITION_BITS
+        self._version_min = machine.version_before(since + 1)
         self._floor = self._version_min.to_bytes(VERSION_BYTES, "big")
         self._unsaved = machine.records.unsaved()
         """Dirty keys that remain to be sent."""

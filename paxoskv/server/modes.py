@@ -48,7 +48,7 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
     return RaftEngine(
         number,
         storage.incarnation,
-        tuple(config.nodes),
+        first_map(config, storage.membership),
         random.Random(),
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,

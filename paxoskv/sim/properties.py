@@ -17,11 +17,12 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
+from paxoskv.cluster.placement import ReplicaSet
+from paxoskv.cluster.quorum import is_quorum
 from paxoskv.core import operations
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.raft.election import LEADER
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.messages import Append, Appended, HardState, Install, Message, Vote, VoteRequest
 
 
@@ -116,6 +117,8 @@ class Properties:
         """Term of each committed entry, by index."""
         self._committed_in: dict[int, int] = {}
         """Term in which each index was first seen to be committed."""
+        self._voters: dict[tuple[int, int], ReplicaSet] = {}
+        """Voters of every configuration ever journaled, by (index, term)."""
         self._states: dict[tuple[bytes, int], bytes | None] = {}
         """Values by (key, version)."""
 
@@ -177,6 +180,8 @@ class Properties:
             if known is None:
                 keys = frozenset(key for batch in entry.batches for key in batch.keys)
                 self._entries[index, entry.term] = (entry.encoded, previous, keys)
+                if entry.configuration is not None:
+                    self._voters[index, entry.term] = entry.configuration.voters
             else:
                 same = known[:2] == (entry.encoded, previous)
                 assert same, f"(S3) entry {index} of term {entry.term} differs between nodes"
@@ -191,8 +196,10 @@ class Properties:
         first = self._leaders.setdefault(term, node)
         assert first == node, f"(S1) nodes {first} and {node} both lead in term {term}"
         if known.led is None or known.led[0] != term:
-            votes = list(self._votes.get(term, {}).values()).count(node)
-            assert 2 * votes > _size(engine), f"(D1) node {node} leads in term {term} with {votes} durable votes"
+            votes = [voter for voter, vote in self._votes.get(term, {}).items() if vote == node]
+            assert is_quorum(engine.context.voters, votes), (
+                f"(D1) node {node} leads in term {term} with {len(votes)} durable votes"
+            )
             for index, chosen in self._chosen.items():
                 # Delayed votes can elect a leader of an old term, which need not have entries committed since.
                 assert term <= self._committed_in[index] or known.log.holds(index, chosen), (
@@ -234,21 +241,25 @@ class Properties:
                     stored = held is None or disk.holds(message.match, held)
                     assert stored, f"(D1) node {node} acknowledges entry {message.match}, which is not on its disk"
                 elif isinstance(message, VoteRequest) and not (message.is_pre_vote or message.by_transfer):
-                    asked = 1 + len(self._pre_votes.get((node, message.term), ()))
-                    assert 2 * asked > _size(engine), f"(P1) node {node} skipped the pre-vote for term {message.term}"
+                    asked = {node, *self._pre_votes.get((node, message.term), ())}
+                    assert is_quorum(engine.context.voters, asked), (
+                        f"(P1) node {node} skipped the pre-vote for term {message.term}"
+                    )
                 elif isinstance(message, Vote) and message.granted and message.is_pre_vote:
                     self._pre_votes.setdefault((target, message.term), set()).add(node)
                 elif isinstance(message, Vote) and message.granted:
                     given = (disk.term, disk.vote)
                     assert given == (message.term, target), f"(D1) node {node} gives a vote that is not on its disk"
         for operation, result in effects.answers:
-            index = result.version >> POSITION_BITS
+            index = engine.machine.index_of(result.version)
             if result.status < operations.ERROR_STATUS_MIN and index:
                 term = self._chosen[index]
-                holders = sum([other.disk.holds(index, term) for other in self._nodes.values()])
-                assert 2 * holders > _size(engine), f"(D1) {operation} is answered with only {holders} durable copies"
+                holders = [number for number, other in self._nodes.items() if other.disk.holds(index, term)]
+                assert any([is_quorum(voters, holders) for voters in self._voters_from(index, engine)]), (
+                    f"(D1) {operation} is answered with only {len(holders)} durable copies"
+                )
 
-
-def _size(engine: RaftEngine) -> int:
-    """Cluster size as seen by this node. It can change when nodes are replaced."""
-    return len(engine.context.peers) + 1
+    def _voters_from(self, index: int, engine: RaftEngine) -> list[ReplicaSet]:
+        """Return the voters that may have committed an entry: those in effect at its index, and all later ones."""
+        start = max([at for at, term in self._voters if at <= index and self._chosen.get(at) == term], default=0)
+        return [voters for (at, _), voters in self._voters.items() if at >= start] or [engine.context.voters]

@@ -44,7 +44,7 @@ def _build(
     return RaftEngine(
         node,
         disk.incarnation,
-        first_map.ids,
+        first_map,
         rng,
         timing=Timing(
             heartbeat_s=default.heartbeat_s * scale,

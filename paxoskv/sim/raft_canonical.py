@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.raft import messages
 from paxoskv.raft.election import CANDIDATE, PRE_CANDIDATE, Election
 from paxoskv.raft.engine import RaftEngine
@@ -89,6 +90,8 @@ _IGNORED: Final = frozenset(
         "evictions",
         "full_s",
         "loads",
+        "membership",
+        "_membership",
         "node",
         "on_scan",
         "order",
@@ -300,7 +303,7 @@ def _known(past: bytes, names: Naming) -> Any:
 @lru_cache(maxsize=100_000)
 def _recovered(rows: tuple[bytes, ...], names: Naming) -> bytes:
     """Return the digest of an engine recovered from these rows."""
-    engine = RaftEngine(1, 1, (1,), FIRST, stored=0)
+    engine = RaftEngine(1, 1, ClusterMap.of((1,)), FIRST, stored=0)
     for row in rows:
         engine.recover([raft.CODEC.decode(encoded) for encoded in msgpack.unpackb(row, use_list=False)])
     return digest(_Walk(engine, 0.0, names).of(engine))

@@ -8,6 +8,7 @@ import pickle
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, ClassVar, Final
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
 from paxoskv.raft import describe
 from paxoskv.raft.context import Flow, Timing
@@ -67,7 +68,9 @@ class RaftWorld(World):
 
     def build(self, number: int) -> RaftEngine:
         nodes = tuple(self.nodes)
-        engine = RaftEngine(number, self.nodes[number].incarnation, nodes, FIRST, timing=_TIMING, flow=_FLOW, stored=0)
+        engine = RaftEngine(
+            number, self.nodes[number].incarnation, ClusterMap.of(nodes), FIRST, timing=_TIMING, flow=_FLOW, stored=0
+        )
         engine._counters = Ignored()
         engine.follower.counters = Ignored()
         engine.election.counters = Ignored()

@@ -4,9 +4,11 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.message import Fields
 from paxoskv.raft import entry, messages
-from paxoskv.raft.entry import INCARNATION_MAX, INDEX_MAX, NODE_MAX
+from paxoskv.raft.configuration import INDEX_MAX, decode_configuration
+from paxoskv.raft.entry import INCARNATION_MAX, NODE_MAX
 from paxoskv.raft.machine import Base
 from paxoskv.raft.messages import Count, Index, Term
 from paxoskv.raft.records import parse
@@ -37,9 +39,9 @@ class _Append(Fields, tag=0):
         entries = tuple(map(entry.decode_entry, self.entries))
         lowest = self.previous_term
         for each in entries:
-            # No leader has entries of a later term than its own, nor terms that decrease.
+            # Entry terms never decrease or exceed the leader's term.
             if not lowest <= each.term <= self.term:
-                raise ValueError("an entry whose term cannot stand there")
+                raise ValueError("entry terms are out of order")
             lowest = each.term
         return messages.Append(self.term, self.previous_index, self.previous_term, self.committed, self.round, entries)
 
@@ -68,16 +70,30 @@ class _Install(Fields, tag=11):
     @classmethod
     def of(cls, message: messages.Install) -> "_Install":
         base = message.base
-        return cls(message.term, message.snapshot, message.number, message.since, base.index, base.term, base.sessions)
+        fields = (message.term, message.snapshot, message.number, message.since, base.index, base.term, base.sessions)
+        return cls(*fields) if base.configuration is None else _ConfiguredInstall(*fields, base.configuration.encode())
 
     def message(self) -> messages.Install:
         base = Base(self.base_index, self.base_term, self.sessions)
         return messages.Install(self.term, self.snapshot, self.number, self.since, base)
 
 
+class _ConfiguredInstall(_Install, tag=17):
+    configuration: bytes
+
+    def message(self) -> messages.Install:
+        base = Base(self.base_index, self.base_term, self.sessions, decode_configuration(self.configuration))
+        return messages.Install(self.term, self.snapshot, self.number, self.since, base)
+
+
+def _check_map(message: messages.ProposeMap | messages.ChosenMap) -> messages.Message:
+    ClusterMap.decode(message.map)
+    return message
+
+
 def _chunk(message: messages.Chunk) -> messages.Chunk:
     if len(message.keys) != len(message.records):
-        raise ValueError("not one record for each key")
+        raise ValueError("a chunk must have one record per key")
     for record in message.records:
         parse(record)
     return message
@@ -98,8 +114,19 @@ CODEC: Final[Codec[messages.Message]] = make_codec(
     | _Install
     | messages.Stored
     | messages.HardState
-    | messages.Checkpointed,
+    | messages.Checkpointed
+    | messages.ProposeMap
+    | messages.ChosenMap
+    | _ConfiguredInstall,
     shared=messages.Append,
     leaving={messages.Append: _Append.of, messages.Forward: _Forward.of, messages.Install: _Install.of},
-    arriving={_Append: _Append.message, _Forward: _Forward.message, _Install: _Install.message, messages.Chunk: _chunk},
+    arriving={
+        _Append: _Append.message,
+        _Forward: _Forward.message,
+        _Install: _Install.message,
+        messages.Chunk: _chunk,
+        _ConfiguredInstall: _ConfiguredInstall.message,
+        messages.ProposeMap: _check_map,
+        messages.ChosenMap: _check_map,
+    },
 )

@@ -8,6 +8,7 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import OK, Operation
@@ -17,7 +18,7 @@ from paxoskv.raft.checkpoint import BASE_KEY
 from paxoskv.raft.context import Timing
 from paxoskv.raft.election import LEADER
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.raft.entry import POSITION_BITS, decode_entry, unpack
+from paxoskv.raft.entry import decode_entry, unpack
 from paxoskv.raft.messages import Message
 from paxoskv.wire import peer, raft
 
@@ -116,7 +117,7 @@ class Disk:
 
     def _replay(self) -> None:
         self.view = View()
-        index, term, _, self.view.term, self.view.vote, tail = unpack(self.records[BASE_KEY])
+        index, term, _, self.view.term, self.view.vote, tail, *_ = unpack(self.records[BASE_KEY])
         self.view.rebase(index, term)
         self.view.terms = {i: decode_entry(encoded).term for i, encoded in enumerate(tail, index + 1)}
         for row in self.rows:
@@ -137,7 +138,8 @@ class Packet:
 class Node:
     """One engine with its disk; `engine` is None while it is down."""
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, number: int, first_map: ClusterMap) -> None:
+        self.first_map = first_map
         self.number = number
         self.disk = Disk()
         self.engine: RaftEngine | None = None
@@ -179,7 +181,8 @@ class Cluster:
         self.scan_records = 3
         self.packets: list[Packet] = []
         self.answers: list[tuple[Operation, Result]] = []
-        self.nodes = {number: Node(number) for number in range(1, nodes + 1)}
+        first_map = ClusterMap.of(range(1, nodes + 1))
+        self.nodes = {number: Node(number, first_map) for number in first_map.ids}
         self.quorum = nodes // 2 + 1
         self._build = build
         self._options = {
@@ -218,6 +221,11 @@ class Cluster:
 
     # Node lifecycle.
 
+    def add(self, number: int, chosen: ClusterMap) -> None:
+        """Start a new member on an empty disk."""
+        self.nodes[number] = Node(number, chosen)
+        self.restart(number)
+
     def restart(self, number: int) -> None:
         node = self.nodes[number]
         assert node.engine is None
@@ -226,7 +234,7 @@ class Cluster:
         engine = self._build(
             number,
             disk.incarnation,
-            tuple(self.nodes),
+            node.first_map,
             random.Random(self.rng.getrandbits(64)),
             stored=len(disk.records),
             **self._options,
@@ -565,7 +573,7 @@ class Cluster:
                 ):
                     raise Unsafe(f"(D1) node {node.number} gives a vote that is not on its disk")
         for operation, result in effects.answers:
-            index = result.version >> POSITION_BITS
+            index = engine.machine.index_of(result.version)
             if result.status == OK and operation.kind and index:
                 term = self.chosen.get(index, 0)
                 holders = sum(other.disk.view.holds(index, term) for other in self.nodes.values())

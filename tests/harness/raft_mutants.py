@@ -90,7 +90,7 @@ RAFT = (
         "pre-vote ignored",
         "9.6",
         _ELECTION + "_start_pre_vote",
-        "if self._context.quorum == 1:",
+        "if self._context.voters.nodes == (self._context.node,):",
         "if True:",
     ),
     Mutant(
@@ -118,8 +118,8 @@ RAFT = (
     Mutant(
         "answered before a majority has the entry",
         "3.5",
-        _LEADER + "commit",
-        "matches[self._context.quorum - 1]",
+        _LEADER + "_majority_match",
+        "matches[majority(voters) - 1]",
         "matches[0]",
     ),
     Mutant(
@@ -194,7 +194,7 @@ RAFT = (
         "stale leader answers reads",
         "6.4",
         _LEADER + "_is_confirmed",
-        "return heard >= self._context.quorum",
+        "return is_quorum(self._context.voters, heard)",
         "return True",
     ),
     Mutant(

@@ -2,7 +2,8 @@
 
 from paxoskv.core import operations
 from paxoskv.core.results import Result
-from paxoskv.raft.entry import POSITION_BITS, Batch, Entry
+from paxoskv.raft.configuration import POSITION_BITS
+from paxoskv.raft.entry import Batch, Entry
 from paxoskv.raft.machine import ALREADY_APPLIED, StateMachine
 from paxoskv.raft.records import Record, Records
 

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 from harness.raft import Cluster, Packet
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
@@ -38,7 +39,7 @@ def test_a_node_starts_though_storage_brings_first_what_the_entry_needs_last() -
         1, Operation(operations.PUT, b"x", b"w", deadline=1e9)
     )  # Journals the commit index of the previous entry.
     disk = cluster.nodes[1].disk
-    engine = RaftEngine(1, 2, (1,), random.Random(1), cache_bytes=8 * VALUE)
+    engine = RaftEngine(1, 2, ClusterMap.of((1,)), random.Random(1), cache_bytes=8 * VALUE)
     for row in [[], *disk.rows]:
         journal = [raft.CODEC.decode(encoded) for encoded in row]
         for _ in range(1000):
@@ -151,7 +152,7 @@ def test_a_start_with_a_snapshot_in_the_journal_needs_not_all_that_this_replaces
     cluster.settle(0.2)
     cluster.crash(3)
     disk = cluster.nodes[3].disk
-    engine = RaftEngine(3, 9, (1, 2, 3), random.Random(1), cache_bytes=8 * VALUE, log_bytes=0)
+    engine = RaftEngine(3, 9, ClusterMap.of((1, 2, 3)), random.Random(1), cache_bytes=8 * VALUE, log_bytes=0)
     most = 0
     for row in [[], *disk.rows]:
         journal = [raft.CODEC.decode(encoded) for encoded in row]

@@ -17,9 +17,9 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.raft import messages
 from paxoskv.raft.checkpoint import BASE_KEY
+from paxoskv.raft.configuration import POSITION_BITS
 from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.records import Record, tombstone_version
 from paxoskv.wire import raft
 

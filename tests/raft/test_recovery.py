@@ -6,13 +6,15 @@ from typing import Any
 import pytest
 from harness.raft import Cluster
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
 from paxoskv.raft.checkpoint import BASE_KEY
+from paxoskv.raft.configuration import POSITION_BITS
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.raft.entry import POSITION_BITS, Batch, Entry
+from paxoskv.raft.entry import Batch, Entry
 from paxoskv.raft.machine import Base
 from paxoskv.raft.records import Record
 
@@ -40,7 +42,7 @@ def test_term_vote_and_log_are_there_again() -> None:
 
 def test_what_a_snapshot_builds_on_is_applied_before_it_is_taken_over() -> None:
     """The snapshot holds only changes after entry 2, whose commit was announced by a heartbeat and never journaled."""
-    engine = RaftEngine(2, 2, (1, 2, 3), random.Random(1), stored=0)
+    engine = RaftEngine(2, 2, ClusterMap.of((1, 2, 3)), random.Random(1), stored=0)
     batch = Batch(1, 1, 1, bytes([operations.INCR]), [b"k"], [5], (), ())
     log = [Entry(1, 1 << 20, 0, ()), Entry(1, 1 << 20, 0, [batch])]
     other = Record(b"other", b"v", 3 << POSITION_BITS | 1)

@@ -6,8 +6,8 @@ from harness.raft import Cluster, Packet
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
+from paxoskv.raft.configuration import POSITION_BITS
 from paxoskv.raft.context import Flow
-from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.machine import Base
 from paxoskv.raft.records import Record
 from paxoskv.raft.snapshot import Sender

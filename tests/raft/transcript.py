@@ -34,8 +34,8 @@ from paxoskv.core.errors import BY_STATUS
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.raft import messages
+from paxoskv.raft.configuration import POSITION_BITS
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.raft.entry import POSITION_BITS
 from paxoskv.raft.messages import Message
 from paxoskv.raft.records import parse
 from paxoskv.wire import peer, raft
