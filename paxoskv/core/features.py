@@ -8,3 +8,6 @@ USERS: Final = "users"
 WATCH: Final = "watch"
 
 ALL: Final = (CLUSTER_MAP, RETRYABLE_WRITES, USERS, WATCH)
+
+LOGIN: Final = "login"
+"""Enabled before the first user is added. It is not a capability: every release with USERS supports it."""

@@ -8,7 +8,7 @@ BYTES_MAX: Final = 256 * 1024 * 1024
 SMALL_BYTES: Final = 16 * 1024
 """Smaller remainders are normal in a pipeline and are not counted."""
 
-GiveUp = Callable[[], None]
+Evict = Callable[[], None]
 """Discards a connection's partial request and notifies its client."""
 
 
@@ -18,31 +18,31 @@ class PartialRequests:
     Dropping the largest could hit the only one that makes progress, and pausing reads could wait for ever.
     """
 
-    def __init__(self, tell: Callable[[str], None], bytes_max: int = BYTES_MAX) -> None:
-        """`tell` is called with the reason for each dropped request."""
+    def __init__(self, log: Callable[[str], None], bytes_max: int = BYTES_MAX) -> None:
+        """`log` is called with the reason for each dropped request."""
         self.bytes = 0
         self.reason = (
             f"requests that have not all arrived take over {bytes_max >> 20} MiB of this node, and this one had stood "
             "still for the longest; send fewer large ones at once"
         )
-        self._tell = tell
+        self._log = log
         self._bytes_max = bytes_max
-        self._sizes: dict[GiveUp, int] = {}
+        self._sizes: dict[Evict, int] = {}
         """Sizes by connection, least recently active first."""
 
-    def holds(self, give_up: GiveUp, size: int) -> bool:
+    def record(self, evict: Evict, size: int) -> bool:
         """Record a connection's buffered size, 0 when it closes. This may drop other connections' requests.
 
         Return whether it is now counted. While it is not, only sizes above SMALL_BYTES need to be reported.
         """
-        self.bytes -= self._sizes.pop(give_up, 0)
+        self.bytes -= self._sizes.pop(evict, 0)
         if size <= SMALL_BYTES:
             return False
         self.bytes += size
         while self.bytes > self._bytes_max and self._sizes:
             stalest = next(iter(self._sizes))
             self.bytes -= self._sizes.pop(stalest)
-            self._tell(self.reason)
+            self._log(self.reason)
             stalest()
-        self._sizes[give_up] = size
+        self._sizes[evict] = size
         return True

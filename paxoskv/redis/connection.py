@@ -7,20 +7,20 @@ send blocks for too long.
 
 import asyncio
 import select
-from typing import Final, cast
+from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.results import Result
-from paxoskv.net.output_backlog import OutputBacklog
+from paxoskv.net.client_socket import ClientSocket
 from paxoskv.net.partial_requests import SMALL_BYTES
 from paxoskv.redis.host import Host
 from paxoskv.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
 from paxoskv.redis.pipeline import Pipeline, Waiter
 from paxoskv.redis.session import Session, Sessions
+from paxoskv.security.login import LoginGate
 
-UNREAD_S_MAX: Final = 60.0
+BACKLOG_S_MAX: Final = 60.0
 """A client that reads none of its output backlog for this long is disconnected."""
-_WRITE_BUFFER_BYTES: Final = 1024 * 1024
 _UNPARSED_BYTES_MAX: Final = 64 * 1024 * 1024
 """Limit on the buffered input of one connection."""
 _ALL_UNPARSED_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -39,15 +39,14 @@ class RedisConnection(asyncio.Protocol):
         self._host = host
         self._sessions = sessions
         self._session = Session(host, sessions, address="", local_address="")
+        self._session.access = host.open_session("")
         self._pipeline = Pipeline(self._session, self)
         self._parser = Parser(COMMAND_BYTES_MAX)
-        self._transport: asyncio.Transport | None = None
-        self._backlog: OutputBacklog | None = None
+        self._socket = ClientSocket()
+        self._gate = LoginGate(self._session.access, self._socket)
         self._unparsed = bytearray()
         self._holds_partial_request = False
         """Whether the parser's memory counts against the node's limit on partial requests."""
-        self._writable = True
-        self._reading = True
         self._half_closed = False
         self._flush_due = False
         self._resume_scheduled = False
@@ -55,9 +54,8 @@ class RedisConnection(asyncio.Protocol):
     # Called by asyncio.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        self._transport.set_write_buffer_limits(high=_WRITE_BUFFER_BYTES)
-        self._backlog = OutputBacklog(self._transport, UNREAD_S_MAX, self._transport.abort, self._host.unread)
+        self._socket.attach(transport, self._host.backlogs, BACKLOG_S_MAX, self._socket.abort)
+        self._session.access.address = (transport.get_extra_info("peername") or "?")[0]
         self._session.address = _address(transport.get_extra_info("peername"))
         self._session.local_address = _address(transport.get_extra_info("sockname"))
         self._session.pending = self._pipeline.pending
@@ -67,7 +65,8 @@ class RedisConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._pipeline.ended:
             return
-        if self._has_waiting_input() or not self._writable:
+        self._gate.record_input(len(data), self._refuse_anonymous)
+        if self._has_waiting_input() or not self._socket.is_writable:
             self._unparsed += data
             self._sessions.unparsed_bytes += len(data)
             self._throttle()
@@ -81,30 +80,24 @@ class RedisConnection(asyncio.Protocol):
         return self._pipeline.pending() > 0 or self._has_waiting_input()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._transport = None
+        self._socket.detach()
+        self._gate.cancel()
         self._pipeline.close()
         self._sessions.fair_queue.backlogged.discard(self)
         self._sessions.unparsed_bytes -= len(self._unparsed)
         self._unparsed.clear()
-        self._host.unfinished.holds(self._parser.discard, 0)
+        self._host.partial_requests.record(self._parser.discard, 0)
         self._sessions.remove(self._session)
         self._sessions.connections.discard(self)
         # Break reference cycles, so that buffers are freed without the garbage collector.
         self._session.pending = int
-        if self._backlog is not None:
-            self._backlog.rest()
-            self._backlog = None
 
     def pause_writing(self) -> None:
-        self._writable = False
+        self._socket.set_writable(False)
         self._throttle()
-        assert self._backlog is not None
-        self._backlog.watch()
 
     def resume_writing(self) -> None:
-        self._writable = True
-        assert self._backlog is not None
-        self._backlog.rest()
+        self._socket.set_writable(True)
         self._throttle()
         self._advance()
 
@@ -124,9 +117,9 @@ class RedisConnection(asyncio.Protocol):
     def leave(self) -> "asyncio.Future[None]":
         """Drain the connection at shutdown. The future resolves when the host need not wait for it any longer."""
         pipeline = self._pipeline
-        while pipeline.queued and not pipeline.pending() and self._writable and not pipeline.ended:
+        while pipeline.queued and not pipeline.pending() and self._socket.is_writable and not pipeline.ended:
             self.run_slot()  # The host is stopping, so the commands get an error that is safe to retry.
-        transport = self._transport
+        transport = self._socket.transport
         lingering = _LingeringClose()
         if transport is None or transport.is_closing() or pipeline.pending():
             lingering.connection_lost(None)
@@ -145,16 +138,15 @@ class RedisConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """Send the buffered replies, then close."""
-        if self._transport is not None:
-            self._transport.close()
+        self._socket.close()
 
     # Called by the pipeline and the fair queue.
 
     def is_closed(self) -> bool:
-        return self._transport is None or self._transport.is_closing()
+        return self._socket.is_closed()
 
     def is_half_closed(self) -> bool:
-        return self._half_closed or self._transport is None or has_hung_up(self._transport)
+        return self._half_closed or self._socket.transport is None or has_hung_up(self._socket.transport)
 
     def resume_soon(self) -> None:
         if not self._resume_scheduled:
@@ -172,9 +164,9 @@ class RedisConnection(asyncio.Protocol):
         queued = pipeline.queued
         while True:
             if pipeline.has_replies():
-                self._write(pipeline.take_replies())
+                self._socket.write(pipeline.take_replies())
             started = 0
-            if queued and self._writable:
+            if queued and self._socket.is_writable:
                 if len(queued) == 1:  # A single command does not wait behind other clients' pipelines.
                     started = pipeline.start_commands(fair_queue.share)
                 elif has_slot or fair_queue.try_admit(self):
@@ -190,16 +182,12 @@ class RedisConnection(asyncio.Protocol):
             fair_queue.backlogged.discard(self)
         if (pipeline.ended or (self._half_closed and not self._has_waiting_input())) and not pipeline.pending():
             self.close()
-        elif self._unparsed or not self._reading:
+        elif self._unparsed or not self._socket.wants_input:
             self._throttle()
 
-    def _write(self, data: bytes) -> None:
-        transport = self._transport
-        if transport is None or transport.is_closing():
-            return
-        assert self._backlog is not None
-        self._backlog.written_bytes += len(data)
-        transport.write(data)
+    def _refuse_anonymous(self, reason: str) -> None:
+        self._socket.write(f"-NOAUTH {reason}\r\n".encode())
+        self._socket.abort()
 
     # Input.
 
@@ -207,7 +195,9 @@ class RedisConnection(asyncio.Protocol):
         return bool(self._pipeline.queued or self._unparsed) or self._parser.has_more
 
     def _can_parse_buffer(self) -> bool:
-        return bool(self._unparsed) and self._writable and not self._pipeline.queued and not self._pipeline.ended
+        return (
+            bool(self._unparsed) and self._socket.is_writable and not self._pipeline.queued and not self._pipeline.ended
+        )
 
     def _parse(self, data: bytes) -> None:
         try:
@@ -217,7 +207,7 @@ class RedisConnection(asyncio.Protocol):
             self._pipeline.queue_protocol_error(str(error))
         kept_bytes = self._parser.kept_bytes()
         if kept_bytes > SMALL_BYTES or self._holds_partial_request:
-            self._holds_partial_request = self._host.unfinished.holds(self._parser.discard, kept_bytes)
+            self._holds_partial_request = self._host.partial_requests.record(self._parser.discard, kept_bytes)
         if self._parser.has_more:
             self.resume_soon()
 
@@ -234,21 +224,15 @@ class RedisConnection(asyncio.Protocol):
 
     def _throttle(self) -> None:
         """Schedule parsing of buffered input, and pause or resume reading to keep the buffer within its limits."""
-        transport = self._transport
-        if transport is None or transport.is_closing():
+        if self._socket.is_closed():
             return
         if self._can_parse_buffer():
             self.resume_soon()
         # Half of the limit is reserved for clients that send everything before they read: pausing them deadlocks.
-        all_max = _ALL_UNPARSED_BYTES_MAX // 2 if self._writable else _ALL_UNPARSED_BYTES_MAX
+        all_max = _ALL_UNPARSED_BYTES_MAX // 2 if self._socket.is_writable else _ALL_UNPARSED_BYTES_MAX
         size = len(self._unparsed)
         reading = not size or (size < _UNPARSED_BYTES_MAX and self._sessions.unparsed_bytes < all_max)
-        if reading != self._reading:
-            self._reading = reading
-            if reading:
-                transport.resume_reading()
-            else:
-                transport.pause_reading()
+        self._socket.want_input(reading)
 
 
 class _LingeringClose(asyncio.Protocol):

@@ -3,10 +3,13 @@
 from collections.abc import Sequence
 from typing import Any, Protocol
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.net.output_backlog import OutputBacklog
 from paxoskv.net.partial_requests import PartialRequests
+from paxoskv.security.session import Session
 
 
 class Host(Protocol):
@@ -33,12 +36,32 @@ class Host(Protocol):
         """Whether the node is shutting down and refuses new operations."""
 
     @property
-    def unread(self) -> set[OutputBacklog]:
+    def backlogs(self) -> set[OutputBacklog]:
         """Output backlogs of the connections whose clients read too slowly."""
 
     @property
-    def unfinished(self) -> PartialRequests:
+    def partial_requests(self) -> PartialRequests:
         """Memory accounting for partially received requests."""
+
+    @property
+    def cluster_map(self) -> ClusterMap:
+        """The node's current cluster map."""
+
+    @property
+    def requires_login(self) -> bool:
+        """Whether the cluster has users."""
+
+    def reachable_nodes(self) -> set[int]:
+        """Return this node and the peers to which it has a live link."""
+
+    def open_session(self, address: str) -> Session:
+        """Create an anonymous session for a client at this IP address."""
+
+    async def log_in(self, session: Session, user: str, password: bytes) -> None:
+        """Authenticate a session. Raises PaxosKVError."""
+
+    def check(self, operation: Operation, session: Session) -> Result | None:
+        """Return the error with which `submit` would refuse an operation, if any."""
 
     def now(self) -> float:
         """Return monotonic time in seconds."""
@@ -46,14 +69,14 @@ class Host(Protocol):
     def wall_ms(self) -> int:
         """Return wall-clock time in milliseconds since the epoch."""
 
-    def submit(self, operations: Sequence[Operation]) -> None:
+    def submit(self, operations: Sequence[Operation], session: Session) -> None:
         """Queue operations whose `reply` is `(connection, waiter)`.
 
         The host later calls `connection.completed(waiter, result)` for each, and then `connection.flush()` if that
         returned True. It calls neither before `submit` returns.
         """
 
-    def scan(self, operation: ScanOperation) -> None:
+    def scan(self, operation: ScanOperation, session: Session) -> None:
         """Queue a scan. Its result is delivered as for `submit`."""
 
     def status(self) -> dict[str, Any]:

@@ -185,7 +185,7 @@ class Pipeline:
             self.ended = True
             raise CommandError(self._protocol_error)
         if command is DISCARDED:
-            raise CommandError(f"TRYAGAIN {self._host.unfinished.reason}")
+            raise CommandError(f"TRYAGAIN {self._host.partial_requests.reason}")
         spec = find(command)
         if len(command) > _ATOMIC_ARGUMENTS_MAX and (self._session.in_transaction or "noscript" in spec.flags):
             raise CommandError(f"ERR this command is limited to {_ATOMIC_ARGUMENTS_MAX} arguments")
@@ -325,11 +325,11 @@ class Pipeline:
             order.start_deletions()
         if order.ready:
             operations, order.ready = order.ready, []
-            self._host.submit(operations)
+            self._host.submit(operations, self._session.access)
         while order.ready_jobs:
             self._sessions.executor.submit(self._host, order.ready_jobs.pop(0))
         while self._ready_scans:
-            self._host.scan(self._ready_scans.pop(0))
+            self._host.scan(self._ready_scans.pop(0), self._session.access)
 
     def record_result(self, waiter: Waiter, result: Result) -> None:
         """Record an operation's result. This may complete replies and make other operations ready."""

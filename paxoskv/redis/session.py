@@ -10,6 +10,7 @@ from paxoskv.redis.fair_queue import FairQueue
 from paxoskv.redis.host import Host
 from paxoskv.redis.script_cache import ScriptCache
 from paxoskv.redis.transaction import Transaction
+from paxoskv.security.session import Session as Access
 
 ON: Final = "on"
 OFF: Final = "off"
@@ -27,6 +28,8 @@ class Session:
     sessions: "Sessions"
     address: str
     local_address: str
+    access: Access = field(init=False)
+    """The client's login and rights. Set by the connection."""
     id: int = 0
     connected_at: float = 0.0
     protocol: int = 2

@@ -1,15 +1,108 @@
-"""The identity and rights of one client connection."""
+"""A node's copy of the user table, and the rights that it gives each connection."""
 
-from paxoskv.core.system_keys import is_system_key
+import asyncio
+import math
+import weakref
+from typing import Final
+
+from paxoskv.core.system_keys import SYSTEM_PREFIX
+from paxoskv.security.passwords import PasswordHash
+from paxoskv.security.users import Rights, User, UserTable
+
+_ALL_RIGHTS: Final = Rights(True, (b"",), (b"",))
+_REFRESH_WAIT_S: Final = 0.5
+
+
+class AccessControl:
+    """Shared by all sessions of a node. `server.user_store` keeps it current."""
+
+    def __init__(self) -> None:
+        self.table: UserTable | None = UserTable()
+        """None if the cluster may have users that this node has never read."""
+        self.valid_until = math.inf
+        """After this uptime of the node, the table is too old to authorize access to data."""
+        self.refresh_wanted = asyncio.Event()
+        self.next_refresh = asyncio.Event()
+        """Set when a read of the table that has not begun yet is over."""
+        self._sessions: weakref.WeakSet[Session] = weakref.WeakSet()
+
+    @property
+    def requires_login(self) -> bool:
+        """Whether anonymous clients are refused."""
+        return self.table is None or bool(self.table.users)
+
+    def open_session(self, address: str) -> "Session":
+        """Create an anonymous session for a client at this IP address."""
+        session = Session(self, address)
+        self._sessions.add(session)
+        return session
+
+    def install(self, table: UserTable | None) -> None:
+        """Replace the table, and apply it to all open sessions."""
+        self.table = table
+        for session in self._sessions:
+            session.update_rights()
+
+    async def refresh(self) -> None:
+        """Wait briefly for the latest table. Without a quorum, the old one stays."""
+        if self.valid_until != math.inf:
+            self.refresh_wanted.set()
+            try:
+                async with asyncio.timeout(_REFRESH_WAIT_S):
+                    await self.next_refresh.wait()
+            except TimeoutError:
+                return
 
 
 class Session:
-    """What the dispatcher knows about a connection."""
+    """The identity of one connection. A login lasts until the user is removed or gets a new password."""
 
-    def __init__(self) -> None:
+    def __init__(self, access: AccessControl, address: str) -> None:
+        self.address = address
         self.cluster_id = ""
         """The cluster id that the client has pinned, if any."""
+        self.user = ""
+        self.is_authenticated = False
+        """True for every session while the cluster has no users."""
+        self.is_admin = False
+        self.is_logging_in = False
+        self.rights = Rights()
+        self._access = access
+        self._password: PasswordHash | None = None
+        self.update_rights()
+
+    def log_in(self, user: str, password: PasswordHash) -> None:
+        """Record that the client knows the password behind this hash."""
+        self.user, self._password = user, password
+        self.update_rights()
+
+    def log_out(self) -> None:
+        """Become anonymous."""
+        self._password = None
+        self.update_rights()
+
+    def find_user(self, table: UserTable) -> User | None:
+        """Return the session's user, if its login is valid under this table."""
+        user = table.users.get(self.user)
+        return user if user is not None and user.password == self._password else None
+
+    def update_rights(self) -> None:
+        """Derive the rights from the current table."""
+        table = self._access.table
+        user = self.find_user(table) if table else None
+        if user is not None:
+            self.is_authenticated = True
+            self.rights = _ALL_RIGHTS if user.rights.admin else user.rights
+        else:
+            self.user = ""
+            self.is_authenticated = not self._access.requires_login
+            self.rights = _ALL_RIGHTS if self.is_authenticated else Rights()
+        self.is_admin = self.rights.admin
 
     def may_read(self, key: bytes) -> bool:
-        """Whether the client has the read right for this key now."""
-        return not is_system_key(key)
+        """Whether the client may read this key. The empty key stands for all keys."""
+        return key.startswith(self.rights.read) and not key.startswith(SYSTEM_PREFIX)
+
+    def may_write(self, key: bytes) -> bool:
+        """Whether the client may write this key. The empty key stands for all keys."""
+        return key.startswith(self.rights.write) and not key.startswith(SYSTEM_PREFIX)

@@ -10,6 +10,7 @@ import msgspec
 
 from paxoskv.core import errors, operations
 from paxoskv.security.session import Session
+from paxoskv.server.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import client as wire
@@ -31,6 +32,8 @@ class CallRunner:
         self._session = session
         self._write = write
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._admin_calls: set[int] = set()
+        """The running calls that may already have changed something."""
         self._request_bytes = 0
 
     def start(self, request: wire.CallRequest) -> None:
@@ -42,7 +45,7 @@ class CallRunner:
             return
         self._request_bytes += len(request.payload)
         task = self._tasks[request.id] = self._context.spawn(self._run(request))
-        task.add_done_callback(functools.partial(self._release, len(request.payload)))
+        task.add_done_callback(functools.partial(self._release, request))
 
     def cancel(self, identifier: int) -> None:
         """Cancel a call, if it is still running."""
@@ -53,10 +56,14 @@ class CallRunner:
         """Cancel all calls, so that long polls do not delay a shutdown."""
         for identifier in list(self._tasks):
             self.cancel(identifier)
-            self._fail(identifier, errors.ShuttingDown("the node is stopping; use another one"))
+            if identifier in self._admin_calls:
+                self._fail(identifier, errors.OutcomeUnknown("the node stopped during the request"))
+            else:
+                self._fail(identifier, errors.ShuttingDown("the node is stopping; use another one"))
 
-    def _release(self, size: int, _task: object) -> None:
-        self._request_bytes -= size
+    def _release(self, request: wire.CallRequest, _task: object) -> None:
+        self._request_bytes -= len(request.payload)
+        self._admin_calls.discard(request.id)
 
     async def _run(self, request: wire.CallRequest) -> None:
         try:
@@ -69,11 +76,13 @@ class CallRunner:
         self._tasks.pop(request.id, None)
 
     async def _invoke(self, request: wire.CallRequest) -> bytes:
-        call = await self._dispatcher.admit_call(request.name, self._session)
+        call = self._dispatcher.admit_call(request.name, self._session)
         try:
             argument = msgspec.msgpack.decode(request.payload, type=call.request_type)
         except framing.MALFORMED as error:
             raise errors.BadRequest(f"malformed request for call {request.name!r}: {error}") from None
+        if call.access is Access.ADMIN:
+            self._admin_calls.add(request.id)
         return framing.encode(await call.handler(self._session, argument))
 
     def _fail(self, identifier: int, error: errors.PaxosKVError) -> None:

@@ -3,23 +3,21 @@
 import enum
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, TypeAlias, TypeVar
+
+from paxoskv.security.session import Session
 
 RequestT = TypeVar("RequestT")
+Caller: TypeAlias = Session
 
 
 class Access(enum.Enum):
     """Who may make a call once the cluster has users."""
 
+    ANYONE = "any client, even before login"
+    STATUS = "any user who has logged in, even if the node has no quorum to confirm that the user still exists"
     USER = "any user who has logged in"
     ADMIN = "a user with the admin right"
-
-
-class Caller(Protocol):
-    """The client that made a call."""
-
-    def may_read(self, key: bytes) -> bool:
-        """Whether the client has the read right for this key now."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,14 +7,16 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from paxoskv.core import errors, operations
+from paxoskv.core import errors
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
-from paxoskv.net.output_backlog import OutputBacklog
-from paxoskv.security.session import Session
+from paxoskv.net.client_socket import ClientSocket
+from paxoskv.security.login import LoginGate
+from paxoskv.security.scan_filter import AFTER_SYSTEM_KEYS
 from paxoskv.server.call_runner import CallRunner
+from paxoskv.server.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import client as wire
@@ -25,17 +27,15 @@ from paxoskv.wire.handshake import validate
 _IN_FLIGHT_MAX: Final = 8192
 # Scans have a lower limit, because a small request makes every node build a page.
 _SCANS_MAX: Final = 256
-UNREAD_S_MAX: Final = 30.0
+BACKLOG_S_MAX: Final = 30.0
 """How long a client may leave its responses unread."""
 # Limit on unread responses, large enough for any well-behaved client.
-_UNREAD_BYTES_MAX: Final = 1024 * 1024 * 1024
+_BACKLOG_BYTES_MAX: Final = 1024 * 1024 * 1024
 # Timeout for a partial frame. It is counted in checks, so that a pause of this node does not count.
-_TRUNCATED_LOOKS_MAX: Final = 3
-TRUNCATED_LOOK_S: Final = 10.0
+_STALLED_CHECKS_MAX: Final = 3
+STALL_CHECK_S: Final = 10.0
 _BAD: Final = errors.BadRequest.status
 _ANSWERS_BYTES_MAX: Final = 512 * 1024
-# What an argument holds besides bytes of a value, by kind.
-_BESIDE_VALUE: Final = {operations.SETRANGE: operations.OFFSET_BYTES}
 
 
 class ClientConnection(asyncio.Protocol):
@@ -48,22 +48,20 @@ class ClientConnection(asyncio.Protocol):
         self._dispatcher = dispatcher
         self._on_closed = on_closed
         self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
-        self._transport: asyncio.Transport | None = None
+        self._socket = ClientSocket()
         self._peername = "?"
         self._in_flight = 0
         self._scans = 0
         """Number of scans in flight."""
-        self._writable = True
-        self._unread: OutputBacklog | None = None
-        self._reading = True
         self._answers: list[wire.Answer] = []
         self._client_hello: wire.ClientHello | None = None
         self._node_hello: wire.NodeHello | None = None
         self._version = 0
-        self._session = Session()
-        self._calls = CallRunner(context, dispatcher, self._session, self._write)
-        self._look_timer: asyncio.TimerHandle | None = None
-        self._quiet_looks = 0
+        self._session = dispatcher.open_session("")
+        self._gate = LoginGate(self._session, self._socket)
+        self._calls = CallRunner(context, dispatcher, self._session, self._socket.write)
+        self._stall_timer: asyncio.TimerHandle | None = None
+        self._stalled_checks = 0
         """Checks since the last bytes of a partial frame arrived."""
         self._is_counted = False
         """Whether `PartialRequests` counts this connection."""
@@ -71,46 +69,32 @@ class ClientConnection(asyncio.Protocol):
     # asyncio callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        peername = transport.get_extra_info("peername")
-        self._peername = f"{peername[0]}:{peername[1]}" if peername else "?"
-        self._transport.set_write_buffer_limits(high=1024 * 1024)
-        self._unread = OutputBacklog(self._transport, UNREAD_S_MAX, self._abort, self._dispatcher.unread)
+        if peername := transport.get_extra_info("peername"):
+            self._peername = f"{peername[0]}:{peername[1]}"
+            self._session.address = peername[0]
+        self._socket.attach(transport, self._dispatcher.backlogs, BACKLOG_S_MAX, self._evict)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._on_closed(self)
-        self._transport = None
+        self._socket.detach()
+        self._gate.cancel()
         self._calls.shut_down()
-        if self._look_timer is not None:
-            self._look_timer.cancel()
+        if self._stall_timer is not None:
+            self._stall_timer.cancel()
         if self._frames:
             self._dispatcher.log_refusal(f"the connection of {self._peername} ended in the middle of a frame")
-        self._drop_unfinished()
-        if self._unread is not None:
-            self._unread.rest()
-            self._unread = None  # Break the reference cycle.
+        self._drop_partial_frame()
 
     def pause_writing(self) -> None:
-        self._writable = False
+        self._socket.set_writable(False)
         self._throttle()
-        assert self._unread is not None
-        self._unread.watch()
-
-    def _abort(self) -> None:
-        if self._transport is None:
-            return
-        self._context.log.warning(
-            "client closed", client=self._peername, reason="it sends requests and does not read the answers"
-        )
-        self._transport.abort()
 
     def resume_writing(self) -> None:
-        self._writable = True
-        assert self._unread is not None
-        self._unread.rest()
+        self._socket.set_writable(True)
         self._throttle()
 
     def data_received(self, data: bytes) -> None:
+        self._gate.record_input(len(data), self._goodbye)
         try:
             for body in self._frames.feed(data):
                 if body[:2] == wire.REQUESTS_BEGIN or (other := framing.unpack(body))[0] == wire.REQUESTS:
@@ -120,35 +104,39 @@ class ClientConnection(asyncio.Protocol):
         except ProtocolError as error:
             self._goodbye(str(error))
         if self._frames:
-            self._quiet_looks = 0
-            if self._look_timer is None:
-                self._look_later()
-            self._is_counted = self._dispatcher.unfinished.holds(self._give_up, len(self._frames))
+            self._stalled_checks = 0
+            if self._stall_timer is None:
+                self._schedule_stall_check()
+            self._is_counted = self._dispatcher.partial_requests.record(
+                self._on_partial_frame_evicted, len(self._frames)
+            )
         elif self._is_counted:
-            self._drop_unfinished()
+            self._drop_partial_frame()
 
-    # Request handling.
+    # Partial frames.
 
-    def _drop_unfinished(self) -> None:
+    def _drop_partial_frame(self) -> None:
         self._frames.clear()
-        self._is_counted = self._dispatcher.unfinished.holds(self._give_up, 0)
+        self._is_counted = self._dispatcher.partial_requests.record(self._on_partial_frame_evicted, 0)
 
-    def _give_up(self) -> None:
-        self._goodbye(self._dispatcher.unfinished.reason)
+    def _on_partial_frame_evicted(self) -> None:
+        self._goodbye(self._dispatcher.partial_requests.reason)
 
-    def _look_later(self) -> None:
-        self._look_timer = asyncio.get_running_loop().call_later(TRUNCATED_LOOK_S, self._look)
+    def _schedule_stall_check(self) -> None:
+        self._stall_timer = asyncio.get_running_loop().call_later(STALL_CHECK_S, self._check_stall)
 
-    def _look(self) -> None:
+    def _check_stall(self) -> None:
         """Close the connection if a partial frame, which can hold megabytes, has stalled."""
-        self._look_timer = None
+        self._stall_timer = None
         if not self._frames:
             return
-        self._quiet_looks = self._quiet_looks + 1 if self._reading else 0
-        if self._quiet_looks < _TRUNCATED_LOOKS_MAX:
-            self._look_later()
+        self._stalled_checks = self._stalled_checks + 1 if self._socket.wants_input else 0
+        if self._stalled_checks < _STALLED_CHECKS_MAX:
+            self._schedule_stall_check()
         else:
             self._goodbye("it began a frame, and the rest does not come")
+
+    # Requests.
 
     def _receive(self, body: tuple[Any, ...]) -> None:
         kind = body[0]
@@ -163,15 +151,29 @@ class ClientConnection(asyncio.Protocol):
         elif kind == wire.HELLO:
             self._handshake(wire.parse_hello(body))
         elif kind == wire.STATUS and len(body) == 2 and type(body[1]) is int:
-            self._write(framing.pack((wire.STATUS, body[1], json.dumps(self._dispatcher.status()))))
+            self._send_status(body[1])
         elif kind == wire.FAULT and len(body) == 4 and type(body[1]) is int:
-            self._write(framing.pack((wire.FAULT, body[1], self._dispatcher.admin.inject_fault(body[2], body[3]))))
+            error = self._admin_refusal() or self._dispatcher.admin.inject_fault(body[2], body[3])
+            self._write(framing.pack((wire.FAULT, body[1], error)))
         elif kind == wire.COMMAND:
             command = validate(body[1:], wire.Command, "COMMAND")
-            error = self._dispatcher.admin.command(command.name, command.argument)
+            error = self._admin_refusal() or self._dispatcher.admin.command(command.name, command.argument)
             self._write(framing.pack((wire.COMMAND, command.id, error)))
         else:
             raise ProtocolError(f"unknown kind of frame: {framing.shown(kind)}")
+
+    def _send_status(self, identifier: int) -> None:
+        error = self._dispatcher.policy.check_access(self._session, Access.STATUS)
+        if error is None:
+            self._write(framing.pack((wire.STATUS, identifier, json.dumps(self._dispatcher.status()))))
+        elif self._version == wire.LEGACY_VERSION:
+            raise ProtocolError("authentication required; upgrade the client")
+        else:
+            self._write(framing.pack((wire.REPLY, identifier, error.status, error.value)))
+
+    def _admin_refusal(self) -> str:
+        error = self._dispatcher.policy.check_access(self._session, Access.ADMIN)
+        return "" if error is None else cast(bytes, error.value).decode()
 
     def _handshake(self, hello: wire.ClientHello) -> None:
         self._version = hello.negotiate_version()
@@ -186,7 +188,7 @@ class ClientConnection(asyncio.Protocol):
         self._write(wire.pack_node_hello(replace(hello, wall_ms=self._dispatcher.wall_ms()), self._version))
 
     def refresh_hello(self) -> None:
-        """Send HELLO again if the cluster id or the features have changed since the last one."""
+        """Send HELLO again if the cluster id, features or map have changed since the last one."""
         if self._client_hello is not None and self._version > wire.LEGACY_VERSION:
             hello = self._dispatcher.hello_for(self._client_hello)
             if hello != self._node_hello:
@@ -198,7 +200,7 @@ class ClientConnection(asyncio.Protocol):
             self._write(framing.pack((wire.WRITES_TO, self._dispatcher.leader_hint)))
 
     def leave(self) -> None:
-        """Have the client send nothing more, and close the connection when it has all answers."""
+        """Ask the client to stop sending, and to disconnect after its last reply."""
         if self._client_hello is not None:
             self._write(framing.pack((wire.LEAVING,)))
             self._calls.shut_down()
@@ -206,43 +208,26 @@ class ClientConnection(asyncio.Protocol):
             self.close()
 
     def _submit(self, requests: list[wire.Request]) -> None:
-        dispatcher = self._dispatcher
-        key_max, value_max = dispatcher.key_bytes_max, dispatcher.value_bytes_max
-        rejection = dispatcher.rejection(self._session.cluster_id)
-        now, wall_ms = dispatcher.now(), dispatcher.wall_ms()
-        accepted = []
-        for request in requests:
-            identifier, key = request.id, request.key
-            argument, condition = request.argument, request.condition
-            if not key or len(key) > key_max:
-                self.answer(identifier, _BAD, f"a key has 1 to {key_max} bytes, this one {len(key)}".encode(), 0)
-            elif (type(argument) is bytes and len(argument) > value_max + _BESIDE_VALUE.get(request.kind, 0)) or (
-                type(condition) is bytes and len(condition) > value_max
-            ):
-                self.answer(identifier, _BAD, f"a value has at most {value_max} bytes".encode(), 0)
-            elif rejection is not None:
-                self.answer(identifier, rejection.status, rejection.value, 0)
-            else:
+        now, wall_ms = self._dispatcher.now(), self._dispatcher.wall_ms()
+        operations = [
+            Operation(
+                request.kind,
+                request.key,
+                request.argument,
+                request.condition,
+                now + request.timeout_ms / 1000,
+                (self, request.id),
                 # Fix the expiry now, by this node's clock, because the operation may be forwarded.
-                expiry = request.expiry if request.lifetime_ms is None else wall_ms + request.lifetime_ms
-                deadline = now + request.timeout_ms / 1000
-                accepted.append(
-                    Operation(
-                        request.kind, key, argument, condition, deadline, (self, identifier), expiry, request.retry
-                    )
-                )
-        if accepted:
-            self._in_flight += len(accepted)
-            dispatcher.submit(accepted)
-            self._throttle()
-        if self._answers:
-            self.flush()
+                request.expiry if request.lifetime_ms is None else wall_ms + request.lifetime_ms,
+                request.retry,
+            )
+            for request in requests
+        ]
+        self._in_flight += len(operations)
+        self._dispatcher.submit(operations, self._session)
+        self._throttle()
 
     def _scan(self, request: wire.ScanRequest) -> None:
-        rejection = self._dispatcher.rejection(self._session.cluster_id)
-        if rejection is not None:
-            self._write_page(request.id, rejection.status, cast(bytes, rejection.value))
-            return
         try:
             start = self._page_start(request)
         except ValueError as error:
@@ -257,7 +242,7 @@ class ClientConnection(asyncio.Protocol):
         operation.reply = (PageReply(self, operation, request.start), request.id)
         self._scans += 1
         self._in_flight += 1
-        self._dispatcher.scan(operation)
+        self._dispatcher.scan(operation, self._session)
         self._throttle()
 
     def _page_start(self, request: wire.ScanRequest) -> bytes:
@@ -273,12 +258,12 @@ class ClientConnection(asyncio.Protocol):
         if request.cursor is None:
             return request.start
         start = wire.parse_cursor(config.cluster, config.mode, request.start, request.end, request.cursor)
-        if len(start) > bound_max:
+        if len(start) > bound_max and start != AFTER_SYSTEM_KEYS:
             # No node issues such a cursor, and it might not fit into a peer frame.
             raise ValueError("this cursor goes on behind the longest key; begin the scan again")
         return start
 
-    def paged(self, identifier: int, operation: ScanOperation, start: bytes, status: int, reason: Any) -> None:
+    def finish_scan(self, identifier: int, operation: ScanOperation, start: bytes, status: int, reason: Any) -> None:
         """Write the answer of a scan that was in flight."""
         self._in_flight -= 1
         self._scans -= 1
@@ -287,7 +272,7 @@ class ClientConnection(asyncio.Protocol):
             config = self._context.config
             cursor = wire.make_cursor(config.cluster, config.mode, start, operation.end, operation.following)
         self._write_page(identifier, status, reason or b"", operation.items, cursor)
-        if not self._reading:
+        if not self._socket.wants_input:
             self._throttle()
 
     def _write_page(
@@ -303,15 +288,11 @@ class ClientConnection(asyncio.Protocol):
         self._answers.append(wire.Answer(identifier, result.status, result.value, result.version, expires_at, left_ms))
         return len(self._answers) == 1
 
-    def answer(self, identifier: int, status: int, value: Any, version: int) -> None:
-        """Queue the answer of a request that never was in flight."""
-        self._answers.append(wire.Answer(identifier, status, value, version))
-
     def flush(self) -> None:
         """Write this iteration's results, in one frame if they fit."""
         answers = self._answers
         self._answers = []
-        if self._transport is None:
+        if self._socket.is_closed():
             return
         size = start = 0
         for index, answer in enumerate(answers):
@@ -319,47 +300,38 @@ class ClientConnection(asyncio.Protocol):
             if type(value) is bytes:
                 size += len(value)
                 if size > _ANSWERS_BYTES_MAX and index > start:
-                    if self._transport.is_closing():
+                    if self._socket.is_closed():
                         return
                     self._write(wire.pack_answers(answers[start:index]))
                     size, start = len(value), index
         self._write(wire.pack_answers(answers[start:] if start else answers))
-        if not self._reading:
+        if not self._socket.wants_input:
             self._throttle()
 
     def _write(self, frame: bytes) -> None:
-        transport = self._transport
-        if transport is None or transport.is_closing():
-            return
-        assert self._unread is not None
-        self._unread.written_bytes += len(frame)
-        transport.write(frame)
-        if not self._writable and transport.get_write_buffer_size() > _UNREAD_BYTES_MAX:
-            self._abort()
+        self._socket.write(frame)
+        if not self._socket.is_writable and self._socket.backlog_bytes() > _BACKLOG_BYTES_MAX:
+            self._evict()
 
     def _throttle(self) -> None:
-        """Read from the connection only while it keeps up with its own answers."""
-        transport = self._transport
-        if transport is None or transport.is_closing():
-            return
-        reading = self._writable and self._in_flight < _IN_FLIGHT_MAX
-        if reading != self._reading:
-            self._reading = reading
-            if reading:
-                transport.resume_reading()
-            else:
-                transport.pause_reading()
+        """Read requests only while the client reads its replies and has few enough in flight."""
+        self._socket.want_input(self._socket.is_writable and self._in_flight < _IN_FLIGHT_MAX)
+
+    def _evict(self) -> None:
+        self._context.log.warning(
+            "client closed", client=self._peername, reason="it sends requests and does not read the answers"
+        )
+        self._socket.abort()
 
     def _goodbye(self, reason: str) -> None:
         self._context.log.warning("client closed", client=self._peername, reason=reason)
         self._write(framing.pack((wire.GOODBYE, reason)))
-        self._drop_unfinished()
+        self._drop_partial_frame()
         self.close()
 
     def close(self) -> None:
-        """Send what is written, then close."""
-        if self._transport is not None:
-            self._transport.close()
+        """Send the buffered replies, then close."""
+        self._socket.close()
 
 
 class PageReply:
@@ -373,7 +345,7 @@ class PageReply:
     def completed(self, identifier: int, result: Result) -> bool:
         """Write the page; nothing is left to flush."""
         self._operation.reply = None  # Break the cycle that would keep the page in memory.
-        self.connection.paged(identifier, self._operation, self._start, result.status, result.value)
+        self.connection.finish_scan(identifier, self._operation, self._start, result.status, result.value)
         return False
 
     def flush(self) -> None:

@@ -7,6 +7,8 @@ from typing import Final, cast
 from paxoskv.net.sockets import keep_alive
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.redis.session import Sessions
+from paxoskv.security.login import LOGIN_S_MAX
+from paxoskv.security.tls_stream import HANDSHAKE_RECORD
 from paxoskv.server.client_connection import ClientConnection
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
@@ -114,6 +116,8 @@ class ProtocolDetector(asyncio.Protocol):
             self._refuse()
         elif excess > 0:
             self._timer = asyncio.get_running_loop().call_later(_EXCESS_GRACE_S, self._refuse)
+        elif self._dispatcher.requires_login:
+            self._timer = asyncio.get_running_loop().call_later(LOGIN_S_MAX, self.close)
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._release()
@@ -121,6 +125,12 @@ class ProtocolDetector(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         transport = self._transport
         assert transport is not None
+        if data[0] == HANDSHAKE_RECORD:
+            reason = "the client uses TLS, but this node has no certificate"
+            self._dispatcher.log_refusal(reason)
+            transport.write(framing.pack((wire.GOODBYE, reason)))
+            transport.close()
+            return
         is_redis = data[0] in wire.REDIS_FIRST_BYTES
         if self._clients.count > self._dispatcher.clients_max:
             self._refuse(is_redis)

@@ -16,6 +16,7 @@ import msgspec
 
 from paxoskv.cluster.id_agreement import IdAgreement, Vote
 from paxoskv.core.errors import ProtocolError, StorageError
+from paxoskv.core.features import LOGIN
 from paxoskv.server.context import NodeContext
 from paxoskv.storage import datafile
 from paxoskv.storage.contract import Storage
@@ -54,8 +55,9 @@ class ClusterState:
         self._storage = storage
         self._on_change = on_change
         self._agreed_features = set(self.features)
+        self._peer_features: dict[int, Collection[str]] = {}
         self._wakeup = asyncio.Event()
-        if unsupported := self._agreed_features.difference(self.capabilities):
+        if unsupported := self._agreed_features.difference(self.capabilities, [LOGIN]):
             raise StorageError(
                 f"{context.data_path} belongs to a cluster that uses features which this release does not support "
                 f"({', '.join(sorted(unsupported))}); upgrade paxoskv on this node"
@@ -90,7 +92,7 @@ class ClusterState:
                 "different clusters; check the addresses and data directories in cluster.toml"
             )
         for node, capabilities in ((hello.node, hello.capabilities), (own, self.capabilities)):
-            if missing := self._agreed_features.union(features).difference(capabilities):
+            if missing := self._agreed_features.union(features).difference(capabilities, [LOGIN]):
                 raise ProtocolError(
                     f"the cluster uses the feature {min(missing)}, which node {node} does not support; "
                     f"upgrade paxoskv on node {node}"
@@ -100,6 +102,7 @@ class ClusterState:
         """Learn from a peer. Unlike a handshake, a heartbeat proves that the peer has accepted this node."""
         self.check_peer(hello, heartbeat.cluster_id, heartbeat.features)
         self._agreed_features.update(heartbeat.features)
+        self._peer_features[hello.node] = heartbeat.features
         self._agreement.record_vote(hello.node, Vote(*heartbeat.id_vote))
         self._learn_id(heartbeat.cluster_id or self._agreement.chosen())
         self.wake()
@@ -109,6 +112,16 @@ class ClusterState:
         if len(peer_capabilities) == len(self._context.cluster_map.members) - 1:
             self._agreed_features.update(set(self.capabilities).intersection(*peer_capabilities))
             self.wake()
+
+    def enable(self, feature: str) -> None:
+        """Start enabling a feature that all members are known to support."""
+        self._agreed_features.add(feature)
+        self.wake()
+
+    def members_without(self, feature: str) -> set[int]:
+        """Return the members that are not known to have stored a feature."""
+        stored = {**self._peer_features, self._context.id: self.features}
+        return {node for node in self._context.cluster_map.ids if feature not in stored.get(node, ())}
 
     def wake(self) -> None:
         """Make `run` check whether there is something to vote on or to store."""

@@ -11,15 +11,19 @@ from typing import Any, Final, Protocol, cast
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors
-from paxoskv.core.operations import ERROR_STATUS_MIN, Operation
+from paxoskv.core.operations import ERROR_STATUS_MIN, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
+from paxoskv.monitoring.requests import RequestStats
 from paxoskv.net.partial_requests import PartialRequests
-from paxoskv.security.session import Session
+from paxoskv.security.login import Authenticator
+from paxoskv.security.scan_filter import ScanFilter
+from paxoskv.security.session import AccessControl, Session
 from paxoskv.server.calls import Access, Call, Caller, CallTable
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
+from paxoskv.server.request_policy import STOPPING, RequestPolicy, error_of
 from paxoskv.server.resources import clients_max
 from paxoskv.wire import client as wire
 
@@ -43,6 +47,9 @@ class Admin(Protocol):
     def status(self) -> dict[str, Any]:
         """Return the node's JSON-compatible status."""
 
+    def reachable_nodes(self) -> set[int]:
+        """Return this node and the peers to which it has a live link."""
+
     def inject_fault(self, name: Any, argument: Any) -> str:
         """Switch a fault on or off. Return an error message, or an empty string."""
 
@@ -57,18 +64,13 @@ class _FutureTarget:
         if future.cancelled():
             return False
         if result.status >= ERROR_STATUS_MIN:
-            future.set_exception(_error_of(result))
+            future.set_exception(error_of(result))
         else:
             future.set_result(result)
         return False
 
     def flush(self) -> None:
         """Do nothing: results are not buffered."""
-
-
-def _error_of(result: Result) -> errors.PaxosKVError:
-    reason = result.value.decode(errors="replace") if isinstance(result.value, bytes) else ""
-    return errors.BY_STATUS[result.status](reason)
 
 
 class Dispatcher:
@@ -80,14 +82,23 @@ class Dispatcher:
         self.key_bytes_max = context.config.limits.key_bytes_max
         self.value_bytes_max = context.config.limits.value_bytes_max
         self.clients_max = clients_max()
-        self.unread = driver.backlogs
+        self.backlogs = driver.backlogs
+        self.access = AccessControl()
+        self.authenticator = Authenticator(self.access)
+        self.policy = RequestPolicy(context, driver, cluster, self.access)
+        self.stats: RequestStats | None = None
+        self.calls = CallTable()
         self._context = context
         self._driver = driver
         self._cluster = cluster
+        self._scans: dict[Operation, ScanFilter] = {}
+        self._blind_retries: set[Operation] = set()
+        """Retryable writes without the read right. A reused id would return another operation's stored value."""
         self._next_refusal_log_at = 0.0
-        self.unfinished = PartialRequests(self.log_refusal)
-        self.calls = CallTable()
-        self.calls.register("map", type(None), self._encoded_map, Access.USER)
+        self.partial_requests = PartialRequests(self.log_refusal)
+        self.calls.register("map", type(None), self._encoded_map, Access.STATUS)
+
+    # The node's state.
 
     @property
     def cluster_map(self) -> ClusterMap:
@@ -97,39 +108,13 @@ class Dispatcher:
     async def _encoded_map(self, _caller: Caller, _request: None) -> bytes:
         return self.cluster_map.encode()
 
-    async def admit_call(self, name: str, session: Session) -> Call:
-        """Look up a call, or raise the error that refuses it."""
-        call = self.calls.by_name.get(name)
-        if call is None:
-            raise errors.BadRequest(f"unknown call {name!r}; the node may run an older release")
-        if (rejection := self.rejection(session.cluster_id)) is not None:
-            raise _error_of(rejection)
-        return call
+    def reachable_nodes(self) -> set[int]:
+        """Return this node and the peers to which it has a live link."""
+        return self.admin.reachable_nodes()
 
-    async def execute(self, operation: Operation) -> Result:
-        """Run an operation for the node itself, without rights or size checks.
-
-        A failed condition is returned, and an error status is raised. The default deadline is five seconds.
-        """
-        future = self._expect_result(operation)
-        self._driver.submit([operation])
-        return await future
-
-    async def read_page(self, operation: ScanOperation) -> ScanOperation:
-        """Fill in `items` and `following` for the node itself, system keys included. Raises as `execute` does."""
-        future = self._expect_result(operation)
-        self._driver.scan(operation)
-        await future
-        return operation
-
-    def _expect_result(self, operation: Operation) -> "asyncio.Future[Result]":
-        if (rejection := self.rejection("")) is not None:
-            raise _error_of(rejection)
-        if operation.deadline == float("inf"):
-            operation.deadline = self.now() + _INTERNAL_TIMEOUT_S
-        future: asyncio.Future[Result] = self._context.loop.create_future()
-        operation.reply = (_FutureTarget(), future)
-        return future
+    def status(self) -> dict[str, Any]:
+        """Return the node's JSON-compatible status."""
+        return self.admin.status()
 
     @property
     def stopping(self) -> bool:
@@ -163,27 +148,108 @@ class Dispatcher:
             self.cluster_map.epoch,
         )
 
-    def rejection(self, pinned_id: str) -> Result | None:
-        """Return the error for new requests of a client that has pinned this cluster id, or None to admit them."""
-        if self.stopping:
-            return Result(errors.ShuttingDown.status, b"the node is stopping; use another one", 0)
-        if not pinned_id or pinned_id == self._cluster.id:
-            return None
-        if not self._cluster.id:
-            return Result(errors.Unavailable.status, b"the node does not know its cluster id yet; use another one", 0)
-        reason = f"the node has cluster id {self._cluster.id}, but the client expects {pinned_id}; check the endpoints"
-        return Result(errors.BadRequest.status, reason.encode(), 0)
+    # Sessions.
 
-    def submit(self, operations: Sequence[Operation]) -> None:
-        """Execute operations. Each one's `ReplyTarget` gets exactly one result, never before this call returns."""
-        self._driver.submit(operations)
+    @property
+    def requires_login(self) -> bool:
+        """Whether the cluster has users."""
+        return self.access.requires_login
 
-    def scan(self, operation: ScanOperation) -> None:
-        """Read one page of a scan. The result is delivered as for `submit`."""
+    def open_session(self, address: str) -> Session:
+        """Create an anonymous session for a client at this IP address."""
+        return self.access.open_session(address)
+
+    async def log_in(self, session: Session, user: str, password: bytes) -> None:
+        """Authenticate a session. Raises PaxosKVError."""
+        try:
+            await self.authenticator.log_in(session, user, password)
+        except errors.AuthenticationFailed:
+            self.log_refusal(f"failed login from {session.address}")  # The name could be a mistyped password.
+            raise
+
+    # Client requests.
+
+    def check(self, operation: Operation, session: Session) -> Result | None:
+        """Return the error with which `submit` would refuse an operation, if any."""
+        return self.policy.check_session(session, Access.USER) or self.policy.check_operation(operation, session)
+
+    def submit(self, operations: Sequence[Operation], session: Session) -> None:
+        """Check and execute operations. Each `ReplyTarget` gets exactly one result, never before this call returns."""
+        if self.stats is not None:
+            self.stats.record_start(operations)
+        policy = self.policy
+        session_error = policy.check_session(session, Access.USER)
+        admitted: list[Operation] = []
+        refused: list[tuple[Operation, Result]] = []
+        for operation in operations:
+            error = session_error or policy.check_operation(operation, session)
+            if error is None:
+                admitted.append(operation)
+            else:
+                refused.append((operation, error))
+        if not session.may_read(b""):
+            self._blind_retries.update([each for each in admitted if each.retry and not session.may_read(each.key)])
+        if refused:
+            self._context.loop.call_soon(self.deliver, refused)
+        self._driver.submit(admitted)
+
+    def scan(self, operation: ScanOperation, session: Session) -> None:
+        """Read one page of the keys that the session may read. The result is delivered as for `submit`."""
+        if self.stats is not None:
+            self.stats.record_start([operation])
+        error = self.policy.check_session(session, Access.USER)
+        scan_filter = ScanFilter(operation, session)
+        if error is None and scan_filter.narrow():
+            self._scans[operation] = scan_filter
+            self._driver.scan(operation)
+        else:
+            answer: tuple[Operation, Result] = (operation, error or Result(OK, None, 0))
+            self._context.loop.call_soon(self.deliver, [answer])
+
+    def admit_call(self, name: str, session: Session) -> Call:
+        """Look up a call, or raise the error that refuses it."""
+        call = self.calls.by_name.get(name)
+        if call is None:
+            raise errors.BadRequest(f"unknown call {name!r}; the node may run an older release")
+        if (error := self.policy.check_session(session, call.access)) is not None:
+            raise error_of(error)
+        return call
+
+    # The node's own requests.
+
+    async def execute(self, operation: Operation) -> Result:
+        """Run an operation for the node itself, without rights or size checks.
+
+        A failed condition is returned, and an error status is raised. The default deadline is five seconds.
+        """
+        future = self._expect_result(operation)
+        self._driver.submit([operation])
+        return await future
+
+    async def read_page(self, operation: ScanOperation) -> ScanOperation:
+        """Fill in `items` and `following` for the node itself, system keys included. Raises as `execute` does."""
+        future = self._expect_result(operation)
         self._driver.scan(operation)
+        await future
+        return operation
+
+    def _expect_result(self, operation: Operation) -> "asyncio.Future[Result]":
+        if self.stopping:
+            raise error_of(STOPPING)
+        if operation.deadline == float("inf"):
+            operation.deadline = self.now() + _INTERNAL_TIMEOUT_S
+        future: asyncio.Future[Result] = self._context.loop.create_future()
+        operation.reply = (_FutureTarget(), future)
+        return future
+
+    # Results.
 
     def deliver(self, answers: list[tuple[Operation, Result]]) -> None:
         """Pass results to their targets, with one flush for each connection."""
+        if self.stats is not None:
+            self.stats.record_results(answers)
+        if self._scans or self._blind_retries:
+            answers = [(operation, self._redact(operation, result)) for operation, result in answers]
         unflushed: list[ReplyTarget] = []
         for operation, result in answers:
             target, token = cast("tuple[ReplyTarget, object]", operation.reply)
@@ -192,9 +258,15 @@ class Dispatcher:
         for target in unflushed:
             target.flush()
 
-    def status(self) -> dict[str, Any]:
-        """Return the node's JSON-compatible status."""
-        return self.admin.status()
+    def _redact(self, operation: Operation, result: Result) -> Result:
+        """Remove what the client may not read."""
+        if operation in self._scans:
+            self._scans.pop(operation).finish()
+        elif operation in self._blind_retries:
+            self._blind_retries.remove(operation)
+            if result.status < ERROR_STATUS_MIN:
+                return Result(result.status, None, result.version, result.expires_at)
+        return result
 
     def log_refusal(self, reason: str) -> None:
         """Log a refused client, at a limited rate."""

@@ -33,6 +33,8 @@ from paxoskv.server.reconciler import Reconciler
 from paxoskv.server.recovery import replay_journal
 from paxoskv.server.restore_calls import RestoreCalls
 from paxoskv.server.storage_calls import StorageCalls
+from paxoskv.server.user_calls import UserCalls
+from paxoskv.server.user_store import UserStore
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
 
@@ -61,6 +63,8 @@ class Node:
         self.members = Members(context, storage, self.driver, self.peers, self.cluster)
         self._reconciler = Reconciler(context, self.peers, self.members, self._release_clients)
         self.dispatcher = Dispatcher(context, self.driver, self.cluster, self)
+        self.users = UserStore(context, storage, self.cluster, self.dispatcher)
+        UserCalls(context, self.dispatcher, self.users).register()
         self.clients = Clients(context, self.dispatcher)
         self.monitor = Monitor(context, storage, self.driver, self.peers)
         MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)
@@ -79,6 +83,7 @@ class Node:
         """Connect to peers and start the background tasks."""
         self.peers.start()
         self.context.spawn(self.cluster.run())
+        self.context.spawn(self.users.run())
         self.context.spawn(self.monitor.run())
         self.context.spawn(self._reconciler.run())
         self.driver.start()
@@ -135,6 +140,10 @@ class Node:
         self._reconciler.wake()
 
     # Administration.
+
+    def reachable_nodes(self) -> set[int]:
+        """Return this node and the peers to which it has a live link."""
+        return {self.context.id, *[node for node, link in self.peers.links.items() if link.up]}
 
     def inject_fault(self, name: Any, argument: Any) -> str:
         """Switch a fault on or off. Return an error message, or an empty string."""

@@ -13,6 +13,7 @@ from paxoskv.net.output_backlog import OutputBacklog
 from paxoskv.net.partial_requests import PartialRequests
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.redis.session import Sessions
+from paxoskv.security.session import AccessControl, Session
 
 Judge = Callable[[Operation], Result | None]
 
@@ -27,8 +28,9 @@ class Host:
     stopping = False
 
     def __init__(self) -> None:
-        self.unread: set[OutputBacklog] = set()
-        self.unfinished = PartialRequests(lambda reason: None)
+        self.backlogs: set[OutputBacklog] = set()
+        self.partial_requests = PartialRequests(lambda reason: None)
+        self.open_session = AccessControl().open_session
         self.values: dict[bytes, tuple[bytes | None, int, int]] = {}
         self.held: list[Operation] = []
         self.held_keys: set[bytes] = set()
@@ -45,7 +47,7 @@ class Host:
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
 
-    def submit(self, operations: Sequence[Operation]) -> None:
+    def submit(self, operations: Sequence[Operation], session: Session) -> None:
         self.submitted += len(operations)
         held = [operation for operation in operations if operation.key in self.held_keys]
         self.held += held
@@ -78,7 +80,7 @@ class Host:
             value, version, expires_at = self.values[operation.key] = done.value, version + 1, done.expires_at
         return Result(done.status, done.result, 0 if value is None else version, expires_at)
 
-    def scan(self, operation: ScanOperation) -> None:
+    def scan(self, operation: ScanOperation, session: Session) -> None:
         self.limits.append(operation.limit)
         limit = self.page_keys_max if operation.limit is None else operation.limit
         keys = sorted(key for key in self.values if key >= operation.key)

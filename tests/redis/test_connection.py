@@ -34,7 +34,7 @@ SET_BEGUN = b"*3\r\n$3\r\nSET\r\n$1\r\nv\r\n$450000\r\n"
 
 async def test_the_stalest_partial_request_is_discarded_under_memory_pressure(server: Server) -> None:
     """The remainder of a discarded value must not be parsed as commands."""
-    unfinished = server.host.unfinished = PartialRequests(lambda reason: None, 1024 * 1024)
+    unfinished = server.host.partial_requests = PartialRequests(lambda reason: None, 1024 * 1024)
     server.host.held_keys.add(b"k")
     (slow_reader, slow), (stale_reader, stale), (last_reader, last) = [await server.connect() for _ in range(3)]
     for writer, data, total in [
@@ -60,7 +60,7 @@ async def test_the_stalest_partial_request_is_discarded_under_memory_pressure(se
 @pytest.mark.parametrize("end", [b"", b"?\r\n"], ids=["closed", "a protocol error"])
 async def test_a_partial_request_is_accounted_for_until_its_connection_ends(server: Server, end: bytes) -> None:
     """A single request may exceed the shared limit."""
-    unfinished = server.host.unfinished = PartialRequests(lambda reason: None, 1024 * 1024)
+    unfinished = server.host.partial_requests = PartialRequests(lambda reason: None, 1024 * 1024)
     _, writer = await server.connect()
     writer.write(b"*50000\r\n$3\r\nDEL\r\n" + b"$2\r\nab\r\n" * 40_000)
     await eventually(lambda: unfinished.bytes > 2_000_000)
@@ -301,7 +301,7 @@ async def test_a_command_over_all_keys_ends_with_its_connection(
         writer.transport.abort()
     else:
         writer.write_eof()
-    await eventually(lambda: owner._transport is None or has_hung_up(owner._transport))
+    await eventually(lambda: owner._socket.transport is None or has_hung_up(owner._socket.transport))
     if command == b"DBSIZE" and not is_reset:
         host.ahead_s = OPERATION_S_MAX
     host.release()
@@ -355,7 +355,7 @@ async def test_only_unconditional_writes_to_one_key_run_concurrently(
 async def test_a_client_that_does_not_read_is_throttled_then_disconnected(
     server: Server, monkeypatch: pytest.MonkeyPatch, bound: str
 ) -> None:
-    monkeypatch.setattr(connections, "UNREAD_S_MAX", 0.2)
+    monkeypatch.setattr(connections, "BACKLOG_S_MAX", 0.2)
     monkeypatch.setattr(connections, bound, 1024 * 1024)
     _, writer = await server.connect(receive_bytes=4096)
     writer.write(b"ECHO %b\r\n" % (b"x" * 1000) * 20_000)
@@ -366,8 +366,8 @@ async def test_a_client_that_does_not_read_is_throttled_then_disconnected(
     def is_closed() -> bool:
         nonlocal seen
         assert server.sessions.unparsed_bytes < 2 * 1024 * 1024
-        if owner._transport is not None:
-            seen = max(seen, owner._transport.get_write_buffer_size())
+        if owner._socket.transport is not None:
+            seen = max(seen, owner._socket.transport.get_write_buffer_size())
         return not server.sessions.connections
 
     await eventually(is_closed)
@@ -401,7 +401,7 @@ LARGE_ANSWER_BYTES = len(b"$1048576\r\n") + len(LARGE) + 2
 async def test_large_answers_that_nobody_reads_end_the_connection_and_no_more_are_made(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connections, "UNREAD_S_MAX", 0.2)
+    monkeypatch.setattr(connections, "BACKLOG_S_MAX", 0.2)
     server.host.values |= {b"k%d" % number: (LARGE, 1, 0) for number in range(100)}
     _, writer = await server.connect(receive_bytes=4096)
     writer.write(b"".join(b"GET k%d\r\n" % number for number in range(100)) * 10)

@@ -123,7 +123,7 @@ async def test_a_node_exits_before_it_uses_unreserved_operation_numbers(node: No
 async def test_requests_from_one_pass_of_the_event_loop_form_one_batch(node: Node) -> None:
     reply = (node.clients.open_native(), 1)
     for number in range(10):
-        node.dispatcher.submit(
+        node.driver.submit(
             [operations.Operation(operations.GET, b"%d" % number, None, None, node.context.now() + 1000, reply)]
         )
     assert node.status()["batches"]["turns"] == 0
@@ -487,7 +487,7 @@ def client_on(node: Node, line: Line) -> ClientConnection:
 
 
 def answer(client: ClientConnection, size: int) -> None:
-    client.answer(1, operations.OK, bytes(size), 0)
+    client.completed(1, Result(operations.OK, bytes(size), 0))
     client.flush()
 
 
@@ -498,12 +498,12 @@ async def test_the_engine_learns_the_output_backlog(node: Node, line: Line, monk
     client = client_on(node, line)
     answer(client, 100_000)
     client.pause_writing()
-    node.dispatcher.submit(())
+    node.driver.submit(())
     await turns()
     assert set(told) == {line.unread_bytes}
     told.clear()
     client.resume_writing()
-    node.dispatcher.submit(())
+    node.driver.submit(())
     await turns()
     assert not told
 
@@ -512,7 +512,7 @@ async def test_the_engine_learns_the_output_backlog(node: Node, line: Line, monk
 async def test_the_output_backlog_of_a_stalled_client_is_bounded(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_connection, "_UNREAD_BYTES_MAX", 10_000)
+    monkeypatch.setattr(client_connection, "_BACKLOG_BYTES_MAX", 10_000)
     client = client_on(node, line)
     answer(client, 20_000)
     assert not line.is_aborted, "it may be reading"
@@ -529,7 +529,7 @@ async def test_the_output_backlog_of_a_stalled_client_is_bounded(
 async def test_a_stalled_client_is_paused_and_then_closed(
     node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_connection, "UNREAD_S_MAX", 0.0)
+    monkeypatch.setattr(client_connection, "BACKLOG_S_MAX", 0.0)
     client = client_on(node, line)
     answer(client, 1000)
     client.pause_writing()
@@ -547,7 +547,7 @@ async def test_a_stalled_client_is_paused_and_then_closed(
 @pytest.mark.interpreted
 @pytest.mark.parametrize("why", ["the rest does not come", "it trickles", "the node does not read", "it has come"])
 async def test_an_unfinished_frame_times_out(node: Node, line: Line, monkeypatch: pytest.MonkeyPatch, why: str) -> None:
-    monkeypatch.setattr(client_connection, "TRUNCATED_LOOK_S", 0.0)
+    monkeypatch.setattr(client_connection, "STALL_CHECK_S", 0.0)
     client = client_on(node, line)
     frame = framing.pack((wire.FAULT, 1, "x" * 100, None))
     client.data_received(frame[:5])
@@ -576,7 +576,7 @@ async def test_the_stalled_client_with_the_largest_backlog_is_evicted_first() ->
     assert [make_room(watched, 9000, True) for _ in range(2)] == [1, 0]
     assert (reading.is_aborted, most.is_aborted, little.is_aborted) == (False, True, False)
     for unread in list(watched):
-        unread.rest()
+        unread.unwatch()
 
 
 async def test_a_client_that_starves_others_of_reply_space_is_evicted(node: Node, line: Line) -> None:
@@ -607,7 +607,7 @@ async def test_a_paused_client_with_a_small_backlog_is_not_evicted() -> None:
     reading.taken_at_each_look = 1
     assert not any([make_room(watched, 8000, True) for _ in range(10)])
     for unread in list(watched):
-        unread.rest()
+        unread.unwatch()
 
 
 async def test_the_stall_timeout_starts_at_the_last_byte_read(line: Line, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -645,7 +645,7 @@ async def test_a_reader_below_the_wakeup_threshold_is_not_considered_stalled() -
             wanted = 32 * 1024
             while wanted:
                 wanted -= len(client.recv(wanted))
-            looks.append(unread.look())
+            looks.append(unread.sample_idle())
         transport.abort()
         await turns()
     assert not any(looks)

@@ -159,7 +159,7 @@ class _Batch:
         operation.deadline = deadline
         result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         operation.reply = (self, result)
-        self._host.submit([operation])
+        self._host.submit([operation], self._host.open_session(""))
         return await result
 
     def completed(self, future: "asyncio.Future[Result]", result: Result) -> bool:

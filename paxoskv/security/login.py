@@ -1,0 +1,132 @@
+"""Verifies passwords, and limits what a client can do before it has logged in."""
+
+import asyncio
+import hmac
+import secrets
+import time
+import weakref
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeVar
+
+from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded, Unavailable
+from paxoskv.net.client_socket import ClientSocket
+from paxoskv.security.passwords import NO_PASSWORD, PASSWORD_BYTES_MAX, PasswordHash
+from paxoskv.security.session import AccessControl, Session
+
+KeyT = TypeVar("KeyT")
+ValueT = TypeVar("ValueT")
+
+FAILURES_MAX: Final = 10
+"""Failed logins per address and user name before attempts are limited to one per `_FAILURE_S`."""
+_FAILURE_S: Final = 3.0
+_ENTRIES_MAX: Final = 10_000
+LOGIN_S_MAX: Final = 30.0
+INPUT_BYTES_MAX: Final = 64 * 1024
+_RECHECK_S: Final = 0.05
+
+
+class Authenticator:
+    """Hashes on one thread. Each address queues one password at a time, so a flood from one cannot starve others."""
+
+    def __init__(self, access: AccessControl, clock: Callable[[], float] = time.monotonic) -> None:
+        self._access = access
+        self._clock = clock
+        self._thread = ThreadPoolExecutor(1, "scrypt")
+        self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
+        self._forgiven_at: dict[tuple[str, str], float] = {}
+        """By address and user name: when all failures will have expired."""
+        self._secret = secrets.token_bytes(32)
+        self._verified: dict[PasswordHash, bytes] = {}
+        """Keyed digests of verified passwords, so that a connection pool pays for scrypt once."""
+
+    async def hash_password(self, password: bytes) -> PasswordHash:
+        """Hash a new password. Raises BadRequest."""
+        if not 0 < len(password) <= PASSWORD_BYTES_MAX:
+            raise BadRequest(f"a password must have 1 to {PASSWORD_BYTES_MAX} bytes")
+        return await asyncio.wrap_future(self._thread.submit(PasswordHash.of, password))
+
+    async def log_in(self, session: Session, name: str, password: bytes) -> None:
+        """Authenticate a session. On a PaxosKVError it keeps its previous identity."""
+        if session.is_logging_in:
+            raise BadRequest("a login is already in progress on this connection")
+        session.is_logging_in = True
+        try:
+            await self._access.refresh()
+            async with self._locks.setdefault(session.address, asyncio.Lock()):
+                session.log_in(name, await self._verify(session.address, name, password))
+        finally:
+            session.is_logging_in = False
+
+    async def _verify(self, address: str, name: str, password: bytes) -> PasswordHash:
+        table = self._access.table
+        if table is None:
+            raise Unavailable("the node has not read the cluster's users yet; use another one")
+        if not table.users:
+            raise AuthenticationFailed("the cluster has no users; connect without credentials")
+        source, now = (address, name[:64]), self._clock()
+        forgiven_at = max(self._forgiven_at.get(source, now), now)
+        if forgiven_at - now > (FAILURES_MAX - 1) * _FAILURE_S:
+            raise Overloaded("too many failed logins for this user from this address; try again in a few seconds")
+        expected = table.users[name].password if name in table.users else NO_PASSWORD
+        digest = hmac.digest(self._secret, password, "sha256")
+        if not hmac.compare_digest(digest, self._verified.get(expected, b"")):
+            # Count the failure first: a slow reply already shows that a guess is wrong, and the client may not wait.
+            _remember(self._forgiven_at, source, forgiven_at + _FAILURE_S)
+            if not await asyncio.wrap_future(self._thread.submit(expected.matches, password)):
+                raise AuthenticationFailed("wrong user name or password")
+            _remember(self._forgiven_at, source, forgiven_at)
+            _remember(self._verified, expected, digest)
+        return expected
+
+
+def _remember(entries: dict[KeyT, ValueT], key: KeyT, value: ValueT) -> None:
+    entries.pop(key, None)
+    entries[key] = value
+    if len(entries) > _ENTRIES_MAX:
+        del entries[next(iter(entries))]
+
+
+class LoginGate:
+    """Bounds the time and input of a connection that is not logged in."""
+
+    def __init__(self, session: Session, socket: ClientSocket) -> None:
+        self._session = session
+        self._socket = socket
+        self._input_bytes = 0
+        self._deadline = 0.0
+        self._timer: asyncio.TimerHandle | None = None
+
+    def record_input(self, size: int, refuse: Callable[[str], None]) -> None:
+        """Count received bytes. `refuse` is called with a reason if the connection must be closed."""
+        if self._session.is_authenticated:
+            self._input_bytes = 0
+            return
+        if not self._input_bytes:
+            self._deadline = time.monotonic() + LOGIN_S_MAX
+        self._input_bytes += size
+        self._schedule(refuse)
+
+    def cancel(self) -> None:
+        """Stop the timer."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _schedule(self, refuse: Callable[[str], None]) -> None:
+        # The input may be a pipeline that starts with a login, so reading only pauses until that is decided.
+        is_full = self._input_bytes > INPUT_BYTES_MAX
+        self._socket.hold_input(is_full)
+        self.cancel()
+        delay = _RECHECK_S if is_full else self._deadline - time.monotonic()
+        self._timer = asyncio.get_running_loop().call_later(delay, self._check, refuse)
+
+    def _check(self, refuse: Callable[[str], None]) -> None:
+        if self._session.is_authenticated:
+            self._input_bytes = 0
+            self._socket.hold_input(False)
+        elif self._input_bytes <= INPUT_BYTES_MAX:
+            refuse(f"authentication required: no login within {LOGIN_S_MAX:g} s")
+        elif self._session.is_logging_in:
+            self._schedule(refuse)
+        else:
+            refuse(f"authentication required: over {INPUT_BYTES_MAX >> 10} KiB of input without a login")

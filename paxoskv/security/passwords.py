@@ -1,0 +1,41 @@
+"""Password hashes. Hashing takes about 0.1 s and 32 MiB, so it must not run on the event loop."""
+
+import hashlib
+import hmac
+import secrets
+from typing import Final
+
+from msgspec import Struct
+
+PASSWORD_BYTES_MAX: Final = 1024
+_COST: Final = 2**15
+_BLOCK_SIZE: Final = 8
+
+
+class PasswordHash(Struct, frozen=True, array_like=True):
+    """A salted scrypt hash. It records its cost, so that a later release can raise the default."""
+
+    salt: bytes
+    digest: bytes
+    cost: int = _COST
+
+    @classmethod
+    def of(cls, password: bytes) -> "PasswordHash":
+        """Hash a password with a new salt."""
+        salt = secrets.token_bytes(16)
+        return cls(salt, _scrypt(password, salt, _COST))
+
+    def matches(self, password: bytes) -> bool:
+        """Whether this is the hash of `password`."""
+        return hmac.compare_digest(self.digest, _scrypt(password, self.salt, self.cost))
+
+    def __repr__(self) -> str:
+        return "<password hash>"
+
+
+NO_PASSWORD: Final = PasswordHash(bytes(16), b"")
+"""Matches nothing. It is checked for unknown users, so that response times do not reveal which names exist."""
+
+
+def _scrypt(password: bytes, salt: bytes, cost: int) -> bytes:
+    return hashlib.scrypt(password, salt=salt, n=cost, r=_BLOCK_SIZE, p=1, maxmem=256 * _BLOCK_SIZE * cost, dklen=32)

@@ -1,0 +1,107 @@
+"""The user table and the rules for changing it. Changes return a new table, or raise BadRequest."""
+
+import re
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from paxoskv.core.errors import BadRequest
+from paxoskv.security.passwords import PasswordHash
+
+TABLE_BYTES_MAX: Final = 256 * 1024
+"""Fits into a peer frame under the smallest value size limit."""
+_NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
+
+
+class Rights(Struct, frozen=True):
+    """Key prefixes that a user may read and write. An admin may use all keys and manage the cluster."""
+
+    admin: bool = False
+    read: tuple[bytes, ...] = ()
+    write: tuple[bytes, ...] = ()
+
+    def plus(self, other: "Rights") -> "Rights":
+        """Return the union of both."""
+        read, write = sorted({*self.read, *other.read}), sorted({*self.write, *other.write})
+        return Rights(self.admin or other.admin, tuple(read), tuple(write))
+
+    def minus(self, other: "Rights") -> "Rights":
+        """Remove rights exactly as they were granted. Ignoring a mistyped prefix would leave access open."""
+        if other.admin and not self.admin:
+            raise BadRequest("the user does not have the admin right")
+        read, write = _without(self.read, other.read, "read"), _without(self.write, other.write, "write")
+        return Rights(self.admin and not other.admin, read, write)
+
+
+def _without(granted: tuple[bytes, ...], revoked: tuple[bytes, ...], right: str) -> tuple[bytes, ...]:
+    if unknown := set(revoked).difference(granted):
+        prefix = min(unknown).decode(errors="replace")
+        raise BadRequest(f"the user has no {right} grant for exactly the prefix {prefix!r}; see `paxoskv user list`")
+    return tuple(sorted(set(granted).difference(revoked)))
+
+
+class User(Struct, frozen=True):
+    """One entry of the table."""
+
+    password: PasswordHash
+    rights: Rights
+
+
+class UserTable(Struct, frozen=True):
+    """The value of USERS_KEY. Once it has a user, it always has an admin."""
+
+    users: dict[str, User] = {}
+
+    @classmethod
+    def decode(cls, encoded: bytes | str) -> "UserTable":
+        """Decode a table. Empty input is the empty table. Raises msgspec.DecodeError."""
+        return msgspec.json.decode(encoded, type=cls) if encoded else cls()
+
+    def encode(self) -> bytes:
+        """Encode the table as JSON."""
+        return msgspec.json.encode(self)
+
+    def add(self, name: str, password: PasswordHash, rights: Rights) -> "UserTable":
+        """Add a user."""
+        if not _NAME.fullmatch(name):
+            raise BadRequest("a user name has 1 to 64 letters, digits and _ . @ -, and does not start with . @ or -")
+        if name in self.users:
+            raise BadRequest(f"user {name!r} already exists")
+        if not self.users and not rights.admin:
+            raise BadRequest("the first user must be an admin; add --admin")
+        return _checked({**self.users, name: User(password, Rights().plus(rights))})
+
+    def remove(self, name: str) -> "UserTable":
+        """Remove a user."""
+        self._find(name)
+        return _checked({other: user for other, user in self.users.items() if other != name})
+
+    def set_password(self, name: str, password: PasswordHash) -> "UserTable":
+        """Replace a user's password."""
+        return _checked({**self.users, name: replace(self._find(name), password=password)})
+
+    def grant(self, name: str, rights: Rights) -> "UserTable":
+        """Add to a user's rights."""
+        user = self._find(name)
+        return _checked({**self.users, name: replace(user, rights=user.rights.plus(rights))})
+
+    def revoke(self, name: str, rights: Rights) -> "UserTable":
+        """Take rights from a user."""
+        user = self._find(name)
+        return _checked({**self.users, name: replace(user, rights=user.rights.minus(rights))})
+
+    def _find(self, name: str) -> User:
+        if name not in self.users:
+            raise BadRequest(f"there is no user {name!r}")
+        return self.users[name]
+
+
+def _checked(users: dict[str, User]) -> UserTable:
+    if not any(user.rights.admin for user in users.values()):
+        raise BadRequest("this user is the last admin; grant the admin right to another user first")
+    table = UserTable(users)
+    if len(table.encode()) > TABLE_BYTES_MAX:
+        raise BadRequest(f"users and rights would exceed {TABLE_BYTES_MAX >> 10} KiB; remove some first")
+    return table

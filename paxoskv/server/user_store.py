@@ -1,0 +1,128 @@
+"""Stores the user table under USERS_KEY, and keeps this node's copy current.
+
+1. Before the first user is written, every member durably enables LOGIN, and later members inherit it. A node without it
+   therefore knows that there are no users, even without a quorum, and never reads the table.
+2. A node with it polls the table by quorum reads. It serves data only for VALID_S after a successful read began, which
+   bounds how long a partitioned node honours revoked rights.
+3. The last table is also kept in the node's metadata, so that users can log in and see the status without a quorum.
+"""
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from paxoskv.core import features, operations
+from paxoskv.core.errors import BadRequest, PaxosKVError, Unavailable
+from paxoskv.core.operations import Operation
+from paxoskv.core.system_keys import USERS_KEY
+from paxoskv.security.users import UserTable
+from paxoskv.server.cluster_state import ClusterState
+from paxoskv.server.context import NodeContext
+from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.storage.contract import Storage
+
+POLL_S: Final = 0.25
+VALID_S: Final = 10.0
+_ENABLE_S_MAX: Final = 3.0
+_METADATA_NAME: Final = "users"
+
+
+class UserStore:
+    """Reads and changes the table, and feeds `Dispatcher.access`."""
+
+    def __init__(self, context: NodeContext, storage: Storage, cluster: ClusterState, dispatcher: Dispatcher) -> None:
+        self._context = context
+        self._storage = storage
+        self._cluster = cluster
+        self._dispatcher = dispatcher
+        self._access = dispatcher.access
+        self._encoded = storage.metadata.get(_METADATA_NAME)
+        self._changed = asyncio.Event()
+        if self._may_have_users():
+            self._access.valid_until = -math.inf
+        if features.LOGIN in cluster.features:
+            self._access.install(self._saved_table())
+
+    def _may_have_users(self) -> bool:
+        # A node that replaces another through cluster.toml learns the features only together with the cluster id.
+        membership = self._storage.membership
+        is_uninformed = membership.joining and membership.epoch > 1 and not self._cluster.has_stored_id
+        return is_uninformed or features.LOGIN in self._cluster.features
+
+    def _saved_table(self) -> UserTable | None:
+        try:
+            return None if self._encoded is None else UserTable.decode(self._encoded)
+        except msgspec.DecodeError:
+            return None
+
+    async def run(self) -> None:
+        """Poll the table while the cluster may have users."""
+        access = self._access
+        self._context.spawn(self._save_changes())
+        while True:
+            access.refresh_wanted.clear()
+            refreshed, access.next_refresh = access.next_refresh, asyncio.Event()
+            if features.LOGIN in self._cluster.features:
+                await self._poll()
+            elif not self._may_have_users():
+                access.valid_until = math.inf
+            refreshed.set()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(POLL_S):
+                    await access.refresh_wanted.wait()
+
+    async def _poll(self) -> None:
+        valid_until = self._context.uptime_s() + VALID_S
+        self._access.valid_until = min(self._access.valid_until, valid_until)
+        try:
+            encoded, _ = await self._read()
+        except PaxosKVError:
+            return
+        if encoded != self._encoded:
+            self._encoded = encoded
+            self._access.install(UserTable.decode(encoded))
+            self._changed.set()
+        self._access.valid_until = valid_until
+
+    async def _save_changes(self) -> None:
+        """Runs apart from polling, which must continue while the disk is full."""
+        while await self._changed.wait():
+            self._changed.clear()
+            await self._storage.save_metadata({_METADATA_NAME: self._encoded or ""})
+
+    async def _read(self) -> tuple[str, int]:
+        result = await self._dispatcher.execute(Operation(operations.GET, USERS_KEY))
+        return result.value.decode() if isinstance(result.value, bytes) else "", result.version
+
+    async def read(self) -> UserTable:
+        """Read the table from a quorum. Raises PaxosKVError."""
+        return UserTable.decode((await self._read())[0])
+
+    async def update(self, change: Callable[[UserTable], UserTable]) -> None:
+        """Apply a change by compare-and-set, then give the other nodes time to poll it. Raises PaxosKVError."""
+        while True:
+            encoded, version = await self._read()
+            changed = change(UserTable.decode(encoded))
+            if not encoded:
+                await self._enable_login()
+            result = await self._dispatcher.execute(Operation(operations.PUT, USERS_KEY, changed.encode(), version))
+            if result.status == operations.OK:
+                break
+        await asyncio.sleep(POLL_S)
+        await self._access.refresh()
+
+    async def _enable_login(self) -> None:
+        deadline = self._context.now() + _ENABLE_S_MAX
+        while missing := self._cluster.members_without(features.LOGIN):
+            down = set(self._context.cluster_map.ids) - self._dispatcher.reachable_nodes()
+            if not down and features.USERS in self._cluster.features:
+                self._cluster.enable(features.LOGIN)
+            if self._context.now() > deadline:
+                if features.USERS not in self._cluster.features:
+                    raise BadRequest("users cannot be added until all nodes are upgraded and running")
+                raise Unavailable(f"adding the first user needs all nodes, but node {min(down or missing)} is down")
+            await asyncio.sleep(POLL_S / 10)

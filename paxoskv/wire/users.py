@@ -1,0 +1,25 @@
+"""The calls that manage users."""
+
+from typing import Annotated, Final
+
+from msgspec import Meta, Struct
+
+from paxoskv.security.users import Rights
+
+LOGIN: Final = "login"
+"""Takes a user name and a password."""
+LIST: Final = "user-list"
+"""Returns `Rights` by user name."""
+ADD: Final = "user-add"
+REMOVE: Final = "user-remove"
+SET_PASSWORD: Final = "user-passwd"
+GRANT: Final = "user-grant"
+REVOKE: Final = "user-revoke"
+
+
+class UserChange(Struct, frozen=True):
+    """The request of every call that changes a user."""
+
+    name: Annotated[str, Meta(max_length=256)]
+    password: str = ""
+    rights: Rights = Rights()
