@@ -111,7 +111,7 @@ class MemoryStorage:
         self._commits = 0
         self._rows_committed = 0
         self._bytes_committed = 0
-        self._folds = 0
+        self._record_writes = 0
 
     # Faults
 
@@ -183,7 +183,7 @@ class MemoryStorage:
             else:
                 disk.records[key] = record
         self.record_count = len(disk.records)
-        self._folds += 1
+        self._record_writes += 1
 
     def boundary(self) -> int:
         disk = self._alive()
@@ -236,7 +236,7 @@ class MemoryStorage:
             "bytes_per_commit": round(self._bytes_committed / commits, 1),
             "queued_rows": len(self._queue) + len(self._in_flight),
             "disk_full": self.disk_full,
-            "folds": self._folds,
+            "folds": self._record_writes,
             "checkpoints": 0,
             "record_count": self.record_count,
         }

@@ -21,6 +21,8 @@ TOLD = "told"
 BLOCK_BYTES = (512, 4096)
 """Sectors, and pages of the system's cache."""
 
+_ZEROS = bytes(1 << 16)
+
 Pending = TypeVar("Pending")
 
 
@@ -74,7 +76,7 @@ class File:
 
     def restore(self, path: Path, rng: random.Random) -> None:
         """Write one possible state after a cut to `path`."""
-        content = bytearray(self.content)
+        content = bytearray(self.content) if self.pending else self.content
         share, size = rng.choice((0.1, 0.5, 0.9, 1.0)), rng.choice(BLOCK_BYTES)
         is_there: defaultdict[int, bool] = defaultdict(lambda: rng.random() < share)
         for operation in _first_ones(self.pending, rng):
@@ -85,7 +87,13 @@ class File:
                     start = max(begin, block * size)
                     part = operation.data[start - begin : (block + 1) * size - begin]
                     _change(content, start, part, operation.kind)
-        path.write_bytes(content)
+        with path.open("wb") as file:
+            # Most of a journal is zeros, and holes are much cheaper to write.
+            file.truncate(len(content))
+            for start in range(0, len(content), len(_ZEROS)):
+                if not content.startswith(_ZEROS, start):
+                    file.seek(start)
+                    file.write(content[start : start + len(_ZEROS)])
 
 
 def _change(content: bytearray, offset: int, data: bytes, kind: str) -> None:

@@ -18,7 +18,7 @@ from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 KEYS = [b"key %d" % number for number in range(20)]
-FOLDED = b"folded"
+CHECKPOINTED = b"checkpointed"
 """The record that says up to which row the journal may have been trimmed."""
 KILLED = 9
 EXTENT_BYTES = 1 << 17
@@ -48,12 +48,12 @@ def number_of(row: bytes | None) -> int:
 
 async def read(storage: SqliteStorage) -> dict[str, int]:
     """Return the numbers found after a start, and assert that the journal has no gap."""
-    found = {key.decode(): number_of(record) for key, record in (await storage.load([*KEYS, FOLDED])).items()}
+    found = {key.decode(): number_of(record) for key, record in (await storage.load([*KEYS, CHECKPOINTED])).items()}
     rows = [number_of(row) async for chunk in storage.replay() for row in chunk]
-    folded = found[FOLDED.decode()]
+    checkpointed = found[CHECKPOINTED.decode()]
     assert rows == list(range(rows[0], rows[-1] + 1) if rows else ()), f"rows are missing: {rows}"
-    assert not rows or rows[0] <= folded + 1, f"rows from {folded + 1} to {rows[0] - 1} are missing"
-    last = max(folded, rows[-1] if rows else 0)
+    assert not rows or rows[0] <= checkpointed + 1, f"rows from {checkpointed + 1} to {rows[0] - 1} are missing"
+    last = max(checkpointed, rows[-1] if rows else 0)
     return found | {"row": last, "boundary": storage.boundary(), "incarnation": storage.incarnation}
 
 
@@ -77,16 +77,16 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
         tell(row=committed, boundary=storage.boundary())
         progress.set()
 
-    async def tidy() -> None:
+    async def checkpoint() -> None:
         boundary, number = storage.boundary(), committed
         keys = rng.sample(KEYS, 3)
         await storage.write_records([(key, b"%d " % number + rng.randbytes(rng.choice((10, 5000)))) for key in keys])
-        await storage.write_records([(FOLDED, b"%d" % number)])
-        tell(**{key.decode(): number for key in (*keys, FOLDED)})
+        await storage.write_records([(CHECKPOINTED, b"%d" % number)])
+        tell(**{key.decode(): number for key in (*keys, CHECKPOINTED)})
         await storage.trim(boundary)
 
     storage.on_committed = on_committed
-    tidying = asyncio.create_task(tidy())
+    checkpointing = asyncio.create_task(checkpoint())
     for _ in range(rounds):
         for _ in range(rng.randint(1, 4)):
             row += 1
@@ -94,14 +94,14 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
         while committed < row:
             progress.clear()
             await progress.wait()
-        if tidying.done() and rng.random() < 0.2:
-            await tidying
-            tidying = asyncio.create_task(tidy())
+        if checkpointing.done() and rng.random() < 0.2:
+            await checkpointing
+            checkpointing = asyncio.create_task(checkpoint())
     if end == "killed":
         # Crash with a commit in flight. If the next start finds it, it must stay.
         storage.append(row + 1, b"%d " % (row + 1))
         os._exit(KILLED)
-    await tidying
+    await checkpointing
     if end == "compacted":
         # Grow all three files.
         await storage.write_records([(b"deleted", bytes(600_000))])
@@ -111,9 +111,9 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
             storage.append(committed + 1, b"%d " % (committed + 1) + bytes(100_000))
             await progress.wait()
     # Now the journal is empty, and has to remember where it was.
-    await tidy()
+    await checkpoint()
     if end == "compacted":
-        await storage.compact(tidy)
+        await storage.compact(checkpoint)
     await storage.close()
 
 

@@ -18,7 +18,7 @@ from paxoskv.storage.sqlite import SqliteStorage
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 
 
-class Told:
+class Callbacks:
     """What a storage reported, in order."""
 
     def __init__(self, storage: Storage) -> None:
@@ -50,7 +50,7 @@ class Told:
         await self.until(lambda: bool(self.failures))
 
 
-async def turns(count: int = 50) -> None:
+async def run_ready_callbacks(count: int = 50) -> None:
     """Run the event loop until everything that needs no thread has happened."""
     for _ in range(count):
         await asyncio.sleep(0)
@@ -78,14 +78,14 @@ class MemoryKit:
     async def fill(self, storage: Any, full: bool) -> None:
         storage.fill(full)
 
-    async def break_it(self, storage: Any) -> None:
+    async def inject_failure(self, storage: Any) -> None:
         storage.fail(OSError(5, "injected"))
 
     async def end(self) -> None:
         self.disk.crash()
 
 
-class Refusing:
+class FailingFile:
     """A journal file whose writes all fail."""
 
     backend = "injected"
@@ -134,11 +134,11 @@ class SqliteKit:
         [(pages,)] = await storage.queue.connection.run("PRAGMA page_count")
         limit = pages if full else 1 << 30
         await storage.queue.connection.run(f"PRAGMA max_page_count = {limit}")
-        storage.writer._file = Refusing(storage, errno.ENOSPC) if full else storage.writer._file.file
+        storage.writer._file = FailingFile(storage, errno.ENOSPC) if full else storage.writer._file.file
 
-    async def break_it(self, storage: Any) -> None:
+    async def inject_failure(self, storage: Any) -> None:
         # Permanent failures. test_sqlite_process.py covers a failing fsync.
-        storage.writer._file = Refusing(storage, errno.EIO)
+        storage.writer._file = FailingFile(storage, errno.EIO)
         for table in ("records", "meta"):
             await storage.queue.connection.run(
                 f"CREATE TEMP TRIGGER break_{table} BEFORE INSERT ON {table} BEGIN SELECT RAISE(ABORT, 'injected'); END"
@@ -177,13 +177,13 @@ async def sqlite_kit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIt
 
 
 @pytest.fixture
-def told() -> type[Told]:
-    return Told
+def record_callbacks() -> type[Callbacks]:
+    return Callbacks
 
 
 @pytest.fixture
-def let_turn() -> Callable[..., Any]:
-    return turns
+def run_loop() -> Callable[..., Any]:
+    return run_ready_callbacks
 
 
 @pytest.fixture

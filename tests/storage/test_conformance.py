@@ -92,13 +92,13 @@ async def test_a_disk_keeps_the_nodes_of_its_highest_epoch(kit: Any) -> None:
     assert not (await kit.open(later)).membership.founding
 
 
-async def test_the_commit_count_never_resets(kit: Any, told: Any) -> None:
+async def test_the_commit_count_never_resets(kit: Any, record_callbacks: Any) -> None:
     """Peers use the count to detect a disk that was rolled back."""
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     for sequence in (1, 2, 3):
         storage.append(sequence, b"row")
-        await heard.until_committed(sequence)
+        await callbacks.until_committed(sequence)
     last = storage.boundary()
     assert last >= 3
     await storage.trim(last)
@@ -106,12 +106,12 @@ async def test_the_commit_count_never_resets(kit: Any, told: Any) -> None:
     assert (await kit.open()).boundary() == last
 
 
-async def test_a_disk_that_is_younger_than_its_cluster_joins_once(kit: Any) -> None:
+async def test_a_new_disk_joins_an_existing_cluster_once(kit: Any) -> None:
     newcomer = Identity("cluster-1", 4, "paxos", (1, 2, 4), epoch=2)
     storage = await kit.open(newcomer)
     await kit.crash(storage)
     storage = await kit.open(newcomer)
-    assert storage.membership.joining, "what it had copied may be half of it"
+    assert storage.membership.joining, "the copy may be incomplete"
     await storage.remember(lambda membership: membership.joined(founding=False))
     assert not storage.membership.joining
     await kit.crash(storage)
@@ -119,7 +119,7 @@ async def test_a_disk_that_is_younger_than_its_cluster_joins_once(kit: Any) -> N
     assert (membership.founding, membership.joining) == (False, False)
 
 
-async def test_one_disk_has_one_user(kit: Any) -> None:
+async def test_a_disk_cannot_be_opened_twice(kit: Any) -> None:
     storage = await kit.open()
     with pytest.raises(StorageError, match="in use"):
         await kit.open()
@@ -141,53 +141,53 @@ async def test_peers_are_remembered_over_a_crash(kit: Any) -> None:
 # The journal
 
 
-async def test_rows_come_back_exactly_and_oldest_first(kit: Any, told: Any, read_journal: Any) -> None:
+async def test_rows_come_back_exactly_and_oldest_first(kit: Any, record_callbacks: Any, read_journal: Any) -> None:
     rows = [b"", b"\x00", b"\xc1\xff,:", bytes(range(256)), b"x" * 3_000_000, b"last"]
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     for sequence, row in enumerate(rows, 1):
         storage.append(sequence, row)
-    await heard.until_committed(len(rows))
+    await callbacks.until_committed(len(rows))
     await kit.crash(storage)
     assert await read_journal(await kit.open()) == rows
 
 
-async def test_commits_are_reported_in_order_with_the_highest_sequence(kit: Any, told: Any) -> None:
+async def test_commits_are_reported_in_order_with_the_highest_sequence(kit: Any, record_callbacks: Any) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     for sequence in range(10, 2000, 10):
         storage.append(sequence, b"row")
         if sequence % 70 == 0:
             await asyncio.sleep(0)
-    await heard.until_committed(1990)
-    assert heard.committed == sorted(set(heard.committed))
-    assert heard.committed[-1] == 1990
-    assert set(heard.committed) <= set(range(10, 2000, 10))
+    await callbacks.until_committed(1990)
+    assert callbacks.committed == sorted(set(callbacks.committed))
+    assert callbacks.committed[-1] == 1990
+    assert set(callbacks.committed) <= set(range(10, 2000, 10))
 
 
-async def test_a_row_is_on_disk_when_it_is_reported(kit: Any, told: Any, read_journal: Any) -> None:
+async def test_a_row_is_on_disk_when_it_is_reported(kit: Any, record_callbacks: Any, read_journal: Any) -> None:
     """Each acknowledgement is checked against the state that a crash at that moment would leave."""
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     for sequence in (1, 2, 3):
         storage.append(sequence, b"row %d" % sequence)
-        await heard.until_committed(sequence)
+        await callbacks.until_committed(sequence)
     await kit.crash(storage)
     assert await read_journal(await kit.open()) == [b"row 1", b"row 2", b"row 3"]
 
 
-async def test_rows_appended_during_a_commit_share_the_next(kit: Any, told: Any, let_turn: Any) -> None:
+async def test_rows_appended_during_a_commit_share_the_next(kit: Any, record_callbacks: Any, run_loop: Any) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     storage.stall(True)
     storage.append(1, b"one")
-    await let_turn()  # Row 1's commit is in flight and hangs.
+    await run_loop()  # Row 1's commit is in flight and hangs.
     for sequence in (2, 3, 4):
         storage.append(sequence, b"row")
-        await let_turn()
+        await run_loop()
     storage.stall(False)
-    await heard.until_committed(4)
-    assert heard.committed == [1, 4]
+    await callbacks.until_committed(4)
+    assert callbacks.committed == [1, 4]
     assert storage.status()["commits"] == 2
 
 
@@ -198,24 +198,24 @@ async def test_callbacks_are_optional(kit: Any, read_journal: Any) -> None:
     assert await read_journal(await kit.open()) == [b"row"]
 
 
-async def test_close_commits_what_is_queued(kit: Any, told: Any, read_journal: Any) -> None:
+async def test_close_commits_what_is_queued(kit: Any, record_callbacks: Any, read_journal: Any) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     for sequence in range(1, 101):
         storage.append(sequence, b"%d" % sequence)
     await storage.close()
-    assert heard.committed[-1] == 100
+    assert callbacks.committed[-1] == 100
     assert await read_journal(await kit.open()) == [b"%d" % n for n in range(1, 101)]
     with pytest.raises(StorageError):
         storage.append(101, b"late")
 
 
-async def test_after_a_crash_the_journal_is_a_prefix(kit: Any, told: Any, read_journal: Any) -> None:
+async def test_after_a_crash_the_journal_is_a_prefix(kit: Any, record_callbacks: Any, read_journal: Any) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     for sequence in range(1, 51):
         storage.append(sequence, b"%d" % sequence)
-    await heard.until_committed(50)
+    await callbacks.until_committed(50)
     storage.stall(True)
     for sequence in range(51, 61):
         storage.append(sequence, b"%d" % sequence)
@@ -226,19 +226,21 @@ async def test_after_a_crash_the_journal_is_a_prefix(kit: Any, told: Any, read_j
 # Trimming
 
 
-async def test_trim_forgets_up_to_the_boundary_and_nothing_beyond(kit: Any, told: Any, read_journal: Any) -> None:
+async def test_trim_forgets_up_to_the_boundary_and_nothing_beyond(
+    kit: Any, record_callbacks: Any, read_journal: Any
+) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     for sequence in (1, 2, 3):
         storage.append(sequence, b"old %d" % sequence)
-        await heard.until_committed(sequence)
+        await callbacks.until_committed(sequence)
     boundary = storage.boundary()
     assert storage.journal_bytes >= 3 * len(b"old 1")
     storage.append(4, b"new 4")
-    await heard.until_committed(4)
+    await callbacks.until_committed(4)
     storage.append(5, b"new 5")  # In flight during the trim.
     await storage.trim(boundary)
-    await heard.until_committed(5)
+    await callbacks.until_committed(5)
     await storage.trim(boundary)  # Trimming is idempotent.
     await kit.crash(storage)
     storage = await kit.open()
@@ -250,13 +252,13 @@ async def test_trim_forgets_up_to_the_boundary_and_nothing_beyond(kit: Any, told
     assert await read_journal(await kit.open()) == []
 
 
-async def test_an_older_boundary_brings_nothing_back(kit: Any, told: Any, read_journal: Any) -> None:
+async def test_an_older_boundary_brings_nothing_back(kit: Any, record_callbacks: Any, read_journal: Any) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     boundaries = []
     for sequence in (1, 2, 3):
         storage.append(sequence, b"%d" % sequence)
-        await heard.until_committed(sequence)
+        await callbacks.until_committed(sequence)
         boundaries.append(storage.boundary())
     await storage.trim(boundaries[1])
     await storage.trim(boundaries[0])
@@ -264,30 +266,30 @@ async def test_an_older_boundary_brings_nothing_back(kit: Any, told: Any, read_j
     assert await read_journal(await kit.open()) == [b"3"]
 
 
-async def test_the_boundary_leaves_out_what_is_not_committed(kit: Any, told: Any, let_turn: Any) -> None:
+async def test_the_boundary_leaves_out_what_is_not_committed(kit: Any, record_callbacks: Any, run_loop: Any) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     storage.append(1, b"one")
-    await heard.until_committed(1)
+    await callbacks.until_committed(1)
     before = storage.boundary()
     storage.stall(True)
     storage.append(2, b"two")
-    await let_turn()
+    await run_loop()
     assert storage.boundary() == before
     storage.stall(False)
-    await heard.until_committed(2)
+    await callbacks.until_committed(2)
     assert storage.boundary() > before
 
 
-async def test_a_fully_trimmed_journal_accepts_new_rows(kit: Any, told: Any, read_journal: Any) -> None:
+async def test_a_fully_trimmed_journal_accepts_new_rows(kit: Any, record_callbacks: Any, read_journal: Any) -> None:
     expected: list[bytes] = []
     for turn in range(3):
         storage = await kit.open()
-        heard = told(storage)
+        callbacks = record_callbacks(storage)
         assert await read_journal(storage) == expected
         await storage.trim(storage.boundary())
         storage.append(1, b"turn %d" % turn)
-        await heard.until_committed(1)
+        await callbacks.until_committed(1)
         expected = [b"turn %d" % turn]
         await kit.crash(storage)
 
@@ -295,7 +297,7 @@ async def test_a_fully_trimmed_journal_accepts_new_rows(kit: Any, told: Any, rea
 # Records
 
 
-async def test_load_gives_what_was_folded_and_none_for_the_rest(kit: Any) -> None:
+async def test_load_returns_written_records_and_none_for_other_keys(kit: Any) -> None:
     storage = await kit.open()
     assert await storage.load([]) == {}
     records = {b"\x00,:\xff%d" % n: bytes([n % 256]) * n for n in range(1200)}
@@ -318,7 +320,7 @@ async def test_all_keys_are_listed_in_their_order(kit: Any) -> None:
     assert [key async for keys in storage.list_keys() for key in keys] == expected
 
 
-async def test_a_fold_replaces_and_survives_a_crash(kit: Any) -> None:
+async def test_an_overwritten_record_survives_a_crash(kit: Any) -> None:
     storage = await kit.open()
     await storage.write_records([(b"a", b"1"), (b"b", b"1")])
     await storage.write_records([(b"b", b"2"), (b"c", b"1"), (b"c", b"2")])
@@ -330,32 +332,34 @@ async def test_a_fold_replaces_and_survives_a_crash(kit: Any) -> None:
     assert await storage.load([b"a", b"b", b"c"]) == {b"a": b"1", b"b": b"2", b"c": b"2"}
 
 
-async def test_concurrent_folds_count_a_new_key_once(kit: Any) -> None:
+async def test_concurrent_record_writes_count_a_new_key_once(kit: Any) -> None:
     storage = await kit.open()
     await asyncio.gather(*[storage.write_records([(b"k", b"%d" % number)]) for number in range(3)])
     assert storage.record_count == 1
 
 
-async def test_folds_and_commits_do_not_starve_each_other(kit: Any, told: Any) -> None:
+async def test_record_writes_and_commits_do_not_starve_each_other(kit: Any, record_callbacks: Any) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     appended = 0
-    folding = asyncio.create_task(storage.write_records([(b"%d" % n, b"x" * 100) for n in range(6000)]))
-    while not folding.done():
+    writing = asyncio.create_task(storage.write_records([(b"%d" % n, b"x" * 100) for n in range(6000)]))
+    while not writing.done():
         appended += 1
         storage.append(appended, b"row")
-        await heard.until_committed(appended)
-    await folding
+        await callbacks.until_committed(appended)
+    await writing
     assert storage.record_count == 6000
-    assert heard.committed == list(range(1, appended + 1))
+    assert callbacks.committed == list(range(1, appended + 1))
 
 
 # Faults
 
 
-async def test_a_hung_disk_acknowledges_nothing_until_it_resumes(kit: Any, told: Any, let_turn: Any) -> None:
+async def test_a_hung_disk_acknowledges_nothing_until_it_resumes(
+    kit: Any, record_callbacks: Any, run_loop: Any
+) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     await storage.write_records([(b"k", b"v")])
     storage.stall(True)
     storage.append(1, b"row")
@@ -363,21 +367,21 @@ async def test_a_hung_disk_acknowledges_nothing_until_it_resumes(kit: Any, told:
         asyncio.create_task(storage.write_records([(b"k", b"w")])),
         asyncio.create_task(storage.load([b"k"])),
     ]
-    await let_turn()
-    assert heard.committed == []
+    await run_loop()
+    assert callbacks.committed == []
     assert not any(task.done() for task in waiting)
     storage.stall(False)
-    await heard.until_committed(1)
+    await callbacks.until_committed(1)
     await asyncio.gather(*waiting)
     assert await storage.load([b"k"]) == {b"k": b"w"}
 
 
-async def test_closing_a_hung_disk_can_be_cancelled(kit: Any, let_turn: Any) -> None:
+async def test_closing_a_hung_disk_can_be_cancelled(kit: Any, run_loop: Any) -> None:
     storage = await kit.open()
     storage.stall(True)
     storage.append(1, b"row")
     closing = asyncio.create_task(storage.close())
-    await let_turn()
+    await run_loop()
     assert not closing.done()
     connections = list(getattr(storage, "_connections", []))
     closing.cancel()
@@ -390,42 +394,42 @@ async def test_closing_a_hung_disk_can_be_cancelled(kit: Any, let_turn: Any) -> 
 
 
 async def test_a_full_disk_keeps_rows_queued_until_there_is_space(
-    kit: Any, told: Any, read_journal: Any, let_turn: Any
+    kit: Any, record_callbacks: Any, read_journal: Any, run_loop: Any
 ) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     storage.append(1, b"before")
-    await heard.until_committed(1)
+    await callbacks.until_committed(1)
     await storage.write_records([(b"k", b"v")])
     await kit.fill(storage, True)
     storage.stall(True)
     storage.append(2, BIG)
-    await let_turn()
+    await run_loop()
     storage.append(3, b"meanwhile")  # queued when the commit of row 2 finds no room, and must not overtake it
     storage.stall(False)
     await until_full(storage)
-    await let_turn()
-    assert heard.committed == [1]
-    assert heard.failures == []
+    await run_loop()
+    assert callbacks.committed == [1]
+    assert callbacks.failures == []
     assert storage.status()["disk_full"] is True
     assert await storage.load([b"k"]) == {b"k": b"v"}
     await kit.fill(storage, False)
-    await heard.until_committed(3)
+    await callbacks.until_committed(3)
     assert storage.disk_full is False
     await kit.crash(storage)
     assert await read_journal(await kit.open()) == [b"before", BIG, b"meanwhile"]
 
 
-async def test_a_fold_waits_out_a_full_disk_and_is_not_lost(kit: Any, let_turn: Any) -> None:
+async def test_a_record_write_waits_for_disk_space(kit: Any, run_loop: Any) -> None:
     storage = await kit.open()
     await kit.fill(storage, True)
     records = [(b"%d" % n, BIG) for n in range(3)]
-    folding = asyncio.create_task(storage.write_records(records))
+    writing = asyncio.create_task(storage.write_records(records))
     await until_full(storage)
-    await let_turn()
-    assert not folding.done()
+    await run_loop()
+    assert not writing.done()
     await kit.fill(storage, False)
-    await folding
+    await writing
     assert storage.disk_full is False
     await kit.crash(storage)
     storage = await kit.open()
@@ -433,57 +437,57 @@ async def test_a_fold_waits_out_a_full_disk_and_is_not_lost(kit: Any, let_turn: 
 
 
 async def test_a_failed_commit_is_reported_once_and_nothing_is_written_after_it(
-    kit: Any, told: Any, read_journal: Any, let_turn: Any
+    kit: Any, record_callbacks: Any, read_journal: Any, run_loop: Any
 ) -> None:
     """The disk's contents are unknown after a failed commit."""
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     storage.append(1, b"good")
-    await heard.until_committed(1)
-    await kit.break_it(storage)
+    await callbacks.until_committed(1)
+    await kit.inject_failure(storage)
     storage.append(2, b"bad")
-    await heard.until_failed()
+    await callbacks.until_failed()
     storage.append(3, b"late")
     for write in (storage.write_records([(b"k", b"v")]), storage.remember_peer(2, "uuid")):
         with pytest.raises(StorageError):
             await write
-    await let_turn()
-    assert heard.committed == [1]
-    assert len(heard.failures) == 1
+    await run_loop()
+    assert callbacks.committed == [1]
+    assert len(callbacks.failures) == 1
     await kit.crash(storage)
     storage = await kit.open()
     assert await read_journal(storage) == [b"good"]
     assert await storage.load([b"k"]) == {b"k": None}
 
 
-async def test_a_failed_fold_fails_the_disk(kit: Any, told: Any) -> None:
+async def test_a_failed_record_write_fails_the_disk(kit: Any, record_callbacks: Any) -> None:
     storage = await kit.open()
-    heard = told(storage)
-    await kit.break_it(storage)
+    callbacks = record_callbacks(storage)
+    await kit.inject_failure(storage)
     with pytest.raises(StorageError):
         await storage.write_records([(b"k", b"v")])
-    await heard.until_failed()
+    await callbacks.until_failed()
     storage.append(1, b"late")
     with pytest.raises(StorageError):
         await storage.trim(storage.boundary()) if storage.boundary() else await storage.write_records([(b"k", b"v")])
-    assert heard.committed == []
-    assert len(heard.failures) == 1
+    assert callbacks.committed == []
+    assert len(callbacks.failures) == 1
 
 
 async def test_an_unhandled_failure_raises(kit: Any) -> None:
     storage: Storage = await kit.open()
     raised: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
     asyncio.get_running_loop().set_exception_handler(lambda _, what: raised.set_result(what["exception"]))
-    await kit.break_it(storage)
+    await kit.inject_failure(storage)
     storage.append(1, b"row")
     assert isinstance(await raised, StorageError)
 
 
-async def test_the_status_is_json(kit: Any, told: Any) -> None:
+async def test_the_status_is_json(kit: Any, record_callbacks: Any) -> None:
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     storage.append(1, b"row")
-    await heard.until_committed(1)
+    await callbacks.until_committed(1)
     status = json.loads(json.dumps(storage.status()))
     assert status.items() >= {"journal_rows": 1, "commits": 1, "disk_full": False, "record_count": 0}.items()
     assert {"journal_bytes", "wal_bytes", "commit_p50_ms", "commit_p99_ms", "folds"} <= set(status)
@@ -494,16 +498,16 @@ async def test_the_status_is_json(kit: Any, told: Any) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-async def test_random_operations_match_the_model(kit: Any, told: Any, read_journal: Any, seed: int) -> None:
-    """Appends, folds, trims, closes and crashes in random order, against lists and dicts."""
+async def test_random_operations_match_the_model(kit: Any, record_callbacks: Any, read_journal: Any, seed: int) -> None:
+    """Appends, writes, trims, closes and crashes in random order, against lists and dicts."""
     chance = random.Random(seed)
     journal: list[bytes] = []
     records: dict[bytes, bytes] = {}
     storage = await kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     sequence = 0
     for _ in range(60):
-        match chance.choice(["append", "append", "append", "fold", "trim", "close", "crash"]):
+        match chance.choice(["append", "append", "append", "write", "trim", "close", "crash"]):
             case "append":
                 for _ in range(chance.randint(1, 5)):
                     sequence += 1
@@ -511,8 +515,8 @@ async def test_random_operations_match_the_model(kit: Any, told: Any, read_journ
                     storage.append(sequence, row)
                     journal.append(row)
                 if chance.random() < 0.5:
-                    await heard.until_committed(sequence)
-            case "fold":
+                    await callbacks.until_committed(sequence)
+            case "write":
                 pairs = [
                     (b"key %d" % chance.randrange(50), chance.randbytes(chance.choice([0, 20, 9000])))
                     for _ in range(chance.randint(1, 300))
@@ -522,7 +526,7 @@ async def test_random_operations_match_the_model(kit: Any, told: Any, read_journ
             case "trim":
                 if journal:
                     # Everything is committed first, so that the model knows where the boundary lies.
-                    await heard.until_committed(sequence)
+                    await callbacks.until_committed(sequence)
                     boundary = storage.boundary()
                     sequence += 1
                     storage.append(sequence, b"beyond")
@@ -533,11 +537,11 @@ async def test_random_operations_match_the_model(kit: Any, told: Any, read_journ
                     await storage.close()
                 else:
                     if journal:
-                        await heard.until_committed(sequence)
+                        await callbacks.until_committed(sequence)
                     await kit.crash(storage)
                 storage = await kit.open()
-                heard = told(storage)
-                heard.committed.append(sequence)
+                callbacks = record_callbacks(storage)
+                callbacks.committed.append(sequence)
                 assert await read_journal(storage) == journal
                 assert storage.record_count == len(records)
                 keys = [b"key %d" % n for n in range(50)]
@@ -577,7 +581,7 @@ async def test_a_scan_has_every_record_of_its_range_once_and_in_order(kit: Any) 
         assert found == sorted(expected.items()), (start, end)
 
 
-async def test_a_fold_removes_records_and_that_survives_a_crash(kit: Any) -> None:
+async def test_deleted_records_stay_deleted_after_a_crash(kit: Any) -> None:
     storage = await kit.open()
     await storage.write_records([(b"%d" % n, b"x") for n in range(2000)])
     await storage.write_records([(b"%d" % n, None if n % 2 else b"y") for n in range(2000)])

@@ -165,7 +165,7 @@ def test_a_record_that_is_damaged_after_it_was_found_is_not_replayed(tmp_path: P
         list(groups(life.path, records, SALT))
 
 
-class Heard:
+class Completions:
     """Collects write completions."""
 
     def __init__(self) -> None:
@@ -196,14 +196,14 @@ def backend(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 async def test_writes_land_at_their_offsets(tmp_path: Path, lock: int, backend: type[Any]) -> None:
     path = tmp_path / "journal"
     path.write_bytes(bytes(64 * BLOCK_BYTES))
-    heard = Heard()
-    file = durable.open_file(path, lock, Gate(), heard.ends.put_nowait)
+    callbacks = Completions()
+    file = durable.open_file(path, lock, Gate(), callbacks.ends.put_nowait)
     if not isinstance(file, backend):
         pytest.skip("there is no io_uring here, or no O_DIRECT")
     for offset, body in ((8, b"small"), (1, bytes(range(256)) * 100), (40, b"x" * (BLOCK_BYTES - 4))):
         before = path.read_bytes()
         file.write(offset * BLOCK_BYTES, b"head", body)
-        assert await heard.end() is None
+        assert await callbacks.end() is None
         now = path.read_bytes()
         assert now[offset * BLOCK_BYTES :].startswith(b"head" + body)
         behind = (offset + 1 + len(body) // BLOCK_BYTES) * BLOCK_BYTES
@@ -215,17 +215,17 @@ async def test_writes_land_at_their_offsets(tmp_path: Path, lock: int, backend: 
 async def test_a_hung_disk_does_not_block_the_event_loop(tmp_path: Path, lock: int, backend: type[Any]) -> None:
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
-    heard, gate = Heard(), Gate()
-    file = durable.open_file(path, lock, gate, heard.ends.put_nowait)
+    callbacks, gate = Completions(), Gate()
+    file = durable.open_file(path, lock, gate, callbacks.ends.put_nowait)
     gate.set_shut(shut=True)
     file.write(0, b"head", b"body")
     await asyncio.sleep(0)
     if isinstance(file, durable.DirectFile):
         file._on_event()  # Spurious wakeup.
-    assert heard.ends.empty()
+    assert callbacks.ends.empty()
     assert path.read_bytes() == bytes(BLOCK_BYTES)
     gate.set_shut(shut=False)
-    assert await heard.end() is None
+    assert await callbacks.end() is None
     assert path.read_bytes().startswith(b"headbody")
     file.close()
 
@@ -234,14 +234,14 @@ async def test_a_write_that_fails_says_why(tmp_path: Path, lock: int, backend: t
     """The offset exceeds the maximum file size."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
-    heard = Heard()
-    file = durable.open_file(path, lock, Gate(), heard.ends.put_nowait)
+    callbacks = Completions()
+    file = durable.open_file(path, lock, Gate(), callbacks.ends.put_nowait)
     file.write((1 << 63) - BLOCK_BYTES, b"head", b"body")
-    failure = await heard.end()
+    failure = await callbacks.end()
     assert isinstance(failure, OSError)
     assert failure.errno in (errno.EFBIG, errno.EINVAL)
     file.write(0, b"head", b"body")
-    assert await heard.end() is None
+    assert await callbacks.end() is None
     file.close()
 
 
@@ -249,13 +249,13 @@ async def test_a_short_write_is_a_failure(tmp_path: Path, lock: int, backend: ty
     """A write across the file size limit returns a short count and no error."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(4 * BLOCK_BYTES))
-    heard = Heard()
-    file = durable.open_file(path, lock, Gate(), heard.ends.put_nowait)
+    callbacks = Completions()
+    file = durable.open_file(path, lock, Gate(), callbacks.ends.put_nowait)
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (2 * BLOCK_BYTES, hard))
     try:
         file.write(BLOCK_BYTES, b"head", bytes(2 * BLOCK_BYTES))
-        failure = await heard.end()
+        failure = await callbacks.end()
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     assert isinstance(failure, OSError)
@@ -267,8 +267,8 @@ async def test_a_short_write_is_a_failure(tmp_path: Path, lock: int, backend: ty
 async def test_a_rejected_submission_can_be_retried(tmp_path: Path, lock: int) -> None:
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
-    heard = Heard()
-    file = durable.open_file(path, lock, Gate(), heard.ends.put_nowait)
+    callbacks = Completions()
+    file = durable.open_file(path, lock, Gate(), callbacks.ends.put_nowait)
     if not isinstance(file, durable.DirectFile):
         pytest.skip("there is no io_uring here, or no O_DIRECT")
 
@@ -280,12 +280,12 @@ async def test_a_rejected_submission_can_be_retried(tmp_path: Path, lock: int) -
     for body in (b"first", b"second"):
         file._syscall = refuse
         file.write(0, b"head", b"lost")
-        failure = await heard.end()
+        failure = await callbacks.end()
         assert failure is not None
         assert failure.errno == errno.EAGAIN
         file._syscall = really
         file.write(0, b"head", body)
-        assert await heard.end() is None
+        assert await callbacks.end() is None
         assert path.read_bytes().startswith(b"head" + body)
     file.close()
 
@@ -294,7 +294,7 @@ async def test_the_buffer_of_an_abandoned_write_is_kept(tmp_path: Path, lock: in
     """The kernel may still read from it."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
-    file = durable.open_file(path, lock, Gate(), Heard().ends.put_nowait)
+    file = durable.open_file(path, lock, Gate(), Completions().ends.put_nowait)
     if not isinstance(file, durable.DirectFile):
         pytest.skip("there is no io_uring here, or no O_DIRECT")
     file.write(0, b"head", b"body")
@@ -312,7 +312,7 @@ async def test_nothing_is_held_once_the_file_is_closed(tmp_path: Path, backend: 
     for _ in range(5):
         with (tmp_path / "lock").open("wb") as held:
             fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            durable.open_file(path, held.fileno(), Gate(), Heard().ends.put_nowait).close()
+            durable.open_file(path, held.fileno(), Gate(), Completions().ends.put_nowait).close()
 
 
 async def test_a_thread_is_used_without_direct_io(tmp_path: Path, lock: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -327,9 +327,9 @@ async def test_a_thread_is_used_without_direct_io(tmp_path: Path, lock: int, mon
         return really(at, flags, *mode)
 
     monkeypatch.setattr(os, "open", refuse)
-    heard = Heard()
-    file = durable.open_file(path, lock, Gate(), heard.ends.put_nowait)
+    callbacks = Completions()
+    file = durable.open_file(path, lock, Gate(), callbacks.ends.put_nowait)
     assert isinstance(file, durable.ThreadedFile)
     file.write(0, b"head", b"body")
-    assert await heard.end() is None
+    assert await callbacks.end() is None
     file.close()

@@ -28,10 +28,10 @@ async def test_metadata_names_do_not_collide_with_internal_ones(kit):
     assert (reopened.metadata, reopened.uuid, reopened.peers) == (values, storage.uuid, {})
 
 
-async def test_a_failed_save_is_not_visible(kit, told):
+async def test_a_failed_save_is_not_visible(kit, record_callbacks):
     storage = await kit.open()
-    told(storage)
-    await kit.break_it(storage)
+    record_callbacks(storage)
+    await kit.inject_failure(storage)
     with pytest.raises(StorageError):
         await storage.save_metadata({"id": "a"})
     assert storage.metadata == {}

@@ -25,11 +25,13 @@ def emulate_macos(monkeypatch, error=None):
 
 
 @pytest.mark.parametrize("error", [None, errno.ENOTSUP, errno.EINVAL, errno.ENOTTY])
-async def test_plain_fsync_is_used_only_where_full_fsync_is_unsupported(sqlite_kit, told, monkeypatch, error):
+async def test_plain_fsync_is_used_only_where_full_fsync_is_unsupported(
+    sqlite_kit, record_callbacks, monkeypatch, error
+):
     full, plain = emulate_macos(monkeypatch, error)
     storage = await sqlite_kit.open()
     at_start = full.call_count
-    reports = told(storage)
+    reports = record_callbacks(storage)
     storage.append(1, b"row")
     await reports.until_committed(1)
     assert full.call_count == at_start + 1

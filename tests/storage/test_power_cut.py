@@ -38,18 +38,18 @@ def live(disk: Disk, shim: Path, seed: int, rounds: int, end: str, kind: str = "
     assert disk.run(shim, [sys.executable, *map(str, program)]) == (storage_life.KILLED if end == "killed" else 0)
 
 
-async def complaints(disk: Disk, cuts: Iterable[int], to: Path) -> AsyncIterator[str]:
+async def problems_after_cuts(disk: Disk, cuts: Iterable[int], to: Path) -> AsyncIterator[str]:
     """Yield the problems found after a cut at each of these operation counts."""
     for cut in sorted(cuts):
         disk.follow(cut)
         disk.cut(to / str(cut))
-        if wrong := await what_is_wrong(to / str(cut) / DATA, disk.told):
+        if wrong := await find_problem(to / str(cut) / DATA, disk.told):
             # Inspection changed the files, so restore them.
             disk.cut(to / str(cut))
             yield f"a cut after {cut} of {len(disk.log)} operations, which left {to / str(cut)}: {wrong}"
 
 
-async def what_is_wrong(data: Path, told: Mapping[str, int]) -> str:
+async def find_problem(data: Path, told: Mapping[str, int]) -> str:
     """Return "" if the storage opens with everything acknowledged, or else the problem."""
     try:
         storage = await storage_life.NeverSynced.open(data, storage_life.NODE)
@@ -70,7 +70,7 @@ async def test_nothing_is_lost_by_a_power_cut(shim: Path, tmp_path: Path) -> Non
     for seed, end in enumerate(("killed", "closed", "killed", "closed")):
         live(disk, shim, seed, 60, end)
     cuts = random.Random(1).sample(range(len(disk.log)), 100)
-    assert [wrong async for wrong in complaints(disk, cuts, tmp_path / "after")] == []
+    assert [wrong async for wrong in problems_after_cuts(disk, cuts, tmp_path / "after")] == []
 
 
 @pytest.mark.slow
@@ -86,7 +86,7 @@ async def test_nothing_is_lost_by_a_second_cut_during_the_start_after_the_first(
         # Little more than the start.
         live(again, shim, 0, 2, "killed")
         cuts = rng.sample(range(len(again.log)), 15)
-        assert [wrong async for wrong in complaints(again, cuts, tmp_path / f"after-{first}")] == []
+        assert [wrong async for wrong in problems_after_cuts(again, cuts, tmp_path / f"after-{first}")] == []
 
 
 @pytest.mark.slow
@@ -99,7 +99,7 @@ async def test_nothing_is_lost_by_a_power_cut_during_compaction(shim: Path, tmp_
     # The most is at stake just before a sync and just after a truncation.
     cuts = [at for at in range(start - 20, len(disk.log)) if disk.log[at].kind == "sync"]
     cuts += [at + 1 for at, _ in shrunk if at >= start]
-    assert [wrong async for wrong in complaints(disk, set(cuts), tmp_path / "after")] == []
+    assert [wrong async for wrong in problems_after_cuts(disk, set(cuts), tmp_path / "after")] == []
 
 
 def test_the_wal_of_a_killed_process_is_synced_before_an_index_is_made_of_it(shim: Path, tmp_path: Path) -> None:
@@ -119,4 +119,4 @@ async def test_a_missing_sync_is_detected(shim: Path, tmp_path: Path, unsynced: 
     disk = Disk(tmp_path / "disk")
     live(disk, shim, 0, 60, "killed", f"unsynced {unsynced}")
     cuts = random.Random(3).sample(range(len(disk.log)), 100)
-    assert await anext(complaints(disk, cuts, tmp_path / "after"), None) is not None
+    assert await anext(problems_after_cuts(disk, cuts, tmp_path / "after"), None) is not None

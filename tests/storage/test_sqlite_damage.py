@@ -269,13 +269,13 @@ async def test_a_journal_wiped_in_the_first_incarnation_is_refused(tmp_path: Pat
         await SqliteStorage.open(wiped, NODE)
 
 
-async def test_the_last_record_damaged_is_taken_for_a_torn_one_after_a_crash(killed: Path) -> None:
+async def test_a_damaged_last_record_counts_as_torn_after_a_crash(killed: Path) -> None:
     """It may have been in flight and unacknowledged."""
     in_record(len(ROWS))(killed)
     assert (await content(killed))["rows"] == ROWS[:-1]
 
 
-async def test_the_journal_of_another_node_is_not_taken_for_its_own(closed: Path, tmp_path: Path) -> None:
+async def test_another_nodes_journal_is_refused(closed: Path, tmp_path: Path) -> None:
     storage = await SqliteStorage.open(tmp_path / "other", NODE)
     await fill(storage)
     await storage.close()

@@ -48,35 +48,39 @@ async def test_connections_use_durable_settings(sqlite_kit: Any) -> None:
 
 
 async def test_a_large_queue_is_committed_in_bounded_groups(
-    sqlite_kit: Any, told: Any, read_journal: Any, let_turn: Any
+    sqlite_kit: Any, record_callbacks: Any, read_journal: Any, run_loop: Any
 ) -> None:
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     storage.stall(True)
     storage.append(0, b"")
-    await let_turn()
+    await run_loop()
     rows = [bytes([n]) * 300_000 for n in range(10)] + [b"x" * 5_000_000, b"y"]
     for sequence, row in enumerate(rows, 1):
         storage.append(sequence, row)
     storage.stall(False)
-    await heard.until_committed(12)
-    assert heard.committed == [0, 3, 6, 9, 10, 11, 12]
+    await callbacks.until_committed(12)
+    assert callbacks.committed == [0, 3, 6, 9, 10, 11, 12]
     await storage.close()
     assert await read_journal(await sqlite_kit.open()) == [b"", *rows]
 
 
-async def test_a_row_is_committed_at_once_and_those_behind_it_share_a_commit(sqlite_kit: Any, told: Any) -> None:
+async def test_a_row_is_committed_at_once_and_those_behind_it_share_a_commit(
+    sqlite_kit: Any, record_callbacks: Any
+) -> None:
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     for sequence in (1, 2, 3):
         storage.append(sequence, b"row")
-    await heard.until_committed(3)
-    assert heard.committed == [1, 3]
+    await callbacks.until_committed(3)
+    assert callbacks.committed == [1, 3]
 
 
-async def test_rows_that_wait_for_their_commit_are_not_written_after_a_failure(sqlite_kit: Any, told: Any) -> None:
+async def test_rows_that_wait_for_their_commit_are_not_written_after_a_failure(
+    sqlite_kit: Any, record_callbacks: Any
+) -> None:
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     writes: list[int] = []
     storage.append(0, b"in flight")
     storage.writer._file.write = lambda offset, head, body: writes.append(offset)
@@ -84,8 +88,8 @@ async def test_rows_that_wait_for_their_commit_are_not_written_after_a_failure(s
     storage._health.fail(StorageError("the file has vanished"))
     # Before the driver is notified.
     storage.append(2, b"row")
-    await heard.until_failed()
-    assert [str(failure) for failure in heard.failures] == ["the file has vanished"]
+    await callbacks.until_failed()
+    assert [str(failure) for failure in callbacks.failures] == ["the file has vanished"]
     async with asyncio.timeout(20):
         await storage.close()
     assert writes == []
@@ -93,29 +97,31 @@ async def test_rows_that_wait_for_their_commit_are_not_written_after_a_failure(s
 
 @pytest.mark.interpreted
 async def test_rows_that_wait_for_room_do_not_keep_a_failed_storage_from_closing(
-    sqlite_kit: Any, told: Any, let_turn: Any
+    sqlite_kit: Any, record_callbacks: Any, run_loop: Any
 ) -> None:
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     # The journal has no room, and gets none.
     storage._journal.place = lambda size: None
     storage.append(1, b"row")
     while not storage.writer.is_blocked:
-        await let_turn()
+        await run_loop()
     storage._health.fail(StorageError("the file has vanished"))
     async with asyncio.timeout(20):
         await storage.close()
-    assert heard.committed == []
+    assert callbacks.committed == []
 
 
-async def test_a_commit_that_ends_after_a_failure_is_not_reported(sqlite_kit: Any, told: Any, let_turn: Any) -> None:
+async def test_a_commit_that_ends_after_a_failure_is_not_reported(
+    sqlite_kit: Any, record_callbacks: Any, run_loop: Any
+) -> None:
     """It may have gone to a file that somebody has deleted."""
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     storage.stall(True)
     storage.append(1, b"row")
     while not storage.writer.writing_s:
-        await let_turn(1)
+        await run_loop(1)
     storage._health.fail(StorageError("the file has vanished"))
     ended = asyncio.Event()
     written = storage.writer._file._ended
@@ -123,15 +129,15 @@ async def test_a_commit_that_ends_after_a_failure_is_not_reported(sqlite_kit: An
     storage.stall(False)
     async with asyncio.timeout(20):
         await ended.wait()
-    await heard.until_failed()
-    assert heard.committed == []
+    await callbacks.until_failed()
+    assert callbacks.committed == []
     assert storage.boundary() == 0
 
 
-async def test_the_boundary_is_never_within_a_group(sqlite_kit: Any, told: Any) -> None:
+async def test_the_boundary_is_never_within_a_group(sqlite_kit: Any, record_callbacks: Any) -> None:
     """Otherwise a checkpoint could trim the first parts of the group."""
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     write, boundaries = storage.writer._file.write, []
 
     def watched(*arguments: Any) -> None:
@@ -140,15 +146,15 @@ async def test_the_boundary_is_never_within_a_group(sqlite_kit: Any, told: Any) 
 
     storage.writer._file.write = watched
     storage.append(1, bytes(3 * journal.PART_BYTES))
-    await heard.until_committed(1)
+    await callbacks.until_committed(1)
     assert boundaries == [0, 0, 0, 0]
     assert storage.boundary() == 4
 
 
-async def test_a_commit_does_not_wait_for_changes_of_the_data_file(sqlite_kit: Any, told: Any) -> None:
+async def test_a_commit_does_not_wait_for_database_writes(sqlite_kit: Any, record_callbacks: Any) -> None:
     """The journal is written independently of SQLite."""
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     may_end = asyncio.Event()
 
     async def long_one() -> None:
@@ -157,17 +163,17 @@ async def test_a_commit_does_not_wait_for_changes_of_the_data_file(sqlite_kit: A
     changing = asyncio.create_task(storage.queue.submit(long_one))
     for sequence in range(1, 4):
         storage.append(sequence, b"row")
-        await heard.until_committed(sequence)
+        await callbacks.until_committed(sequence)
     assert not changing.done()
     may_end.set()
     await changing
 
 
 async def test_the_journal_reuses_free_extents_and_grows_without_them(
-    sqlite_kit: Any, told: Any, read_journal: Any
+    sqlite_kit: Any, record_callbacks: Any, read_journal: Any
 ) -> None:
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     sequence = 0
 
     async def write(count: int) -> None:
@@ -175,7 +181,7 @@ async def test_the_journal_reuses_free_extents_and_grows_without_them(
         for _ in range(count):
             sequence += 1
             storage.append(sequence, b"%d." % sequence + bytes(200_000))
-            await heard.until_committed(sequence)
+            await callbacks.until_committed(sequence)
 
     for _ in range(10):
         await write(20)
@@ -190,18 +196,18 @@ async def test_the_journal_reuses_free_extents_and_grows_without_them(
     assert storage.status()["journal_file_bytes"] <= 60 * 200_000 + 3 * journal.EXTENT_BYTES
 
 
-async def test_a_journal_that_had_to_grow_becomes_short_again(
-    sqlite_kit: Any, told: Any, read_journal: Any, monkeypatch: pytest.MonkeyPatch
+async def test_a_grown_journal_shrinks_again(
+    sqlite_kit: Any, record_callbacks: Any, read_journal: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Every start scans the whole file, so it must not stay at its peak size."""
     monkeypatch.setattr(maintenance, "SHRINK_S", 0.0)
     monkeypatch.setattr(maintenance, "INTERVAL_S", 0.01)
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     path = sqlite_kit.folder / "paxoskv.journal"
     for sequence in range(1, 61):
         storage.append(sequence, bytes(1_000_000))
-        await heard.until_committed(sequence)
+        await callbacks.until_committed(sequence)
     assert path.stat().st_size > 50_000_000
     await storage.trim(storage.boundary())
     async with asyncio.timeout(20):
@@ -210,11 +216,11 @@ async def test_a_journal_that_had_to_grow_becomes_short_again(
                 # What is written next begins at the front again.
                 sequence += 1
                 storage.append(sequence, b"%d." % sequence + bytes(1_000_000))
-                await heard.until_committed(sequence)
+                await callbacks.until_committed(sequence)
             await storage.trim(storage.boundary())
             await asyncio.sleep(0.01)
     storage.append(sequence + 1, b"last")
-    await heard.until_committed(sequence + 1)
+    await callbacks.until_committed(sequence + 1)
     await sqlite_kit.crash(storage)
     storage = await sqlite_kit.open()
     assert (await read_journal(storage))[-1] == b"last"
@@ -235,7 +241,7 @@ async def test_many_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
     assert parts > 1
 
 
-async def test_a_fold_of_many_records_takes_several_statements(sqlite_kit: Any) -> None:
+async def test_a_large_record_write_is_split_into_statements(sqlite_kit: Any) -> None:
     """SQLite limits the number of parameters in a statement."""
     storage = await sqlite_kit.open()
     for connection in (storage.queue.connection, storage._reader.connection):
@@ -245,7 +251,7 @@ async def test_a_fold_of_many_records_takes_several_statements(sqlite_kit: Any) 
     assert storage.record_count == len(records)
 
 
-async def test_an_unrecorded_extent_is_rewritten(sqlite_kit: Any, told: Any) -> None:
+async def test_an_unrecorded_extent_is_rewritten(sqlite_kit: Any, record_callbacks: Any) -> None:
     """An extent left by a crash during growth may not be durable, so commits to it could be lost."""
     storage = await sqlite_kit.open()
     await storage.close()
@@ -314,8 +320,8 @@ async def test_no_write_runs_during_a_wal_checkpoint(sqlite_kit: Any, monkeypatc
     number = 0
     while passes < 40:
         number += 1
-        folds = [storage.write_records([(b"%d-%d" % (number, n), bytes(5000))]) for n in range(10)]
-        await asyncio.gather(*folds, storage.remember_peer(number, "uuid"))
+        writes = [storage.write_records([(b"%d-%d" % (number, n), bytes(5000))]) for n in range(10)]
+        await asyncio.gather(*writes, storage.remember_peer(number, "uuid"))
     assert storage.queue.connection.run == change
 
 
@@ -323,25 +329,25 @@ async def test_a_checkpoint_overtakes_writes_that_wait_for_space(sqlite_kit: Any
     """The checkpoint may free space."""
     storage = await sqlite_kit.open()
     storage.queue._is_blocked = True
-    folding = asyncio.create_task(storage.write_records([(b"k", b"record")]))
+    writing = asyncio.create_task(storage.write_records([(b"k", b"record")]))
     async with asyncio.timeout(60):
         while not storage.queue._jobs:  # noqa: ASYNC110 (nobody tells)
             await asyncio.sleep(0)
         await storage.queue.submit(storage._maintenance.checkpoint_wal, first=True)
-    assert not folding.done()
+    assert not writing.done()
     storage.queue._retry()
-    await folding
+    await writing
 
 
 @pytest.fixture
-def want_of_room() -> sqlite3.OperationalError:
+def disk_full_error() -> sqlite3.OperationalError:
     error = sqlite3.OperationalError("injected")
     error.sqlite_errorcode = sqlite3.SQLITE_FULL
     return error
 
 
 async def test_a_retried_write_blocks_neither_checkpoints_nor_journal_growth(
-    sqlite_kit: Any, want_of_room: Exception, let_turn: Any
+    sqlite_kit: Any, disk_full_error: Exception, run_loop: Any
 ) -> None:
     """Requeueing the failed write ahead of the checkpoint and the journal's growth would deadlock all three."""
     storage = await sqlite_kit.open()
@@ -351,13 +357,13 @@ async def test_a_retried_write_blocks_neither_checkpoints_nor_journal_growth(
     async def too_large() -> None:
         nonlocal tries
         tries += 1
-        await let_turn()
+        await run_loop()
         if not has_room.is_set():
-            raise want_of_room
+            raise disk_full_error
 
     waiting = asyncio.create_task(storage.queue.submit(too_large))
     while not tries:
-        await let_turn(1)
+        await run_loop(1)
     # While it is being tried.
     await storage.queue.submit(storage._maintenance.checkpoint_wal, first=True)
     extents = storage._journal.extents
@@ -370,7 +376,7 @@ async def test_a_retried_write_blocks_neither_checkpoints_nor_journal_growth(
 
 
 async def test_a_journal_that_cannot_grow_does_not_keep_the_wal_from_a_checkpoint(
-    sqlite_kit: Any, let_turn: Any, monkeypatch: pytest.MonkeyPatch
+    sqlite_kit: Any, run_loop: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a full disk, trimming waits for record writes, which wait for a WAL checkpoint."""
     storage = await sqlite_kit.open()
@@ -383,18 +389,18 @@ async def test_a_journal_that_cannot_grow_does_not_keep_the_wal_from_a_checkpoin
         storage.queue._request_checkpoint()
         async with asyncio.timeout(20):
             while storage.status()["checkpoints"] < count:
-                await let_turn()
+                await run_loop()
     assert extend.call_count == 1, "growth is retried on a timer, not at every wakeup"
 
 
 async def test_trims_and_growth_are_recorded_before_they_take_effect(
-    sqlite_kit: Any, told: Any, monkeypatch: pytest.MonkeyPatch
+    sqlite_kit: Any, record_callbacks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Recovery relies on the recorded trim point and length."""
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     storage.append(1, b"row")
-    await heard.until_committed(1)
+    await callbacks.until_committed(1)
     change = storage.queue.execute
     seen = []
 
@@ -411,11 +417,11 @@ async def test_trims_and_growth_are_recorded_before_they_take_effect(
 
 
 async def test_where_the_journal_cannot_grow_its_rows_wait_until_it_is_trimmed(
-    sqlite_kit: Any, told: Any, monkeypatch: pytest.MonkeyPatch
+    sqlite_kit: Any, record_callbacks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "RETRY_S", 60)
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     monkeypatch.setattr(journal, "extend", Mock(side_effect=OSError(errno.ENOSPC, "injected")))
     sequence = 0
     while not storage.writer.is_blocked:
@@ -425,7 +431,7 @@ async def test_where_the_journal_cannot_grow_its_rows_wait_until_it_is_trimmed(
             while storage.writer._busy and not storage.writer.is_blocked:  # noqa: ASYNC110
                 await asyncio.sleep(0)
     await storage.trim(storage.boundary())
-    await heard.until_committed(sequence)
+    await callbacks.until_committed(sequence)
 
 
 def test_failed_growth_releases_its_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -461,10 +467,10 @@ def test_failed_growth_keeps_the_recorded_length(tmp_path: Path, monkeypatch: py
     assert (tmp_path / "journal").stat().st_size == 3 * journal.EXTENT_BYTES
 
 
-async def test_a_checkpoint_that_falls_due_while_closing_is_waited_for(sqlite_kit: Any, told: Any) -> None:
+async def test_a_checkpoint_that_falls_due_while_closing_is_waited_for(sqlite_kit: Any, record_callbacks: Any) -> None:
     """The write queue can drain before the last journal commit, and then receive a checkpoint."""
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     storage.stall(True)
     storage.append(1, b"row")
     closing = asyncio.create_task(storage.close())
@@ -475,7 +481,7 @@ async def test_a_checkpoint_that_falls_due_while_closing_is_waited_for(sqlite_ki
     async def slow(sql: str, parameters: Any = ()) -> Any:
         if "checkpoint" in sql:
             storage.stall(False)
-            await heard.until_committed(1)
+            await callbacks.until_committed(1)
             await asyncio.sleep(0.05)
             passes.append(sql)
         return await run(sql, parameters)
@@ -486,15 +492,17 @@ async def test_a_checkpoint_that_falls_due_while_closing_is_waited_for(sqlite_ki
     await closing
     assert len(passes) == 2
     await checkpoint
-    assert heard.failures == []
+    assert callbacks.failures == []
 
 
-async def test_a_foreign_lock_is_waited_for(sqlite_kit: Any, told: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_foreign_lock_is_waited_for(
+    sqlite_kit: Any, record_callbacks: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """For example, an administrator's shell with an open transaction."""
     monkeypatch.setattr(health, "RETRY_S", 0.01)
     storage = await sqlite_kit.open()
     await storage.queue.connection.run("PRAGMA busy_timeout = 0")
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     with contextlib.closing(sqlite3.connect(storage._path, isolation_level=None)) as shell:
         shell.execute("BEGIN IMMEDIATE")
         seen = await watch(storage)
@@ -506,10 +514,10 @@ async def test_a_foreign_lock_is_waited_for(sqlite_kit: Any, told: Any, monkeypa
         assert storage.disk_full is False
         # Journal commits are unaffected.
         storage.append(1, b"row")
-        await heard.until_committed(1)
+        await callbacks.until_committed(1)
         shell.execute("ROLLBACK")
     await remembering
-    assert heard.failures == []
+    assert callbacks.failures == []
 
 
 async def test_the_extents_are_written_out_and_the_main_file_stays_small(tmp_path: Path) -> None:
@@ -522,12 +530,12 @@ async def test_the_extents_are_written_out_and_the_main_file_stays_small(tmp_pat
 
 
 async def test_trying_again_on_a_full_disk_holds_no_memory(
-    sqlite_kit: Any, told: Any, let_turn: Any, monkeypatch: pytest.MonkeyPatch
+    sqlite_kit: Any, record_callbacks: Any, run_loop: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each retry holds up to a megabyte, and an idle node rarely collects garbage."""
     monkeypatch.setattr(health, "RETRY_S", 0.001)
     storage = await sqlite_kit.open()
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     await sqlite_kit.fill(storage, True)
     write, tries = storage.writer._file.write, 0
 
@@ -542,13 +550,13 @@ async def test_trying_again_on_a_full_disk_holds_no_memory(
     try:
         storage.append(1, bytes(100_000))
         while tries < 50:
-            await let_turn()
+            await run_loop()
         failures = [found for found in gc.get_objects() if isinstance(found, OSError)]
     finally:
         gc.enable()
     assert len(failures) < 5
     await sqlite_kit.fill(storage, False)
-    await heard.until_committed(1)
+    await callbacks.until_committed(1)
 
 
 @pytest.fixture(params=["tmpfs", "ext4"])
@@ -602,7 +610,7 @@ async def test_a_scan_of_large_records_reads_each_a_few_times_at_the_most(sqlite
     assert read_bytes() - before < 1_000_000
 
 
-async def test_a_page_of_a_scan_has_many_small_records_and_none_is_left_out_where_large_ones_follow(
+async def test_a_scan_omits_nothing_when_large_records_follow_small_ones(
     sqlite_kit: Any,
 ) -> None:
     """Each page costs a round trip."""
@@ -653,17 +661,17 @@ async def test_large_records_are_loaded_in_parts(sqlite_kit: Any) -> None:
 
 @pytest.mark.slow
 async def test_a_really_full_disk_keeps_everything_and_recovers(
-    small_disk: Path, told: Any, read_journal: Any, monkeypatch: pytest.MonkeyPatch
+    small_disk: Path, record_callbacks: Any, read_journal: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "RETRY_S", 0.02)
     folder = small_disk / "data"
     storage = await SqliteStorage.open(folder, NODE)
-    heard = told(storage)
+    callbacks = record_callbacks(storage)
     sequence = 0
     for _ in range(20):
         sequence += 1
         storage.append(sequence, b"%d." % sequence + bytes(20_000))
-        await heard.until_committed(sequence)
+        await callbacks.until_committed(sequence)
     ballast = small_disk / "ballast"
     with contextlib.suppress(OSError), ballast.open("wb", buffering=0) as file:
         while True:
@@ -673,9 +681,9 @@ async def test_a_really_full_disk_keeps_everything_and_recovers(
         sequence += 1
         storage.append(sequence, b"%d." % sequence + bytes(20_000))
         await asyncio.sleep(0.001)
-    reported = heard.committed[-1]
+    reported = callbacks.committed[-1]
     assert reported < sequence
-    fold = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(100_000)) for n in range(100)]))
+    write = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(100_000)) for n in range(100)]))
     trim = asyncio.create_task(storage.trim(10))
     async with asyncio.timeout(20):
         while not storage.queue.is_full:  # noqa: ASYNC110
@@ -686,12 +694,12 @@ async def test_a_really_full_disk_keeps_everything_and_recovers(
         while seen.count("INSERT INTO records") < 3:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
     assert storage.disk_full
-    assert heard.failures == []
-    assert not fold.done()
+    assert callbacks.failures == []
+    assert not write.done()
     ballast.unlink()
-    await heard.until_committed(sequence)
-    await asyncio.gather(fold, trim)
-    assert heard.failures == []
+    await callbacks.until_committed(sequence)
+    await asyncio.gather(write, trim)
+    assert callbacks.failures == []
     assert storage.disk_full is False
     await storage.close()
     storage = await SqliteStorage.open(folder, NODE)
@@ -702,7 +710,7 @@ async def test_a_really_full_disk_keeps_everything_and_recovers(
 
 
 @pytest.fixture
-def roomy_disk(tmp_path: Path) -> Iterator[Path]:
+def disk_with_free_space(tmp_path: Path) -> Iterator[Path]:
     at = tmp_path / "mount"
     at.mkdir()
     command = ["mount", "-t", "tmpfs", "-o", "size=80m", "none", str(at)]
@@ -715,7 +723,7 @@ def roomy_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
-    roomy_disk: Path, tmp_path: Path, told: Any, monkeypatch: pytest.MonkeyPatch
+    disk_with_free_space: Path, tmp_path: Path, record_callbacks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a crash the WAL is as long as it was, and its index is made anew and short.
 
@@ -726,13 +734,13 @@ async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
     monkeypatch.setattr(health, "RETRY_S", 0.02)
     monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 1 << 30)
     before = await SqliteStorage.open(tmp_path / "before", NODE)
-    (roomy_disk / "data").mkdir()
+    (disk_with_free_space / "data").mkdir()
     for name in ("paxoskv.db", "paxoskv.db-wal", "paxoskv.journal"):
-        shutil.copyfile(tmp_path / "before" / name, roomy_disk / "data" / name)
+        shutil.copyfile(tmp_path / "before" / name, disk_with_free_space / "data" / name)
     await before.close()
-    storage = await SqliteStorage.open(roomy_disk / "data", NODE)
-    heard = told(storage)
-    ballast = roomy_disk / "ballast"
+    storage = await SqliteStorage.open(disk_with_free_space / "data", NODE)
+    callbacks = record_callbacks(storage)
+    ballast = disk_with_free_space / "ballast"
     with contextlib.suppress(OSError), ballast.open("wb", buffering=0) as file:
         while True:
             file.write(bytes(4096))
@@ -746,15 +754,15 @@ async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
     monkeypatch.setattr(storage._health, "is_retryable", note)
     # A checkpoint would start the WAL over, and so not need more of the index.
     monkeypatch.setattr(storage.queue, "_request_checkpoint", lambda: None)
-    fold = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(400_000)) for n in range(50)]))
+    write = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(400_000)) for n in range(50)]))
     async with asyncio.timeout(5):
         while not errors:  # noqa: ASYNC110
             await asyncio.sleep(0.001)
     assert errors[0] == sqlite3.SQLITE_IOERR_SHMSIZE
     assert storage.disk_full
     ballast.unlink()
-    await fold
-    assert heard.failures == []
+    await write
+    assert callbacks.failures == []
     assert storage.disk_full is False
     await storage.close()
 
@@ -781,9 +789,7 @@ async def test_a_start_on_a_full_disk_is_refused_for_that_reason(small_disk: Pat
     await (await SqliteStorage.open(folder, NODE)).close()
 
 
-async def test_reads_go_on_while_a_change_hangs_and_a_checkpoint_waits_for_its_turn(
-    sqlite_kit: Any, let_turn: Any
-) -> None:
+async def test_a_hung_write_delays_wal_checkpoints_but_not_reads(sqlite_kit: Any, run_loop: Any) -> None:
     storage = await sqlite_kit.open()
     await storage.write_records([(b"k", b"record")])
     may_end = asyncio.Event()
@@ -792,10 +798,10 @@ async def test_reads_go_on_while_a_change_hangs_and_a_checkpoint_waits_for_its_t
         await may_end.wait()
 
     hanging = asyncio.create_task(storage.queue.submit(hang))
-    await let_turn()
+    await run_loop()
     storage.queue._request_checkpoint()
     while not storage.queue._jobs:
-        await let_turn()
+        await run_loop()
     assert await storage.load([b"k"]) == {b"k": b"record"}
     may_end.set()
     await hanging

@@ -52,13 +52,13 @@ async def main():
         say(f"committed {sequence}")
         committed.set()
     storage.on_committed = on_committed
-    async def fold_and_trim():
+    async def write_and_trim():
         while True:
             boundary = storage.boundary()
             await storage.write_records([(b"key %d" % n, os.urandom(700)) for n in range(40)])
             say(f"trimming {boundary}")
             await storage.trim(max(0, boundary - 20))
-    tidy = asyncio.ensure_future(fold_and_trim())
+    tidy = asyncio.ensure_future(write_and_trim())
     sequence = 0
     while True:
         for _ in range(3):
@@ -77,12 +77,12 @@ async def test_after_sigkill_every_reported_row_is_there_in_order(
 ) -> None:
     child = subprocess.Popen([sys.executable, "-c", WRITER, str(tmp_path)], stdout=subprocess.PIPE)
     assert child.stdout is not None
-    heard: list[int] = []
+    callbacks: list[int] = []
     with child.stdout as lines:
         for line in lines:
             if line.startswith(b"committed"):
-                heard.append(int(line.split()[1]))
-                if len(heard) == reports:
+                callbacks.append(int(line.split()[1]))
+                if len(callbacks) == reports:
                     child.send_signal(signal.SIGKILL)
     assert child.wait() == -signal.SIGKILL
     storage = await SqliteStorage.open(tmp_path, NODE)
@@ -91,7 +91,7 @@ async def test_after_sigkill_every_reported_row_is_there_in_order(
     assert rows == [b"%d." % n + bytes(n * 37 % 9000) for n in numbers]
     # The rows are contiguous from the trim point and include every acknowledged one.
     assert numbers == list(range(numbers[0], numbers[-1] + 1))
-    assert numbers[0] <= heard[-1] <= numbers[-1]
+    assert numbers[0] <= callbacks[-1] <= numbers[-1]
     assert storage.incarnation == 2
     await storage.close()
 
@@ -220,16 +220,16 @@ REPORTING = (
     + """
 async def main():
     storage = await SqliteStorage.open(FOLDER, NODE)
-    told = asyncio.Event()
+    notified = asyncio.Event()
     def on_committed(sequence):
         say(f"committed {sequence}")
-        told.set()
+        notified.set()
     def on_failed(error):
         cause = error.__cause__
         named = "paxoskv.journal" if isinstance(cause, OSError) else "paxoskv.db"
         assert str(error).startswith(f"{FOLDER / named}: writing failed ("), error
         say(f"failed {getattr(cause, 'sqlite_errorname', '') or errno.errorcode[cause.errno]}")
-        told.set()
+        notified.set()
     storage.on_committed, storage.on_failed = on_committed, on_failed
 """
 )
@@ -266,11 +266,11 @@ FSYNC = (
     + """
     await storage.remember_peer(3, "uuid")
     storage.append(1, b"good")
-    await told.wait()
+    await notified.wait()
     open(os.environ["BROKEN"], "x").close()
-    told.clear()
+    notified.clear()
     CHANGE
-    await told.wait()
+    await notified.wait()
     os.unlink(os.environ["BROKEN"])  # the next fsync would claim success, as Linux does
     storage.append(4, b"late")
     try:
@@ -345,11 +345,11 @@ WRITE = (
     + """
     open(os.environ["BROKEN"], "x").close()
     CHANGE
-    while not storage.disk_full and not told.is_set():
+    while not storage.disk_full and not notified.is_set():
         await asyncio.sleep(0.001)
     say(f"full {storage.disk_full}")
     os.unlink(os.environ["BROKEN"])
-    await told.wait()
+    await notified.wait()
     os._exit(0)
 uvloop.run(main())
 """
@@ -396,16 +396,16 @@ def test_every_acknowledgement_follows_a_write_and_an_fsync(tmp_path: Path) -> N
         + textwrap.dedent("""
             async def main():
                 storage = await SqliteStorage.open(FOLDER, NODE)
-                told = asyncio.Event()
+                notified = asyncio.Event()
                 def on_committed(sequence):
                     say(f"report {sequence}")
-                    told.set()
+                    notified.set()
                 storage.on_committed = on_committed
                 for sequence in range(1, 21):
-                    told.clear()
+                    notified.clear()
                     say(f"append {sequence}")
                     storage.append(sequence, b"marker-%03d" % sequence)
-                    await told.wait()
+                    await notified.wait()
                 await storage.close()
             uvloop.run(main())
         """)

@@ -47,7 +47,7 @@ def execute(path: Path, *statements: str) -> None:
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
-def set_fact(path: Path, name: str, value: int | str) -> None:
+def set_metadata(path: Path, name: str, value: int | str) -> None:
     """A row of `meta`, with its checksum."""
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute(*schema.upsert_meta({name: value}))
@@ -64,7 +64,7 @@ def only_the_wal_is_left(path: Path) -> None:
     path.with_name(datafile.JOURNAL).unlink()
 
 
-def a_strangers_file(path: Path) -> None:
+def foreign_database(path: Path) -> None:
     path.unlink()
     execute(path, "CREATE TABLE theirs (x)")
 
@@ -78,7 +78,7 @@ CASES: dict[str, tuple[Callable[[Path], Any], str]] = {
     "cut to its first page": (lambda path: os.truncate(path, 4096), "is damaged"),
     "garbage pages": (garbage_in_the_middle, "is damaged"),
     "only the WAL is left": (only_the_wal_is_left, "is missing, but paxoskv.db-wal exists"),
-    "another program's": (a_strangers_file, "another program"),
+    "another program's": (foreign_database, "another program"),
     "a newer format": (lambda path: execute(path, "PRAGMA user_version = 99"), "has format 99, newer"),
     "an older format": (
         lambda path: execute(path, "PRAGMA user_version = 1"),
@@ -88,15 +88,15 @@ CASES: dict[str, tuple[Callable[[Path], Any], str]] = {
     "a table is missing": (lambda path: execute(path, "DROP TABLE records"), "lacks the tables records"),
     "no uuid": (lambda path: execute(path, "DELETE FROM meta WHERE name = 'uuid'"), "lacks the metadata entry uuid"),
     "another cluster": (
-        lambda path: set_fact(path, "cluster", "c-9"),
+        lambda path: set_metadata(path, "cluster", "c-9"),
         "belongs to cluster 'c-9'",
     ),
     "another node": (
-        lambda path: set_fact(path, "node", 9),
+        lambda path: set_metadata(path, "node", 9),
         "belongs to node 9",
     ),
     "another mode": (
-        lambda path: set_fact(path, "mode", "raft"),
+        lambda path: set_metadata(path, "mode", "raft"),
         "belongs to mode 'raft'",
     ),
     "a folder": (lambda path: (path.unlink(), path.mkdir()), "is not a regular file"),
