@@ -5,10 +5,10 @@ Section numbers refer to "the dissertation": Ongaro, *Consensus: Bridging Theory
 `engine` connects these components:
 - Consensus: `election`, `leader`, `follower`, `log`, `snapshot`, `membership`.
 - Client requests: `origin`, `scanner`, `lag`.
-- State machine: `applier`, `machine`, `records`, `loads`.
+- State machine: `applier`, `machine`, `records`, `retries`, `loads`.
 - Durability: `journal`, `checkpoint`, `recovery`.
 - Expiry and tombstones: `cleanup`, `purge`.
 - Data formats: `entry`, `configuration`, `messages`.
 
-The *base* is checkpoint or snapshot metadata: the last included index and term, the sessions and the configuration.
+The *base* is checkpoint or snapshot metadata: the last included index and term, and all state outside the records.
 """

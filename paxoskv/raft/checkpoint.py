@@ -1,7 +1,8 @@
 """Checkpoints: flush dirty records in slices, then write the base that allows the journal to be trimmed.
 
 The base is the msgpack array `[index, term, sessions, current term, vote, unapplied entries]`. After the first
-membership change, the chosen map and the applied configuration (or nil) follow. `recovery` reads it.
+membership change or retryable write, the chosen map, the applied configuration (or nil) and the result tables follow.
+`recovery` reads it.
 """
 
 import sys
@@ -54,8 +55,9 @@ class Checkpointer:
         base = self._machine.base()
         tail = [entry.encoded for entry in self._log.after(base.index, sys.maxsize)]
         fields: list[object] = [base.index, base.term, base.sessions, self._election.term, self._election.vote, tail]
-        if self._context.map.epoch:
-            fields += [self._context.map.encode(), None if base.configuration is None else base.configuration.encode()]
+        if self._context.map.epoch or base.retries:
+            configuration = None if base.configuration is None else base.configuration.encode()
+            fields += [self._context.map.encode(), configuration, base.retries]
         self._base_blob = msgpack.packb(fields)
         self._base_index = base.index
         return self._machine.records.begin_checkpoint() + 1

@@ -88,7 +88,7 @@ class RaftEngine:
         self.context = Context(node, first_map, rng, timing or Timing(), flow or Flow(), capacity or Capacity())
         self.log = Log()
         self.records = Records(cache_bytes, stored)
-        self.machine = StateMachine(node, incarnation, self.records)
+        self.machine = StateMachine(node, incarnation, self.records, self.context.capacity.retention)
         self.journal = Journal(self.context)
         self.loads = Loads(self.records)
         self.origin = Origin(self.context, self.machine, incarnation, self.loads.load_one)

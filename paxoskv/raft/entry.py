@@ -5,7 +5,7 @@ batches in order, without gaps or duplicates (E1), so retransmission never repea
 
 Both types are msgpack arrays:
 - Batch: `[origin, incarnation, number, kinds, keys, arguments, conditions, expiries]`. The last five are columns with
-  one item per operation. `conditions` and `expiries` are empty if unused.
+  one item per operation. `conditions` and `expiries` are empty if unused. A column of retry ids follows if any is set.
 - Entry: `[term, value_bytes_max, wall_ms, batch, ...]`, with each batch as encoded by its origin.
   A configuration entry has `[configuration]` in place of the batches.
 
@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgpack
 
-from paxoskv.core import operations
+from paxoskv.core import operations, retry
 from paxoskv.core.operations import Argument, Condition, Expiry
 from paxoskv.raft.configuration import POSITION_BITS, Configuration, decode_configuration
 
@@ -37,7 +37,18 @@ _BYTES: Final = frozenset((bytes,))
 class Batch:
     """Operations from one origin, in columnar and in encoded form."""
 
-    __slots__ = ("arguments", "conditions", "encoded", "expiries", "incarnation", "keys", "kinds", "number", "origin")
+    __slots__ = (
+        "arguments",
+        "conditions",
+        "encoded",
+        "expiries",
+        "incarnation",
+        "keys",
+        "kinds",
+        "number",
+        "origin",
+        "retries",
+    )
 
     def __init__(
         self,
@@ -50,6 +61,7 @@ class Batch:
         conditions: Sequence[Condition],
         expiries: Sequence[Expiry],
         encoded: bytes = b"",
+        retries: Sequence[bytes] = (),
     ) -> None:
         self.origin = origin
         self.incarnation = incarnation
@@ -59,9 +71,11 @@ class Batch:
         self.arguments = arguments
         self.conditions = conditions
         self.expiries = expiries
-        self.encoded: bytes = encoded or _PACKER.pack(
-            (origin, incarnation, number, kinds, keys, arguments, conditions, expiries)
-        )
+        self.retries = retries
+        if not encoded:
+            fields: list[object] = [origin, incarnation, number, kinds, keys, arguments, conditions, expiries]
+            encoded = _PACKER.pack([*fields, retries] if retries else fields)
+        self.encoded: bytes = encoded
 
     def __repr__(self) -> str:
         return f"<batch {self.origin}.{self.incarnation}#{self.number} of {len(self.keys)}>"
@@ -99,22 +113,25 @@ class Entry:
 def decode_batch(encoded: bytes) -> Batch:
     """Decode an untrusted batch. Raises ValueError if it is malformed."""
     body = unpack(encoded)
-    if len(body) != 8:
-        raise ValueError("a batch must have eight fields")
-    origin, incarnation, number, kinds, keys, arguments, conditions, expiries = body
+    if len(body) not in (8, 9):
+        raise ValueError("a batch must have eight or nine fields")
+    origin, incarnation, number, kinds, keys, arguments, conditions, expiries = body[:8]
+    retries: Any = body[8] if len(body) == 9 else ()
     if not type(origin) is type(incarnation) is type(number) is int or not (
         0 < origin <= NODE_MAX and 0 < incarnation <= INCARNATION_MAX and 0 < number <= NUMBER_MAX
     ):
         raise ValueError("invalid origin, incarnation or number in batch")
     if type(kinds) is not bytes or not 0 < len(kinds) <= BATCH_OPERATIONS_MAX or kinds.translate(None, _KINDS):
         raise ValueError("invalid operation kinds in batch")
-    if not type(keys) is type(arguments) is type(conditions) is type(expiries) is tuple:
+    if not type(keys) is type(arguments) is type(conditions) is type(expiries) is type(retries) is tuple:
         raise ValueError("batch columns must be arrays")
     count = len(kinds)
     if len(keys) != count or len(arguments) != count:
         raise ValueError("columns of unequal length")
-    if len(conditions) not in (0, count) or len(expiries) not in (0, count):
+    if len(conditions) not in (0, count) or len(expiries) not in (0, count) or len(retries) not in (0, count):
         raise ValueError("columns of unequal length")
+    if not all(map(retry.is_well_formed, retries)):
+        raise ValueError("invalid retry id in batch")
     # The empty key is reserved for checkpoint metadata.
     if not _BYTES.issuperset(map(type, keys)) or b"" in keys:
         raise ValueError("keys must be non-empty byte strings")
@@ -124,7 +141,7 @@ def decode_batch(encoded: bytes) -> Batch:
         ):
             if not operations.is_well_formed(kind, argument, condition, expiry):
                 raise ValueError(f"wrong argument or condition for {operations.KIND_NAMES[kind]}")
-    return Batch(origin, incarnation, number, kinds, keys, arguments, conditions, expiries, encoded)
+    return Batch(origin, incarnation, number, kinds, keys, arguments, conditions, expiries, encoded, retries)
 
 
 def decode_entry(encoded: bytes) -> Entry:

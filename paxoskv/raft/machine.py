@@ -16,11 +16,13 @@ from itertools import islice, repeat
 from typing import Final, NamedTuple
 
 from paxoskv.core import errors, operations
+from paxoskv.core.limits import Retention
 from paxoskv.core.operations import Argument, Condition, Expiry, Operation
 from paxoskv.core.results import Result
 from paxoskv.raft.configuration import POSITION_BITS, Configuration
 from paxoskv.raft.entry import Batch, Entry
 from paxoskv.raft.records import Record, Records
+from paxoskv.raft.retries import RESULT_LOST, Retries
 from paxoskv.records.cache import DIRTY
 
 _MISSING_KEYS_MAX: Final = 256
@@ -43,6 +45,8 @@ class Base:
     """(origin, incarnation, number), ascending."""
     configuration: Configuration | None = None
     """None until the first membership change."""
+    retries: bytes = b""
+    """The encoded result tables."""
 
 
 ALREADY_APPLIED: Final = Result(
@@ -53,9 +57,10 @@ ALREADY_APPLIED: Final = Result(
 
 
 class StateMachine:
-    """The records and the session table."""
+    """The records, sessions, result tables and configuration."""
 
-    def __init__(self, node: int, incarnation: int, records: Records) -> None:
+    def __init__(self, node: int, incarnation: int, records: Records, retention: Retention | None = None) -> None:
+        self.retries = Retries((retention or Retention()).entries)
         self.records = records
         self.applied = 0
         self.applied_term = 0
@@ -88,7 +93,7 @@ class StateMachine:
     def base(self) -> Base:
         """Return the metadata for a checkpoint or snapshot of the current state."""
         sessions = sorted((origin, *session) for origin, session in self.sessions.items())
-        return Base(self.applied, self.applied_term, tuple(sessions), self.configuration)
+        return Base(self.applied, self.applied_term, tuple(sessions), self.configuration, self.retries.encode())
 
     def version_before(self, index: int) -> int:
         """Return the version that precedes the first operation of an applied entry, or of the next one."""
@@ -103,6 +108,7 @@ class StateMachine:
         assert base.index >= self.applied
         self.applied, self.applied_term = base.index, base.term
         self.configuration = base.configuration
+        self.retries.restore(base.retries)
         self.absent_at = self.rebased_at = base.index
         self.sessions = {origin: Session(incarnation, number) for origin, incarnation, number in base.sessions}
         self._batches = self._operations = 0
@@ -178,30 +184,37 @@ class StateMachine:
         records = self.records
         resident = records.resident
         scratch = self._scratch
+        retries = self.retries
         size = 0
         first = version + 1
         version += begin
-        rows: Iterator[tuple[int, bytes, Argument, Condition, Expiry]] = zip(
+        rows: Iterator[tuple[int, bytes, Argument, Condition, Expiry, bytes]] = zip(
             batch.kinds,
             batch.keys,
             batch.arguments,
             batch.conditions or repeat(None),
             batch.expiries or repeat(None),
+            batch.retries or repeat(b""),
             strict=False,
         )
         if end - begin < len(batch.keys):
             rows = islice(rows, begin, end)
-        for kind, key, argument, condition, expiry in rows:
+        for kind, key, argument, condition, expiry, retry in rows:
             version += 1
             record = resident.get(key)
             if record is None:
                 assert records.complete, "stored records must be loaded before they are evaluated"
                 record = records.add(Record(key))
             record.used = True
-            if record.version >= version:
+            answer = retries.check(key, retry, version, wall_ms) if retry else None
+            if answer is None and record.version >= version:
+                answer = ALREADY_APPLIED
+                if retry:
+                    retries.record(key, retry, version, RESULT_LOST)
+            if answer is not None:
                 if results is not None:
-                    results.append(ALREADY_APPLIED)
-                if record.value is None:
+                    results.append(answer)
+                if record.value is None and record.version:
                     self.absent_at = self.applied + 1
                     self.absent.append(key)
                 continue
@@ -211,8 +224,8 @@ class StateMachine:
                 # Fast path for the common unconditional PUT, equivalent to `evaluate`.
                 assert type(argument) is bytes
                 value: bytes | None = argument
-                if results is not None:
-                    results.append(Result(operations.OK, None, version))
+                if retry or results is not None:
+                    self._report(Result(operations.OK, None, version), key, retry, version, results)
             elif self.bytes_left < 0:
                 end = version - first
                 break
@@ -229,8 +242,8 @@ class StateMachine:
                     self.bytes_left -= len(value)
                 if done.effect:
                     present, expires_at = 0 if value is None else version, done.expires_at
-                if results is not None:
-                    results.append(Result(done.status, done.result, present, expires_at))
+                if retry or results is not None:
+                    self._report(Result(done.status, done.result, present, expires_at), key, retry, version, results)
                 if 0 != expires_at <= wall_ms:
                     value, expires_at = None, 0
                 elif not done.effect:
@@ -251,6 +264,13 @@ class StateMachine:
                 records.mark_dirty(record)
         records.bytes += size
         return end
+
+    def _report(self, result: Result, key: bytes, retry: bytes, version: int, results: list[Result] | None) -> None:
+        """Keep an execution's result for resends and for the local client."""
+        if retry:
+            self.retries.record(key, retry, version, result)
+        if results is not None:
+            results.append(result)
 
     def read(self, record: Record | None) -> Result:
         """Return the result of a GET."""

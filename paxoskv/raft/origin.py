@@ -165,6 +165,7 @@ class Origin:
             start = end
             conditions: list[Any] = [operation.condition for operation in operations_]
             expiries: list[Any] = [operation.expiry for operation in operations_]
+            retries = [operation.retry for operation in operations_]
             batch = Batch(
                 self._context.node,
                 self.incarnation,
@@ -174,6 +175,7 @@ class Origin:
                 [operation.argument for operation in operations_],
                 conditions if any([condition is not None for condition in conditions]) else (),
                 expiries if any([expiry is not None for expiry in expiries]) else (),
+                retries=retries if any(retries) else (),
             )
             self._number += 1
             self._pending.append(Pending(batch, operations_))
@@ -402,4 +404,4 @@ _UNAVAILABLE: Final = Result(
 
 def _size(operation: Operation) -> int:
     """Upper bound on an operation's encoded size."""
-    return len(operation.key) + 32 + value_bytes(operation.argument, operation.condition)
+    return len(operation.key) + len(operation.retry) + 32 + value_bytes(operation.argument, operation.condition)

@@ -115,14 +115,15 @@ class Recovery:
         self._base_wanted = False
         if blob is None:
             return
-        index, term, sessions, voted_term, vote, tail, *membership = entries.unpack(blob)
+        index, term, sessions, voted_term, vote, tail, *extension = entries.unpack(blob)
         configuration = None
-        if membership:
-            chosen, applied = membership
+        retries = b""
+        if extension:
+            chosen, applied, retries = extension
             self._membership.restore(ClusterMap.decode(chosen))
             configuration = None if applied is None else decode_configuration(applied)
         self._purge.base = index
-        self._follower.install(Base(index, term, sessions, configuration))
+        self._follower.install(Base(index, term, sessions, configuration, retries))
         self._election.restore(messages.HardState(voted_term, vote))
         for encoded in tail:
             self._log.append(entries.decode_entry(encoded))

@@ -12,6 +12,7 @@ from paxoskv.raft.entry import INCARNATION_MAX, NODE_MAX
 from paxoskv.raft.machine import Base
 from paxoskv.raft.messages import Count, Index, Term
 from paxoskv.raft.records import parse
+from paxoskv.raft.retries import decode_retries
 from paxoskv.wire.peer import Codec
 from paxoskv.wire.tagged import make_codec
 
@@ -71,18 +72,24 @@ class _Install(Fields, tag=11):
     def of(cls, message: messages.Install) -> "_Install":
         base = message.base
         fields = (message.term, message.snapshot, message.number, message.since, base.index, base.term, base.sessions)
-        return cls(*fields) if base.configuration is None else _ConfiguredInstall(*fields, base.configuration.encode())
+        configuration = None if base.configuration is None else base.configuration.encode()
+        return _ExtendedInstall(*fields, configuration, base.retries) if configuration or base.retries else cls(*fields)
 
     def message(self) -> messages.Install:
         base = Base(self.base_index, self.base_term, self.sessions)
         return messages.Install(self.term, self.snapshot, self.number, self.since, base)
 
 
-class _ConfiguredInstall(_Install, tag=17):
-    configuration: bytes
+class _ExtendedInstall(_Install, tag=17):
+    """Sent only once membership changes or retryable writes are in use, so older peers never see it."""
+
+    configuration: bytes | None
+    retries: bytes
 
     def message(self) -> messages.Install:
-        base = Base(self.base_index, self.base_term, self.sessions, decode_configuration(self.configuration))
+        decode_retries(self.retries)
+        configuration = None if self.configuration is None else decode_configuration(self.configuration)
+        base = Base(self.base_index, self.base_term, self.sessions, configuration, self.retries)
         return messages.Install(self.term, self.snapshot, self.number, self.since, base)
 
 
@@ -117,7 +124,7 @@ CODEC: Final[Codec[messages.Message]] = make_codec(
     | messages.Checkpointed
     | messages.ProposeMap
     | messages.ChosenMap
-    | _ConfiguredInstall,
+    | _ExtendedInstall,
     shared=messages.Append,
     leaving={messages.Append: _Append.of, messages.Forward: _Forward.of, messages.Install: _Install.of},
     arriving={
@@ -125,7 +132,7 @@ CODEC: Final[Codec[messages.Message]] = make_codec(
         _Forward: _Forward.message,
         _Install: _Install.message,
         messages.Chunk: _chunk,
-        _ConfiguredInstall: _ConfiguredInstall.message,
+        _ExtendedInstall: _ExtendedInstall.message,
         messages.ProposeMap: _check_map,
         messages.ChosenMap: _check_map,
     },

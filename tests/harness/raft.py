@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import OK, Operation
@@ -221,8 +221,9 @@ class Cluster:
 
     # Node lifecycle.
 
-    def add(self, number: int, chosen: ClusterMap) -> None:
+    def add(self, number: int) -> None:
         """Start a new member on an empty disk."""
+        chosen = max((self.engine(other).cluster_map for other in self.up), key=lambda each: each.epoch)
         self.nodes[number] = Node(number, chosen)
         self.restart(number)
 
@@ -312,8 +313,8 @@ class Cluster:
         """Deliver a packet. `keep` leaves a duplicate in flight."""
         if not keep:
             self.packets.remove(packet)
-        node = self.nodes[packet.target]
-        if node.engine is None:
+        node = self.nodes.get(packet.target)
+        if node is None or node.engine is None:
             return
         header, encoded = peer.open_frame(packet.frame)
         if header.recipient_incarnation != node.disk.incarnation:
@@ -420,7 +421,7 @@ class Cluster:
                 if node.engine is not None and (deadline := node.engine.deadline()) is not None
             ]
             self.tick(max(min(deadlines, default=end) - self.now, 0.0001))
-        assert until is None or until(), "it did not come to that in time"
+        assert until is None or until(), "timed out waiting for the condition"
 
     # For tests.
 
@@ -447,6 +448,14 @@ class Cluster:
                 for other in self.up
             )
         )
+
+    def propose(self, number: int, successor: ClusterMap) -> None:
+        self.engine(number).propose_map(successor, self.now)
+        self.turn(number)
+
+    def move(self, number: int, *ids: int) -> None:
+        """Ask a node to begin a move to these members."""
+        self.propose(number, self.engine(number).cluster_map.begin_move(map(Member, ids), 0))
 
     def of(self, source: int, target: int, kind: type | None = None) -> list[Packet]:
         """What is in flight on one link, oldest first."""
@@ -514,16 +523,16 @@ class Cluster:
             if node.led is None or node.led[0] != term:
                 self._check_completeness(node, engine)
             elif log.last_index < node.led[1] or log.truncations != node.led[2]:
-                raise Unsafe(f"(S2) node {node.number} took entries out of its log while it led")
+                raise Unsafe(f"(S2) node {node.number} truncated its log while leader")
         node.led = (term, log.last_index, log.truncations) if leads else None
         for message in effects.journal:
             node.view.take(message)
             if isinstance(message, messages.Append):
                 self._check_matching(message)
         if log.last_index > node.view.base and log.last_term != node.view.term_at(log.last_index):
-            raise Unsafe(f"node {node.number} journaled something else than it holds")
+            raise Unsafe(f"node {node.number} has a log that differs from its journal")
         if log.committed > log.last_index:
-            raise Unsafe(f"node {node.number} takes for committed what it does not have")
+            raise Unsafe(f"node {node.number} has a commit index past the end of its log")
         for index in range(max(node.checked, node.view.base - 1) + 1, engine.machine.applied + 1):
             applied = node.view.term_at(index)
             if self.chosen.setdefault(index, applied or 0) != applied:

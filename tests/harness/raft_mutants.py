@@ -223,7 +223,7 @@ RAFT = (
         "entries applied again to newer records",
         "5",
         "paxoskv.raft.machine:StateMachine._evaluate",
-        "if record.version >= version:",
+        "if answer is None and record.version >= version:",
         "if False:",
     ),
     Mutant(

@@ -17,6 +17,9 @@ to clients. Entries are written as `index/term`.
     restart 1, checkpoint 1, load 1
     cut 3, join 3                partition node 3, or heal the partition
     transfer 1 2                 node 1, which leads, is told to hand over to node 2
+    move 1 to 1 2 3              node 1 proposes these members
+    start 3                      a new member starts on an empty disk
+    members                      print each node's chosen map and voters
     pass 0.1                     advance time in seconds; `pass 0.1 1 2` ticks only those nodes
     settle                       everything works and time passes until nothing happens any more
     logs                         print each node's role, term, log and commit index
@@ -73,6 +76,9 @@ class Transcript(Player):
             "transfer": self._transfer,
             "pass": lambda seconds, *nodes: cluster.tick(float(seconds), *map(int, nodes)),
             "settle": self._settle,
+            "move": lambda node, _, *ids: cluster.move(int(node), *map(int, ids)),
+            "start": lambda node: cluster.add(int(node)),
+            "members": self._members,
             "logs": self._logs,
             "stored": self._stored,
         }
@@ -148,6 +154,12 @@ class Transcript(Player):
             if node.engine is not None:
                 self.lines.append(f"{number} {_state(node.engine)}")
 
+    def _members(self) -> None:
+        for number in self.cluster.up:
+            context = self.cluster.engine(number).context
+            voters = f"{context.voters.old}" + f" and {context.voters.new}" * context.voters.is_joint
+            self.lines.append(f"{number} epoch={context.map.epoch} members={context.map.ids} voters={voters}")
+
     def _stored(self) -> None:
         for number, node in self.cluster.nodes.items():
             found = [(key.decode(), *parse(blob)) for key, blob in sorted(node.disk.records.items()) if key]
@@ -197,11 +209,13 @@ def _words(message: Message) -> str:
         hint = f"{message.hint_index}/{message.hint_term}"
         return f"Rejected term={message.term} after={message.previous_index} hint={hint} applied={message.applied}"
     if isinstance(message, messages.VoteRequest):
-        kind = "TrialRequest" if message.is_pre_vote else "VoteRequest"
+        kind = "PreVoteRequest" if message.is_pre_vote else "VoteRequest"
         last = f"{message.last_index}/{message.last_term}"
         return f"{kind} term={message.term} last={last}" + " by-transfer" * message.by_transfer
     if isinstance(message, messages.Vote):
-        return f"{'Trial' if message.is_pre_vote else 'Vote'} term={message.term} {'yes' if message.granted else 'no'}"
+        return (
+            f"{'PreVote' if message.is_pre_vote else 'Vote'} term={message.term} {'yes' if message.granted else 'no'}"
+        )
     if isinstance(message, messages.Forward):
         batches = ",".join(f"{batch.origin}#{batch.number}" for batch in message.batches)
         return f"Forward term={message.term} batches={batches}"
