@@ -10,7 +10,7 @@ from typing import Any
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.messages import Refusal
 from paxoskv.paxos.records import Record, Records
-from paxoskv.paxos.register import EMPTY, EXPIRING, PRESENT, descends, is_tombstone
+from paxoskv.paxos.register import EMPTY, EXPIRING, KIND_MASK, PRESENT, descends, highest_timestamp, is_tombstone
 from paxoskv.records.cache import DIRTY
 
 
@@ -32,6 +32,8 @@ class Acceptor:
         self.durable = 0
         self.floor = 0
         """Garbage collection watermark: the highest version of any dropped tombstone."""
+        self.time_floor = 0
+        """The highest timestamp of a retryable write in any dropped tombstone (R10)."""
         self.expiry_seen = False
         """A value with an expiry has been accepted or replayed since startup."""
         self.tombstones = 0
@@ -137,7 +139,7 @@ class Acceptor:
             size += len(register) - len(record.register)
             record.accepted = version
             record.register = register
-            kind = register[0]
+            kind = register[0] & KIND_MASK
             if kind != PRESENT:
                 self.deleted_or_expiring.append(record)
                 if kind == EXPIRING:
@@ -165,7 +167,7 @@ class Acceptor:
                 self.records.bytes += len(register) - len(record.register)
                 record.accepted = version
                 record.register = register
-                self.expiry_seen = self.expiry_seen or register[0] == EXPIRING
+                self.expiry_seen = self.expiry_seen or register[0] & KIND_MASK == EXPIRING
                 self.tombstones += is_tombstone(register)
 
     def lacking(self, keys: Sequence[bytes], versions: Sequence[int]) -> list[int]:
@@ -205,6 +207,7 @@ class Acceptor:
         for index in dropped:
             record = resident[keys[index]]
             self._dropped[record.key] = (self.sequence, record.to_blob())
+            self.raise_time_floor(highest_timestamp(record.register))
             self._drop(record)
         if dropped:
             self.raise_floor(max([versions[index] for index in dropped]))
@@ -243,6 +246,10 @@ class Acceptor:
         if version > self.floor:
             self.floor = version
             self._floors.append((self.sequence, version))
+
+    def raise_time_floor(self, timestamp: int) -> None:
+        """Make registers that start from absent refuse timestamps up to this one. A higher value is always safe."""
+        self.time_floor = max(self.time_floor, timestamp)
 
     def restore_floor(self, floor: int) -> None:
         """Install the floor that a checkpoint saved."""

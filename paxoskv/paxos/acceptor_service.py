@@ -27,6 +27,7 @@ from paxoskv.paxos.messages import (
     Registers,
     Versions,
 )
+from paxoskv.paxos.register import highest_timestamp
 
 _ANSWER_BYTES_MAX: Final = 512 * 1024
 
@@ -76,7 +77,7 @@ class AcceptorService:
                 message.prepare_keys, message.prepare_ballots, message.prepare_known
             )
             if not self._context.joining:
-                answers = _split_promises(message, accepted, registers, refusals, acceptor.floor)
+                answers = _split_promises(message, accepted, registers, refusals, acceptor.floor, acceptor.time_floor)
         if message.accept_keys:
             refused, accept_wait = acceptor.accept(
                 message.accept_keys, message.accept_versions, message.accept_registers, message.begins
@@ -138,9 +139,8 @@ class AcceptorService:
         if not message.sure:
             if self._durability.uncommitted_since + self._context.timing.timeout_s_max < self._context.now:
                 return  # Tombstones that a hanging disk reports as missing would be proposed repeatedly.
-            self._durability.reply_now(
-                sender, [Forgotten(message.number, tuple(acceptor.lacking(message.keys, message.versions)))]
-            )
+            lacking = tuple(acceptor.lacking(message.keys, message.versions))
+            self._durability.reply_now(sender, [Forgotten(message.number, lacking, self._too_recent(message.keys))])
             return
         dropped = acceptor.forget(message.keys, message.versions)
         # This excludes tombstones dropped in an earlier round that their home did not finish.
@@ -150,9 +150,16 @@ class AcceptorService:
             self._durability.reply_now(sender, [answer])
             return
         keys, versions = [message.keys[i] for i in dropped], [message.versions[i] for i in dropped]
-        self._durability.journal(Forgets(message.number, True, tuple(keys), tuple(versions), message.epoch))
+        self._durability.journal(
+            Forgets(message.number, True, tuple(keys), tuple(versions), message.epoch, acceptor.time_floor)
+        )
         self.counters["forgotten_tombstones"] += len(keys)
         self._durability.reply_when_durable(acceptor.sequence, sender, [answer])
+
+    def _too_recent(self, keys: Sequence[bytes]) -> tuple[int, ...]:
+        """Return the indexes of the keys whose drop would bring the time floor close to the present (R15)."""
+        timestamps = [highest_timestamp(self._records.resident[key].register) for key in keys]
+        return tuple([index for index, each in enumerate(timestamps) if not self._context.is_past_retention(each)])
 
 
 def _split_promises(
@@ -161,10 +168,11 @@ def _split_promises(
     registers: list[bytes | None],
     refusals: list[Refusal],
     floor: int,
+    time_floor: int,
 ) -> list[Message]:
     """Build the reply to a batch's Prepares, in parts that each fit a frame."""
     if not any(registers):
-        return [Promised(message.number, 0, tuple(accepted), tuple(registers), tuple(refusals), floor)]
+        return [Promised(message.number, 0, tuple(accepted), tuple(registers), tuple(refusals), floor, time_floor)]
     bounds = [0]
     size = 0
     for index, register in enumerate(registers):
@@ -184,6 +192,7 @@ def _split_promises(
             tuple(registers[start:end]),
             tuple([refused[key] for key in message.prepare_keys[start:end] if key in refused]) if refused else (),
             floor,
+            time_floor,
         )
         for start, end in pairwise([*bounds, len(registers)])
     ]

@@ -1,6 +1,7 @@
 """State shared by the components of one Paxos engine: time, identifiers and the round-trip estimate."""
 
 import random
+from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final
 
@@ -17,6 +18,9 @@ from paxoskv.paxos.messages import Message
 _NEVER: Final = float("-inf")
 # The driver ticks while anything is in flight, so a longer gap means that the process was paused.
 _PAUSE_S: Final = 0.1
+# An idle key may keep this many results. Trimming fewer is not worth a write.
+_IDLE_RESULTS_MAX: Final = 4
+_LARGE_TABLES_MAX: Final = 65_536
 NUMBERS: Final = 2**40
 """Operation numbers per incarnation, so that none repeats (B13). Enough for four months at 100,000 per second."""
 SLOT_UNREACHABLE: Final = Result(
@@ -104,6 +108,8 @@ class Context(EngineContext[Message]):
         """Membership has never changed, so no key has had another home."""
         self.joining = False
         """The local acceptor is bootstrapping, and answers no Prepare or Read."""
+        self.large_tables: OrderedDict[bytes, float] = OrderedDict()
+        """Keys whose result table may need trimming, and when to check. Earliest first."""
         self._resumed_at = 0.0
         self._majority_at = _NEVER
         """When a quorum last became reachable."""
@@ -158,6 +164,15 @@ class Context(EngineContext[Message]):
         """Record that some acceptor has, or will have, a floor at this ballot."""
         if ballot > self.floor_ballot:
             self.floor_ballot = ballot
+
+    def is_past_retention(self, timestamp: int) -> bool:
+        """Whether results up to this timestamp are no longer needed, by this node's clock. 0 means no results."""
+        return not timestamp or timestamp <= self.wall_ms - self.capacity.retention.age_ms
+
+    def schedule_trim(self, key: bytes, results: int) -> None:
+        """Check the key again after the retention period if it holds too many results to go idle with (R16)."""
+        if results > _IDLE_RESULTS_MAX and len(self.large_tables) < _LARGE_TABLES_MAX:
+            self.large_tables.setdefault(key, self.now + self.capacity.retention.age_ms / 1000)
 
     def next_batch(self) -> int:
         """Return a request number that is unique in this incarnation."""

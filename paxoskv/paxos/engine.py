@@ -31,6 +31,7 @@ from paxoskv.paxos.maintain.bootstrap import Bootstrap
 from paxoskv.paxos.maintain.gc_scheduler import GcScheduler
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
+from paxoskv.paxos.maintain.table_trimmer import TableTrimmer
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.messages import (
     FENCED,
@@ -151,6 +152,7 @@ class PaxosEngine:
             if sweeps
             else None
         )
+        self.trimmer = TableTrimmer(self.context, self.records, self._renew) if sweeps else None
         self.intake = Intake(self.context, self.records, self.reader, self.proposer, self._load)
         self.anti_entropy = AntiEntropy(self.context, self.scanner.read, self.handoff, sweep_pace) if sweeps else None
         self.counters = {"operations": 0, "ignored_while_disk_hangs": 0, "forgotten_tombstones": 0}
@@ -556,6 +558,8 @@ class PaxosEngine:
         self.subscriber.tick()
         if self.gc_scheduler is not None:
             self.gc_scheduler.tick()
+        if self.trimmer is not None:
+            self.trimmer.tick()
         if self.anti_entropy is not None:
             self.anti_entropy.tick()
 
@@ -590,6 +594,8 @@ class PaxosEngine:
         soonest = max(self.gc_scheduler.deadline(), self.context.now) if self.gc_scheduler is not None else _NEVER
         if self.anti_entropy is not None:
             soonest = min(soonest, self.anti_entropy.deadline())
+        if self.trimmer is not None:
+            soonest = min(soonest, max(self.trimmer.deadline(), self.context.now))
         soonest = min(soonest, self.subscriber.deadline())
         if self.context.epoch:
             moves = min(self.sync.deadline(), self.purge.deadline(), self.mover.deadline())

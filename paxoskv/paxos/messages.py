@@ -24,12 +24,14 @@ from paxoskv.core.interests import Interest
 from paxoskv.core.message import Fields, Key, Number
 from paxoskv.core.operations import GET, KIND_NAMES, Argument, Condition, Expiry
 from paxoskv.core.results import Result
+from paxoskv.core.retry import TIMESTAMP_MAX
 from paxoskv.paxos.ballot import BALLOT_MAX, NODE_MAX, VERSION_MAX
 
 Ballot = Annotated[int, Meta(ge=1, le=BALLOT_MAX)]
 BallotOrZero = Annotated[int, Meta(ge=0, le=BALLOT_MAX)]
 Version = Annotated[int, Meta(ge=1, le=VERSION_MAX)]
 VersionOrZero = Annotated[int, Meta(ge=0, le=VERSION_MAX)]
+Timestamp = Annotated[int, Meta(ge=0, le=TIMESTAMP_MAX)]
 
 
 class Refusal(Fields):
@@ -82,6 +84,7 @@ class Promised(Fields, tag=2):
     registers: tuple[bytes | None, ...]
     exceptions: tuple[Refusal, ...]
     floor: VersionOrZero
+    time_floor: Timestamp = 0
 
 
 class Refused(Fields, tag=3):
@@ -144,6 +147,7 @@ class RelayedOperation(Fields):
     argument: Argument
     condition: Condition
     expiry: Expiry = None
+    retry: bytes = b""
 
 
 class RelayItem(Fields):
@@ -226,7 +230,7 @@ class Page(Fields, tag=11):
 class Forgets(Fields, tag=12):
     """Asks whether these tombstones are durable or, with `sure`, to drop them.
 
-    In the journal, it lists the tombstones that were dropped.
+    In the journal, it lists the tombstones that were dropped, and the time floor after the drop.
     """
 
     number: Number
@@ -234,6 +238,7 @@ class Forgets(Fields, tag=12):
     keys: Annotated[tuple[Key, ...], Meta(min_length=1)]
     versions: tuple[Version, ...]
     epoch: Number = 0
+    time_floor: Timestamp = 0
 
 
 class Forgotten(Fields, tag=13):
@@ -241,6 +246,8 @@ class Forgotten(Fields, tag=13):
 
     number: Number
     exceptions: tuple[Number, ...]
+    too_recent: tuple[Number, ...] = ()
+    """Tombstones that must stay for now because they hold recent results (R15). They need no repair."""
 
 
 class Copies(Fields, tag=14):
@@ -269,6 +276,7 @@ class Copied(Fields, tag=15):
     epoch: Number = 0
     fraction: Annotated[float, Meta(ge=0, le=1)] = 0.0
     """Estimated part of the sender's keys that the page spans."""
+    time_floor: Timestamp = 0
 
 
 class Missed(Fields, tag=19):
@@ -348,6 +356,7 @@ class Metadata(Fields):
     """The acceptor's state besides its records and floor, as a checkpoint stores it."""
 
     map_state: MapState | None = None
+    time_floor: Timestamp = 0
 
 
 FENCED: frozenset[type] = frozenset((Proposals, Reads, Fetches, Pages, Forgets, Copies, Missed, FindOwners))

@@ -57,6 +57,7 @@ class Recovery:
         self._saved = self._due = blob
         self._acceptor.restore_floor(int.from_bytes(blob[:_FLOOR_BYTES], "big"))
         metadata = msgspec.msgpack.decode(blob[_FLOOR_BYTES:], type=Metadata) if blob[_FLOOR_BYTES:] else Metadata()
+        self._acceptor.raise_time_floor(metadata.time_floor)
         if metadata.map_state is not None:
             self._checkpointed = metadata.map_state
             self._maps.restore(metadata.map_state)
@@ -90,6 +91,8 @@ class Recovery:
         acceptor, message = self._acceptor, journal[self._replayed]
         assert isinstance(message, Proposals | Forgets | Copied | MapState | Purged)
         self._replayed += 1
+        if isinstance(message, Forgets | Copied):
+            acceptor.raise_time_floor(message.time_floor)
         if self._is_checkpointed(message):
             return
         if isinstance(message, MapState):
@@ -124,7 +127,7 @@ class Recovery:
         row = max(sequence, self._acceptor.durable)
         self._due = self._acceptor.floor_at(row).to_bytes(_FLOOR_BYTES, "big")
         map_state = self._maps.at(row)
-        metadata = Metadata(map_state if map_state.epoch else None)
+        metadata = Metadata(map_state if map_state.epoch else None, self._acceptor.time_floor)
         if metadata != Metadata():
             self._due += msgspec.msgpack.encode(metadata)
 

@@ -5,12 +5,13 @@ memory, and makes (A3) a byte comparison. Empty bytes represent a key that was n
 
 Layout, big-endian:
 
-    flags       u8   0: absent, 1: present, 3: present with an expiry
+    flags       u8   0: absent, 1: present, 3: present with an expiry; plus 4 if there is a result table
     entries     u8   size of the deduplication table
     modified    u64
     expires_at  u64  milliseconds since the epoch; 0: never
     horizon     u64
     lineage          per entry: origin u8, number u64, version u64
+    table            optional: length u16, then the results of retryable writes (`core.result_table`)
     value
 """
 
@@ -18,6 +19,8 @@ from collections.abc import Iterable
 from functools import lru_cache
 from struct import Struct
 from typing import Final
+
+from paxoskv.core.result_table import ResultTable, starting_at
 
 _HEAD: Final = Struct(">BBQQQ")
 _ENTRY: Final = Struct(">BQQ")
@@ -36,8 +39,10 @@ EMPTY: Final = b""
 _ABSENT: Final = 0
 PRESENT: Final = 1
 EXPIRING: Final = 3
+KIND_MASK: Final = 3
+_HAS_TABLE: Final = 4
+_LENGTH_BYTES: Final = 2
 _WITH_VALUE: Final = (PRESENT, EXPIRING)
-_TOMBSTONE: Final = bytes((_ABSENT,))
 
 
 class Register:
@@ -48,7 +53,7 @@ class Register:
     been lost to tombstone collection.
     """
 
-    __slots__ = ("expires_at", "horizon", "lineage", "modified", "value")
+    __slots__ = ("expires_at", "horizon", "lineage", "modified", "table", "value")
 
     def __init__(self) -> None:
         self.value: bytes | None = None
@@ -56,6 +61,7 @@ class Register:
         self.expires_at = 0
         self.horizon = 0
         self.lineage: dict[int, tuple[int, int]] = {}
+        self.table: ResultTable | None = None
 
     @property
     def version(self) -> int:
@@ -69,12 +75,16 @@ def descends(later: bytes, earlier: bytes) -> bool:
     return all([known.get(origin, (0, 0))[0] >= number for origin, (number, _) in decode(earlier).lineage.items()])
 
 
-def encode(register: Register) -> bytes:
-    """The register's bytes. Equal registers that one proposer built in the same way give equal bytes."""
+def encode(register: Register, table: bytes | None = None) -> bytes:
+    """Encode a register deterministically. `table` is the encoding of its result table, if the caller has it."""
+    if table is None:
+        table = b"" if register.table is None else register.table.encode()
     value = register.value
     lineage = register.lineage
     expires_at = register.expires_at
     flags = _ABSENT if value is None else EXPIRING if expires_at else PRESENT
+    if table:
+        flags |= _HAS_TABLE
     if len(lineage) == 1:
         [(origin, (number, version))] = lineage.items()
         head = _HEAD_AND_ENTRY.pack(flags, 1, register.modified, expires_at, register.horizon, origin, number, version)
@@ -82,25 +92,54 @@ def encode(register: Register) -> bytes:
         head = _HEAD.pack(flags, len(lineage), register.modified, expires_at, register.horizon)
         for origin, (number, version) in lineage.items():
             head += _ENTRY.pack(origin, number, version)
+    if table:
+        head += len(table).to_bytes(_LENGTH_BYTES, "big") + table
     return head if value is None else head + value
 
 
-def beginning(horizon: int) -> bytes:
+def beginning(horizon: int, time_floor: int = 0) -> bytes:
     """Return the base register for a key that has no accepted value in a quorum."""
-    return _HEAD.pack(_ABSENT, 0, 0, 0, horizon)
+    if not time_floor:
+        return _HEAD.pack(_ABSENT, 0, 0, 0, horizon)
+    table = starting_at(time_floor)
+    return _HEAD.pack(_HAS_TABLE, 0, 0, 0, horizon) + len(table).to_bytes(_LENGTH_BYTES, "big") + table
+
+
+def table_of(encoded: bytes) -> bytes:
+    """Return the register's encoded result table, which is empty if it has none."""
+    if not encoded or encoded[0] < _HAS_TABLE:
+        return b""
+    start = HEAD_BYTES + encoded[1] * ENTRY_BYTES + _LENGTH_BYTES
+    return encoded[start : start + (encoded[start - 2] << 8 | encoded[start - 1])]
+
+
+def highest_timestamp(encoded: bytes) -> int:
+    """Return the highest timestamp in the register's result table, or 0."""
+    table = table_of(encoded)
+    return ResultTable(table).highest_timestamp() if table else 0
 
 
 def successor(
-    encoded: bytes, origin: int, number: int, version: int, value: bytes, expires_at: int, wall_ms: int
+    encoded: bytes,
+    origin: int,
+    number: int,
+    version: int,
+    value: bytes,
+    expires_at: int,
+    wall_ms: int,
+    table: bytes = b"",
 ) -> bytes | None:
-    """Apply an unconditional put directly to an encoded register.
+    """Apply an unconditional put directly to an encoded register. `table` replaces its result table.
 
     The put must have been first sent above the horizon, and its value must not be expired. Returns None if it is a
     duplicate or the old value has expired.
     """
-    if encoded[0] == EXPIRING and expiry(encoded) <= wall_ms:
+    if encoded[0] & KIND_MASK == EXPIRING and expiry(encoded) <= wall_ms:
         return None
     flags, entries = EXPIRING if expires_at else PRESENT, encoded[1]
+    if table:
+        flags |= _HAS_TABLE
+        value = len(table).to_bytes(_LENGTH_BYTES, "big") + table + value
     if entries == 1 and encoded[HEAD_BYTES] == origin:
         horizon, last = _HORIZON_AND_NUMBER.unpack_from(encoded)
         if last >= number:
@@ -142,6 +181,11 @@ def decode(encoded: bytes) -> Register:
         flags, _, register.modified, expires_at, register.horizon = _HEAD.unpack_from(encoded)
         for origin, number, version in _ENTRY.iter_unpack(encoded[HEAD_BYTES:start]):
             register.lineage[origin] = (number, version)
+    if flags & _HAS_TABLE:
+        table = table_of(encoded)
+        register.table = ResultTable(table)
+        start += _LENGTH_BYTES + len(table)
+        flags &= KIND_MASK
     if flags == EXPIRING:
         # As in `user_view`, the field is ignored without its flag.
         register.expires_at = expires_at
@@ -152,10 +196,14 @@ def decode(encoded: bytes) -> Register:
 
 def user_view(encoded: bytes) -> tuple[bytes | None, int, int]:
     """Value, user-visible version and expiry alone, which is all that a read needs."""
-    if not encoded or not encoded[0]:
+    if not encoded or not encoded[0] & KIND_MASK:
         return None, 0, 0
     flags, entries, modified, expires_at = _START.unpack_from(encoded)
-    return encoded[HEAD_BYTES + entries * ENTRY_BYTES :], modified, expires_at if flags == EXPIRING else 0
+    start = HEAD_BYTES + entries * ENTRY_BYTES
+    # A keys-only scan passes just the header.
+    if flags & _HAS_TABLE and len(encoded) > HEAD_BYTES:
+        start += _LENGTH_BYTES + (encoded[start] << 8 | encoded[start + 1])
+    return encoded[start:], modified, expires_at if flags & KIND_MASK == EXPIRING else 0
 
 
 def expiry(encoded: bytes) -> int:
@@ -165,16 +213,19 @@ def expiry(encoded: bytes) -> int:
 
 def is_tombstone(encoded: bytes) -> bool:
     """Whether the register records the key as absent, as opposed to never written."""
-    return encoded[:1] == _TOMBSTONE
+    return bool(encoded) and not encoded[0] & KIND_MASK
 
 
 def check(column: Iterable[bytes]) -> None:
-    """Raise ValueError unless every register is well formed and non-empty."""
+    """Raise ValueError unless every register is well formed and non-empty. Result tables are not decoded."""
     for encoded in column:
         size = len(encoded)
         if size >= HEAD_BYTES:
             flags = encoded[0]
             end = HEAD_BYTES + encoded[1] * ENTRY_BYTES
+            if flags & _HAS_TABLE and size >= end + _LENGTH_BYTES:
+                flags -= _HAS_TABLE
+                end += _LENGTH_BYTES + (encoded[end] << 8 | encoded[end + 1])
             if size >= end if flags in _WITH_VALUE else flags == _ABSENT and size == end:
                 continue
         raise ValueError("not a register")

@@ -8,7 +8,7 @@ import random
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from paxoskv.core.limits import Capacity
+from paxoskv.core.limits import Capacity, Retention
 from paxoskv.workload import MIXES
 
 OPERATIONS_DEFAULT: Final = 300
@@ -180,6 +180,14 @@ class Configuration:
     """Number of extra clients that each watch one key or all keys."""
     sync_grace_s: float = 0.0
     """Paxos: how long a move waits for a new replica beyond the majority."""
+    retryable: float = 0.0
+    """Fraction of writes that carry an operation id, and may be resent or hedged."""
+    clock_error_ms: int = 0
+    """Maximum error of a client's timestamps."""
+    results: int = 512
+    """Maximum entries in a result table."""
+    results_ms: int = 5000
+    """Age at which a stored result is evicted."""
 
     @property
     def capacity(self) -> Capacity:
@@ -197,6 +205,7 @@ class Configuration:
             unapplied_bytes=self.unapplied_bytes,
             lag=self.lag,
             page_bytes=self.page_bytes,
+            retention=Retention(self.results_ms, self.results),
         )
 
 
@@ -355,6 +364,19 @@ def add_moves(configuration: Configuration, nodes: int | None = None, replicas: 
         think_s=max(configuration.think_s, think_s),
         parked_messages=max(configuration.parked_messages, 8),
         faults=tuple(faults),
+    )
+
+
+def add_retries(configuration: Configuration) -> Configuration:
+    """Make clients resend and hedge their writes, often with wrong clocks and tiny result tables."""
+    rng = random.Random(f"{configuration.seed} retries")
+    return replace(
+        configuration,
+        retryable=rng.choice((0.5, 1.0, 1.0)),
+        clock_error_ms=rng.choice((0, 0, 5, 200, 10_000)),
+        results=rng.choice((0, 1, 3, 8, 512, 512)),
+        # Fast tombstone collection needs results that age quickly.
+        results_ms=rng.choice((0, 5, 50) if configuration.tombstones == 1 else (5, 200, 5000, 5000)),
     )
 
 

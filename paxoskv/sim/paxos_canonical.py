@@ -441,6 +441,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (FailureDetector, "last_heard"): _by_node,
     (FailureDetector, "_pinged_at"): _by_node,
     (Context, "up"): _nodes,
+    (Context, "large_tables"): lambda walk, owner, value: tuple(value),
     (Tally, "voters"): _bits,
     (KeyState, "phase"): lambda walk, owner, value: value.name,
     (ReadBatch, "answers"): _by_node,

@@ -13,12 +13,13 @@ from multiprocessing import resource_tracker
 from typing import Any, Final
 
 from paxoskv.sim import history
-from paxoskv.sim.configuration import Configuration, Wire, add_moves, draw, draw_swarm
+from paxoskv.sim.configuration import Configuration, Wire, add_moves, add_retries, draw, draw_swarm
 from paxoskv.sim.simulation import Failure, Simulation
 from paxoskv.sim.trace import Trace
 
 # Maximum number of runs spent on shrinking one failure.
 SHRINK_ATTEMPTS_MAX: Final = 400
+_RETRYING_SHARE: Final = 0.6
 _COLLECTED_OBJECTS: Final = 50_000
 
 
@@ -114,6 +115,8 @@ class Simulations:
         drawn = replace(drawn, watchers=random.Random(f"{seed} watchers").choice((0, 0, 0, 0, 1, 3)))
         if self.moves or self.replicas:
             drawn = add_moves(drawn, self.nodes, self.replicas)
+        if self.mode == "paxos" and random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
+            drawn = add_retries(drawn)
         return change(drawn, self.changes)
 
     def simulate(self, seed: int) -> Report:
@@ -212,7 +215,7 @@ def _parse(kind: Any, text: str, value: str) -> Any:
 
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 _ONE_AT_LEAST: Final = frozenset(("clients", "in_flight", "keys", "nodes", "operations"))
-_PROBABILITIES: Final = frozenset(("duplicate", "expiring", "hot", "loss", "reads", "sticky", "straggle"))
+_PROBABILITIES: Final = frozenset(("duplicate", "expiring", "hot", "loss", "reads", "retryable", "sticky", "straggle"))
 
 
 def shrink(configuration: Configuration, kind: str, tried: Callable[[int], object] = lambda count: None) -> list[str]:
@@ -274,6 +277,7 @@ def shrink(configuration: Configuration, kind: str, tried: Callable[[int], objec
             ("duplicate", [0.0] if now.wire.duplicate else []),
             ("straggle", [0.0] if now.wire.straggle else []),
             ("turn_s", [0.0] if now.turn_s else []),
+            ("retryable", [0.0] if now.retryable else []),
             ("drift", [0.0] if now.drift else []),
             ("slow_s_max", [0.0] if now.slow_s_max else []),
             ("cache_bytes", [1 << 28] if now.cache_bytes < 1 << 28 else []),

@@ -28,6 +28,7 @@ from paxoskv.sim.modes import mode_of
 from paxoskv.sim.moves import Moves
 from paxoskv.sim.network import Network
 from paxoskv.sim.replica import Replica
+from paxoskv.sim.retries import RetryableCall, RetryingClients
 from paxoskv.sim.timeline import Timeline
 from paxoskv.sim.trace import Trace
 from paxoskv.sim.watchers import Watcher, WatchHost
@@ -71,6 +72,8 @@ class Call:
     """Time to live of a put, measured by the coordinator's clock. None means no expiry."""
     page: ScanOperation | None = None
     """A scan's range and results. Its `request` is recorded as a get of the start key."""
+    is_retryable: bool = False
+    """Whether the write has an operation id. `node` then receives only its first copy."""
 
 
 class Failure(NamedTuple):
@@ -130,6 +133,7 @@ class Simulation:
         self._network.on_part = self._deliver_part
         self._members = Members(self.timeline, configuration, self._build)
         self._moves = Moves(self.timeline, self._members, configuration)
+        self._retries = RetryingClients(self.timeline, self._members, configuration)
         self._replicas = self._members.present
         self._workload = Workload(
             configuration.workload,
@@ -220,6 +224,7 @@ class Simulation:
         marks.update(f"fault {injection.fault.kind}" for injection in self._injections)
         marks.update({"frames lost": self._network.lost, "frames doubled": self._network.duplicated})
         marks.update(self._moves.marks)
+        marks.update(self._retries.marks)
         for replica in self._members.everybody.values():
             marks.update(replica.marks())
         return marks
@@ -264,6 +269,7 @@ class Simulation:
         call = Call(process, node, request, self.timeline.now)
         if request[0] == operations.PUT and self._lifetimes.random() < self.configuration.expiring:
             call.lifetime_ms = self._lifetimes.choice(_LIFETIMES_MS)
+        call.is_retryable = not self._healing and self._retries.selects(request)
         return self._send(call, Operation(*request, reply=call), timeout_s)
 
     def scan(self, process: int, node: int, start: bytes, keys_only: bool, limit: int | None, timeout_s: float) -> Call:
@@ -287,7 +293,11 @@ class Simulation:
             if not replica.submit(operation):
                 self._complete(call, FAILED)
 
-        self.timeline.after(_CLIENT_DELAY_S, arrive)
+        if call.is_retryable:
+            finish = partial(self._record_result, call)
+            self._retries.issue(RetryableCall(call.request, call.lifetime_ms, call.start + timeout_s, finish), node)
+        else:
+            self.timeline.after(_CLIENT_DELAY_S, arrive)
         self.timeline.after(timeout_s + _CLIENT_GRACE_S, lambda: self._complete(call, UNKNOWN))
         return call
 
@@ -311,9 +321,10 @@ class Simulation:
             self._complete(call, UNKNOWN)
 
     def _crashed(self, replica: Replica) -> None:
+        self._retries.node_crashed(replica.number)
         # The client cannot tell whether its request or the response was lost.
         for call in list(self._waiting.values()):
-            if call.node == replica.number:
+            if call.node == replica.number and not call.is_retryable:
                 self.timeline.after(_CLIENT_DELAY_S, self._complete, call, UNKNOWN)
 
     def _complete(self, call: Call, outcome: str) -> None:

@@ -3,7 +3,7 @@
 from typing import Final
 
 from paxoskv.cluster.map import ClusterMap
-from paxoskv.core import errors, operations
+from paxoskv.core import errors, operations, retry
 from paxoskv.paxos import messages
 from paxoskv.paxos.ballot import VERSION_MAX
 from paxoskv.paxos.register import HEAD_BYTES, check
@@ -39,6 +39,8 @@ def _registers(message: messages.Registers) -> messages.Registers:
 def _relays(message: messages.Relays) -> messages.Relays:
     for item in message.items:
         for each in item.operations:
+            if not retry.is_well_formed(each.retry):
+                raise ValueError("malformed operation id")
             if not operations.is_well_formed(each.kind, each.argument, each.condition, each.expiry):
                 raise ValueError(f"wrong argument, condition or expiry for {operations.KIND_NAMES[each.kind]}")
     return message

@@ -212,11 +212,12 @@ PAXOS = (
         "failed condition leaves no trace",
         "B2",
         _EVALUATE + "apply_operation",
-        "if evaluation.effect:",
-        "if not evaluation.effect:\n"
-        "        del tail.lineage[origin]\n"
-        "        tail.lineage.update({origin: last} if last else {})\n"
-        "    if evaluation.effect:",
+        "return _execute(tail, operation, version, value_bytes_max)",
+        "result = _execute(tail, operation, version, value_bytes_max)\n"
+        "        if tail.modified != version:\n"
+        "            del tail.lineage[origin]\n"
+        "            tail.lineage.update({origin: last} if last else {})\n"
+        "        return result",
         also=("paxoskv.paxos.propose.fast_path",),
     ),
     Mutant(

@@ -29,7 +29,10 @@ class ForwardOutbox:
     def forward(self, peer: int, number: int, key: bytes, ballot: int, operations: Iterable[Operation]) -> None:
         """Queue a request to the node that owns `key` at `ballot`."""
         forwarded = tuple(
-            [RelayedOperation(o.number, o.exposed, o.kind, o.argument, o.condition, o.expiry) for o in operations]
+            [
+                RelayedOperation(o.number, o.exposed, o.kind, o.argument, o.condition, o.expiry, o.retry)
+                for o in operations
+            ]
         )
         self.items.setdefault(peer, []).append(RelayItem(number, key, ballot, forwarded))
 
@@ -103,4 +106,4 @@ def count_fitting(in_doubt: Sequence[Operation], new: Sequence[Operation]) -> in
 
 
 def _size(operation: Operation | RelayedOperation) -> int:
-    return OPERATION_BYTES + value_bytes(operation.argument, operation.condition)
+    return OPERATION_BYTES + len(operation.retry) + value_bytes(operation.argument, operation.condition)

@@ -96,7 +96,9 @@ class ForwardReceiver:
 def _operations_of(item: RelayItem) -> list[Operation]:
     operations = []
     for entry in item.operations:
-        operation = Operation(entry.kind, item.key, entry.argument, entry.condition, expiry=entry.expiry)
+        operation = Operation(
+            entry.kind, item.key, entry.argument, entry.condition, expiry=entry.expiry, retry=entry.retry
+        )
         operation.number = entry.number
         operation.exposed = entry.exposed
         operations.append(operation)

@@ -135,6 +135,7 @@ class Bootstrap:
             return  # A retry has delivered it twice.
         self._acceptor.adopt(page.keys, page.promised, page.versions, page.registers)
         self._acceptor.raise_floor(page.floor)
+        self._acceptor.raise_time_floor(page.time_floor)
         self._journal(page)
         self._sequence = self._acceptor.sequence
         self._cursor, self._merged = page.following, None

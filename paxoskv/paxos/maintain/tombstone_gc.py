@@ -34,7 +34,7 @@ _WAITS_MAX: Final = 6
 class _Round:
     """A request to all replicas to confirm, or to drop, a set of tombstones."""
 
-    __slots__ = ("exceptions", "group", "is_home", "message", "missing", "wake")
+    __slots__ = ("exceptions", "group", "is_home", "message", "missing", "too_recent", "wake")
 
     def __init__(self, message: Forgets, group: ReplicaSet, is_home: bool, wake: float) -> None:
         self.message = message
@@ -44,12 +44,14 @@ class _Round:
         self.missing = set(group.nodes)
         """Replicas that have not replied."""
         self.exceptions: set[int] = set()
+        self.too_recent: set[int] = set()
         self.wake = wake
 
     def rest(self) -> tuple[tuple[bytes, ...], tuple[int, ...]]:
         """Return the keys and versions that no replica has objected to."""
         asked = self.message
-        left = [index for index in range(len(asked.keys)) if index not in self.exceptions]
+        excluded = self.exceptions | self.too_recent
+        left = [index for index in range(len(asked.keys)) if index not in excluded]
         return tuple([asked.keys[index] for index in left]), tuple([asked.versions[index] for index in left])
 
 
@@ -144,6 +146,7 @@ class TombstoneCollector:
             self.tick()
             return
         current.exceptions.update(message.exceptions)
+        current.too_recent.update(message.too_recent)
         keys, versions = current.rest()
         if asked.sure:
             if current.missing != {self._context.node}:

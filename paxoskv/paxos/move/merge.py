@@ -47,5 +47,6 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, Copied]) ->
         max([page.floor for page in pages.values()]),
         epoch=shortest.epoch,
         fraction=shortest.fraction,
+        time_floor=max([page.time_floor for page in pages.values()]),
     )
     return merged, disputed

@@ -79,4 +79,5 @@ class PageSource:
             self._acceptor.floor,
             epoch=request.epoch,
             fraction=examined / max(records.estimated_count, examined, 1),
+            time_floor=self._acceptor.time_floor,
         )

@@ -143,6 +143,7 @@ class Sync:
                 self._disputed[key] = None
         acceptor.adopt(page.keys, page.promised, page.versions, page.registers)
         acceptor.raise_floor(page.floor)
+        acceptor.raise_time_floor(page.time_floor)
         context.note_floor(ballots.ballot_of(page.floor))
         self._durability.journal(page)
         self._is_installed = True

@@ -55,7 +55,7 @@ class FastAccepts:
 class FastPrepares:
     """The fast-path Prepares of one batch. They come first in the message and share one tally."""
 
-    __slots__ = ("asked", "ballots", "deadline", "floor", "known", "promises", "rows", "wake")
+    __slots__ = ("asked", "ballots", "deadline", "floor", "known", "promises", "rows", "time_floor", "wake")
 
     def __init__(self, group: ReplicaSet, wake: float) -> None:
         self.rows: dict[bytes, tuple[int, Record, bytes]] = {}
@@ -68,6 +68,7 @@ class FastPrepares:
         """Replicas that promised and reported exactly the known versions. Counting stops at a quorum."""
         self.floor = 0
         """The highest floor in those promises."""
+        self.time_floor = 0
         self.wake = wake
         """When to retransmit."""
         self.deadline = _NEVER

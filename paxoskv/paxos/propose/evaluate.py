@@ -6,11 +6,13 @@ Results are tentative until the register is chosen.
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
+from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
+from paxoskv.core.retry import VALUE_UNAVAILABLE
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.propose.key_state import UNKNOWN, ForwardedRequest, KeyState
-from paxoskv.paxos.register import Register
+from paxoskv.paxos.register import Register, encode
 
 
 def apply_queued(
@@ -51,6 +53,18 @@ def apply_queued(
     return answers, gets
 
 
+def encode_table(context: Context, key: bytes, table: ResultTable) -> bytes:
+    """Trim and encode the result table of a register that is about to be proposed."""
+    encoded = table.trim_and_encode(context.wall_ms, context.capacity.retention)
+    context.schedule_trim(key, len(table.results))
+    return encoded
+
+
+def encode_tail(context: Context, key: bytes, tail: Register) -> bytes:
+    """Encode a register that is about to be proposed."""
+    return encode(tail, b"" if tail.table is None else encode_table(context, key, tail.table))
+
+
 def apply_expiry(state: KeyState, wall_ms: int) -> None:
     """Delete the value if it has expired, in a step of its own.
 
@@ -86,6 +100,20 @@ def apply_operation(state: KeyState, origin: int, operation: Operation, value_by
     state.step += 1
     version = state.ballot << ballots.STEP_BITS | state.step
     tail.lineage[origin] = (number, version)
+    retry = operation.retry
+    if not retry:
+        return _execute(tail, operation, version, value_bytes_max)
+    table = tail.table
+    if table is None:
+        table = tail.table = ResultTable()
+    result = table.check(retry, wall_ms)
+    if result is None:
+        result = _execute(tail, operation, version, value_bytes_max)
+        table.record(retry, result)
+    return result
+
+
+def _execute(tail: Register, operation: Operation, version: int, value_bytes_max: int) -> Result:
     value = tail.value
     expires_at = tail.expires_at
     evaluation = operations.evaluate(
@@ -106,6 +134,13 @@ def _duplicate_result(tail: Register, operation: Operation, last: tuple[int, int
     """
     number, version = last
     unknown = Result(UNKNOWN, None, version)
+    if operation.retry:
+        stored = None if tail.table is None else tail.table.lookup(operation.retry)
+        # The coordinator may still have a value that the table did not keep.
+        if stored is not None and stored.status != VALUE_UNAVAILABLE:
+            return stored
+        if version != tail.modified:
+            return unknown  # The copy may have been refused, or answered from the table.
     if number != operation.number:
         return unknown
     if version == tail.modified:
@@ -138,6 +173,7 @@ def is_plain_put(operation: Operation) -> bool:
     # With an expiry, the result includes a time that later writes erase.
     return (
         operation.kind == operations.PUT
+        and not operation.retry
         and operation.condition is None
         and operation.expiry in (None, operations.NEVER)
     )

@@ -13,6 +13,7 @@ from typing import Final, Protocol
 
 from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core.operations import OK, PUT, Operation
+from paxoskv.core.result_table import ResultTable
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
@@ -31,7 +32,7 @@ from paxoskv.paxos.propose.batch import (
     FastPrepares,
     Outbox,
 )
-from paxoskv.paxos.propose.evaluate import apply_expiry, apply_operation
+from paxoskv.paxos.propose.evaluate import apply_expiry, apply_operation, encode_table, encode_tail
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
 from paxoskv.paxos.propose.rounds import Rounds
@@ -39,6 +40,7 @@ from paxoskv.paxos.records import Record
 
 # One step for the operation, and one each for an expiry before and after it.
 _STEPS_OF_ONE: Final = 3
+_NEVER_WRITTEN: Final = registers.beginning(0)
 
 
 class FastPathHost(Protocol):
@@ -89,7 +91,7 @@ class FastPath:
         for record in records:
             (held if record.held and record.accepted & ballots.STEP_MAX <= last_step else others).append(record)
         if held:
-            self._propose_writes(held, PARALLEL, 0)
+            self._propose_writes(held, PARALLEL, _NEVER_WRITTEN)
         if others:
             self._acquire(others)
 
@@ -113,7 +115,7 @@ class FastPath:
             else:
                 wanted.append(record)
         if own:
-            begun = self._propose_writes(own, LOCAL_FIRST, 0)
+            begun = self._propose_writes(own, LOCAL_FIRST, _NEVER_WRITTEN)
             host.counters["initial_ballots"] += begun
         if wanted:
             self._prepare(wanted)
@@ -174,6 +176,7 @@ class FastPath:
                 self._open(key, row[1])
         if message.floor > fast.floor:
             fast.floor = message.floor
+        fast.time_floor = max(fast.time_floor, message.time_floor)
         if fast.promises.add(sender):
             batch.fast_prepares = None
             self.promised.append(fast)
@@ -188,10 +191,10 @@ class FastPath:
                 held.append(record)
             else:
                 self._open(record.key, record)
-        self._propose_writes(held, PARALLEL, fast.floor)
+        self._propose_writes(held, PARALLEL, registers.beginning(fast.floor, fast.time_floor))
 
-    def _propose_writes(self, records: list[Record], kind: int, horizon: int) -> int:
-        """Queue an Accept for each owned key and return their number. New registers get `horizon`."""
+    def _propose_writes(self, records: list[Record], kind: int, absent: bytes) -> int:
+        """Queue an Accept for each owned key and return their number. New keys start from the register `absent`."""
         context = self._context
         host = self._host
         node = context.node
@@ -217,7 +220,7 @@ class FastPath:
                 before, base = record.accepted, record.register
             else:
                 assert operation.exposed & ballots.NODE_MAX == node, "(A3)"
-                before, base = operation.exposed << ballots.STEP_BITS, record.register or registers.beginning(horizon)
+                before, base = operation.exposed << ballots.STEP_BITS, record.register or absent
                 assert before > record.accepted, "(A3)"
                 if kind == PARALLEL:
                     fast.prepared = operation.number
@@ -228,8 +231,13 @@ class FastPath:
                 # The most common operation skips decoding the register.
                 argument = operation.argument
                 assert type(argument) is bytes
-                register = registers.successor(base, node, operation.number, version, argument, expires_at, wall_ms)
                 result = Result(OK, None, version, expires_at)
+                old = registers.table_of(base)
+                table = _table_after(context, old, operation, result) if old or operation.retry else old
+                if table is not None:
+                    register = registers.successor(
+                        base, node, operation.number, version, argument, expires_at, wall_ms, table
+                    )
             if register is None:
                 version, register, result = _evaluate(KeyState(key, group, record), before, base, operation, context)
             record.held = False
@@ -304,7 +312,7 @@ class FastPath:
         state.start_prepare(fast.ballots[index], known_register)
         state.attempt, state.wake = 1, fast.wake
         for node in fast.promises.nodes():
-            state.add_promise(node, fast.known[index], None, fast.floor)
+            state.add_promise(node, fast.known[index], None, fast.floor, fast.time_floor)
         fast.asked[index] = state, state.ballot
         if state.promises.has_quorum():
             self._host.on_prepared(state)
@@ -345,6 +353,16 @@ def _hand_over_step(fast: FastAccepts, record: Record, state: KeyState) -> None:
     fast.accepts.append(accept)
 
 
+def _table_after(context: Context, encoded: bytes, operation: Operation, result: Result) -> bytes | None:
+    """Return the result table after a put with this result, or None if the put must not execute."""
+    table = ResultTable(encoded)
+    if operation.retry:
+        if table.check(operation.retry, context.wall_ms) is not None:
+            return None
+        table.record(operation.retry, result)
+    return encode_table(context, operation.key, table)
+
+
 def _evaluate(
     state: KeyState, version: int, base: bytes, operation: Operation, context: Context
 ) -> tuple[int, bytes, Result]:
@@ -354,4 +372,4 @@ def _evaluate(
     result = apply_operation(state, context.node, operation, context.value_bytes_max, context.wall_ms)
     if tail.expires_at:
         apply_expiry(state, context.wall_ms)
-    return state.ballot << ballots.STEP_BITS | state.step, registers.encode(tail), result
+    return state.ballot << ballots.STEP_BITS | state.step, encode_tail(context, state.key, tail), result

@@ -112,6 +112,7 @@ class KeyState:
         "scheduled",
         "step",
         "tail",
+        "time_floor",
         "waiting",
         "wake",
     )
@@ -151,6 +152,7 @@ class KeyState:
         self.base_register = b""
         self.known_register = b""
         self.floor = 0
+        self.time_floor = 0
 
     def start_prepare(self, ballot: int, known_register: bytes) -> None:
         """Start phase 1. Promises omit their register if it is the one that the Prepare names as known."""
@@ -161,15 +163,16 @@ class KeyState:
         self.ballot = ballot
         self.local_first = False
         self.promises.clear()
-        self.base_version = self.floor = 0
+        self.base_version = self.floor = self.time_floor = 0
         self.base_register = registers.EMPTY
         self.known_register = known_register
 
-    def add_promise(self, node: int, accepted: int, register: bytes | None, floor: int) -> bool:
+    def add_promise(self, node: int, accepted: int, register: bytes | None, floor: int, time_floor: int = 0) -> bool:
         """Count a promise and keep the highest accepted value. Returns whether it completes the quorum."""
         assert self.phase is Phase.PREPARING
         if floor > self.floor:
             self.floor = floor
+        self.time_floor = max(self.time_floor, time_floor)
         if accepted > self.base_version:
             self.base_version = accepted
             self.base_register = self.known_register if register is None else register
@@ -181,9 +184,9 @@ class KeyState:
         assert self.promises.has_quorum()
         self.phase = Phase.OWNING
         self.step = 0
-        self.tail = registers.decode(self.base_register)
         if self.base_version == 0:
-            self.tail.horizon = self.floor
+            self.base_register = registers.beginning(self.floor, self.time_floor)
+        self.tail = registers.decode(self.base_register)
         self.base_register = self.known_register = registers.EMPTY
 
     def become_initial_owner(self, node: int) -> None:

@@ -34,7 +34,7 @@ from paxoskv.paxos.propose.batch import (
     Batch,
 )
 from paxoskv.paxos.propose.deadlines import fail_overdue, unknown_outcome
-from paxoskv.paxos.propose.evaluate import apply_expiry, apply_queued
+from paxoskv.paxos.propose.evaluate import apply_expiry, apply_queued, encode_tail
 from paxoskv.paxos.propose.evaluations import recall, remember
 from paxoskv.paxos.propose.fast_path import FastPath
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
@@ -44,6 +44,8 @@ from paxoskv.paxos.records import Record, Records
 
 # Per key.
 _PENDING_ACCEPTS_MAX = 8
+_PENDING_ACCEPTS_WITH_LARGE_TABLE: Final = 2
+_LARGE_TABLE_RESULTS: Final = 64
 _COUNTERS: Final = (
     "initial_ballots",
     "initial_ballots_given_up",
@@ -378,15 +380,17 @@ class Proposer:
             if self._answer_without_accept(state, answers, jobs, gets):
                 return
             state.step += 1
-        self._propose(state, registers.encode(tail), answers, jobs)
+        self._propose(state, encode_tail(self._context, state.key, tail), answers, jobs)
 
     def _ensure_capacity(self, state: KeyState) -> bool:
         """Return whether the ballot has room for another Accept. If not, the key is rescheduled when it has."""
         if state.local_first and state.accepts:
             # A second Accept would wait for a separate commit and could be abandoned separately.
             return False
-        if len(state.accepts) >= _PENDING_ACCEPTS_MAX:
-            # Each Accept holds the whole value, so wait until one is chosen.
+        table = None if state.tail is None else state.tail.table
+        has_large_table = table is not None and len(table.results) > _LARGE_TABLE_RESULTS
+        if len(state.accepts) >= (_PENDING_ACCEPTS_WITH_LARGE_TABLE if has_large_table else _PENDING_ACCEPTS_MAX):
+            # Each Accept holds the whole register, so wait until one is chosen.
             return False
         # One step per operation and per possible expiry, plus two for the end of the Accept.
         wanted = 2 * (len(state.in_doubt) + len(state.waiting) + 1)

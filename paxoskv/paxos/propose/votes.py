@@ -36,7 +36,7 @@ class VoteCounter:
             if not state.is_preparing(ballot) or state.key in refused:
                 continue
             accepted, register = message.accepted[index - start], message.registers[index - start]
-            if state.add_promise(sender, accepted, register, message.floor):
+            if state.add_promise(sender, accepted, register, message.floor, message.time_floor):
                 self._proposer.on_prepared(state)
         for refusal in message.exceptions:
             self._refused(batch, refusal, sender)

@@ -1,0 +1,56 @@
+"""Empties the large result tables of idle keys (retryable-writes.md, R16).
+
+Every write trims its key's table, so only the last entries before a key goes idle need an extra write.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.core.result_table import ResultTable
+from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos.context import Context
+from paxoskv.paxos.records import Records
+from paxoskv.paxos.register import is_tombstone, table_of
+
+_KEYS_PER_TICK: Final = 128
+
+
+class TableTrimmer:
+    """Works through `Context.large_tables`. `renew` proposes the identity on a key that still has the given version."""
+
+    def __init__(self, context: Context, records: Records, renew: Callable[[bytes, int], None]) -> None:
+        self._context = context
+        self._records = records
+        self._renew = renew
+        self._ticked_at = 0.0
+
+    def deadline(self) -> float:
+        """Return when the next tick is needed."""
+        for due in self._context.large_tables.values():
+            return max(due, self._ticked_at + self._context.timing.tick_s)
+        return float("inf")
+
+    def tick(self) -> None:
+        """Visit the keys that are due."""
+        context = self._context
+        queue = context.large_tables
+        for _ in range(min(len(queue), _KEYS_PER_TICK)):
+            key = next(iter(queue))
+            if queue[key] > context.now:
+                return
+            self._ticked_at = context.now
+            del queue[key]
+            self._visit(key)
+
+    def _visit(self, key: bytes) -> None:
+        context = self._context
+        record = self._records.resident.get(key)
+        if record is None or is_tombstone(record.register):
+            return
+        if ballots.node_of(ballots.ballot_of(record.accepted)) != context.node:
+            return  # The later writer is responsible.
+        table = ResultTable(table_of(record.register))
+        if not context.is_past_retention(table.highest_timestamp()):
+            context.schedule_trim(key, len(table.results))
+        elif len(table.results) > 1:
+            self._renew(key, record.accepted)
