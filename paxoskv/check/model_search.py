@@ -16,6 +16,7 @@ from collections.abc import Hashable, Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from paxoskv.check.booleans import tag_booleans
 from paxoskv.check.counterexample import STEPS_MAX, Counterexample, Step
 from paxoskv.check.model import Model, ModelError, ModelOperation, abbreviate, model_errors
 from paxoskv.check.normal import OutOfBudget, Tick
@@ -218,7 +219,7 @@ def _earlier_twins(operations: list[ModelOperation]) -> dict[int, int]:
     twins: dict[int, int] = {}
     latest: dict[Hashable, int] = {}
     for index, operation in enumerate(operations):
-        call = operation.kind, operation.argument
+        call = operation.kind, tag_booleans(operation.argument)
         with contextlib.suppress(TypeError):
             if call in latest:
                 twins[index] = latest[call]

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Hashable, Iterator
 from typing import Any, Final
 
+from paxoskv.check.booleans import tag_booleans
 from paxoskv.check.model import Model, ModelError, ModelOperation, abbreviate
 
 
@@ -34,7 +35,10 @@ class Mutex(Model[bool]):
 
 
 class Set(Model[frozenset[Hashable]]):
-    """A set with `add(element)`, `remove(element)` and `read`, which returns all elements."""
+    """A set with `add(element)`, `remove(element)` and `read`, which returns all elements.
+
+    If `add` or `remove` returns a boolean, it must say whether the set changed.
+    """
 
     anonymous = True
 
@@ -51,20 +55,22 @@ class Set(Model[frozenset[Hashable]]):
             _require_hashable(*operation.result)
 
     def step(self, state: frozenset[Hashable], operation: ModelOperation) -> Iterator[frozenset[Hashable]]:
-        if operation.kind == "add":
-            yield state | {_element(operation)}
-        elif operation.kind == "remove":
-            yield state - {_element(operation)}
+        if operation.kind != "read":
+            element = {_element(operation)}
+            updated = state | element if operation.kind == "add" else state - element
+            if not _reports_change(operation) or operation.result == (len(updated) != len(state)):
+                yield updated
         else:
             seen = operation.result or ()
-            if not operation.answered or (len(seen) == len(state) and frozenset(seen) == state):
+            if not operation.answered or (len(seen) == len(state) and frozenset(map(tag_booleans, seen)) == state):
                 yield state
 
     def is_read_only(self, operation: ModelOperation) -> bool:
         return operation.kind == "read"
 
     def describe_operation(self, operation: ModelOperation) -> str:
-        return super().describe_operation(operation) if operation.kind == "read" else _describe_update(operation)
+        has_result = operation.kind == "read" or _reports_change(operation)
+        return super().describe_operation(operation) if has_result else _describe_update(operation)
 
 
 class Queue(Model[tuple[Hashable, ...]]):
@@ -83,7 +89,7 @@ class Queue(Model[tuple[Hashable, ...]]):
     def step(self, state: tuple[Hashable, ...], operation: ModelOperation) -> Iterator[tuple[Hashable, ...]]:
         if operation.kind == "enqueue":
             yield (*state, _element(operation))
-        elif operation.may_return(state[0] if state else None):
+        elif not operation.answered or tag_booleans(operation.result) == (state[0] if state else None):
             yield state[1:]
 
     def is_read_only(self, operation: ModelOperation) -> bool:
@@ -123,7 +129,8 @@ class MultiRegister(Model[_Registers]):
 
     def step(self, state: _Registers, operation: ModelOperation) -> Iterator[_Registers]:
         registers = dict(state)
-        for action, register, value in _accesses(operation):
+        for access in _accesses(operation):
+            action, register, value = map(tag_booleans, access)
             if action in _WRITES:
                 registers[register] = value
             elif operation.answered and registers.get(register) != value:
@@ -175,7 +182,13 @@ def load_model(name: str) -> Model[Any]:
 
 def _element(operation: ModelOperation) -> Any:
     """Some Jepsen clients choose the element themselves and report it only in the completion."""
-    return operation.result if operation.argument is None and operation.answered else operation.argument
+    return tag_booleans(operation.result if operation.argument is None and operation.answered else operation.argument)
+
+
+def _reports_change(operation: ModelOperation) -> bool:
+    """Whether a set update returned a boolean that is not simply its element."""
+    result = operation.result
+    return operation.answered and isinstance(result, bool) and tag_booleans(result) != _element(operation)
 
 
 def _describe_update(operation: ModelOperation) -> str:
@@ -194,7 +207,9 @@ def _requests(accesses: object) -> list[tuple[Hashable, ...]]:
         if not isinstance(access, list | tuple) or len(access) != 3 or access[0] not in (*_READS, *_WRITES):
             raise ValueError(f"expected [read register value] or [write register value], not {abbreviate(access)}")
         _require_hashable(*access)
-    return [(register, value) if action in _WRITES else (register,) for action, register, value in accesses]
+    return [
+        tag_booleans((register, value) if action in _WRITES else (register,)) for action, register, value in accesses
+    ]
 
 
 def _require_kind(operation: ModelOperation, model: str, *kinds: str) -> None:

@@ -149,8 +149,49 @@ def test_only_a_key_with_nil_names_a_lock(value: object, expected: str) -> None:
 
 
 def test_unchecked_results_are_counted() -> None:
-    assert sum(load(call("delete", result="true")).ignored.values()) == 1
-    assert sum(read_for_model(io.BytesIO(call("add", 1, "true").encode()), load_model("set")).ignored.values()) == 1
+    assert sum(load(call("delete", result=":done")).ignored.values()) == 1
+    assert sum(read_for_model(io.BytesIO(call("add", 1, ":done").encode()), load_model("set")).ignored.values()) == 1
+
+
+def crashed(function, argument="nil", process=9):
+    return call(function, argument, process=process).replace(":ok", ":info")
+
+
+@pytest.mark.parametrize(
+    ("model", "text", "right", "wrong"),
+    [
+        ("queue", call("enqueue", 1) + call("dequeue", result="?"), "1", "true"),
+        ("queue", call("enqueue", "[[false]]") + call("dequeue", result="[[?]]"), "false", "0"),
+        ("queue", crashed("enqueue", 1) + crashed("enqueue", "true", 8) + call("dequeue", result="?"), "true", "2"),
+        ("queue", call("enqueue", '"a"', '"OK"') + call("dequeue", result='"?"'), "a", "OK"),
+        ("queue", call("enqueue", 7, 1) + call("dequeue", result="?"), "7", "1"),
+        ("set", call("add", 1) + call("add", "true") + call("read", result="#{?}"), "1 true", "1"),
+        ("set", call("add", 1, "true") + call("add", 1, "?"), "false", "true"),
+        ("set", call("add", "false") + call("remove", 0, "?"), "false", "true"),
+        ("multi-register", call("txn", "[[:w :x 1]]") + call("txn", "[[:r :x nil]]", "[[:r :x ?]]"), "1", "true"),
+    ],
+)
+def test_models_accept_only_the_exact_result(model, text, right, wrong):
+    for value, expected in ((right, "ok"), (wrong, "illegal")):
+        history = read_for_model(io.BytesIO(text.replace("?", value).encode()), load_model(model))
+        assert check(history).verdict.value == expected
+
+
+def test_a_delete_must_report_whether_the_key_existed():
+    found, absent = call("delete", result="true"), call("delete", result="false")
+    assert verdict(call("write", 1) + found + absent) == "ok"
+    assert verdict(call("write", 1) + found + found) == verdict(call("write", 1) + absent) == "illegal"
+
+
+def test_an_acknowledgement_is_not_the_written_value():
+    assert verdict(call("write", '"a"', '"OK"') + call("read", result='"a"')) == "ok"
+
+
+def test_a_crashed_write_of_an_unknown_value_is_not_a_delete():
+    text = call("write", result=1) + crashed("write")
+    assert (verdict(text + call("read")), verdict(text + call("read", result=1))) == ("illegal", "ok")
+    assert "line 3: a crashed write has no value" in load(text).warnings[0]
+    assert verdict(call("write", 1) + crashed("write") + call("read")) == "ok", "here nil is the value"
 
 
 def test_a_log_of_two_runs_is_refused() -> None:
@@ -192,7 +233,7 @@ def test_a_json_array_is_read_across_blocks(indent: int | None, monkeypatch: pyt
 
 @pytest.mark.parametrize(("element", "expected"), [(6, "ok"), (5, "illegal")])
 def test_built_in_models_get_independent_keys_and_completion_values(element: int, expected: str) -> None:
-    text = call("enqueue", "[1 4]") + call("enqueue", "[2 5]", "[2 6]") + call("dequeue", "[2 nil]", f"[2 {element}]")
+    text = call("enqueue", "[1 4]") + call("enqueue", "[2 nil]", "[2 6]") + call("dequeue", "[2 nil]", f"[2 {element}]")
     history = read_for_model(io.BytesIO(text.encode()), load_model("queue"))
     assert (history.keys, check(history).verdict.value) == ([b"1", b"2"], expected)
 

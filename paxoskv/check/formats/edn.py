@@ -13,6 +13,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final
 
+from paxoskv.check.booleans import tag_booleans
 from paxoskv.check.formats.source import DEPTH_MAX, Cursor
 from paxoskv.check.formats.unreadable import Unreadable
 
@@ -202,7 +203,9 @@ def _read_collection(cursor: Cursor, opening: str, line: int, depth: int) -> Any
             items.append(value)
     cursor.position += 1
     if opening == "#{":
-        return frozenset(map(_hashable, items))
+        elements = frozenset(map(_hashable, items))
+        # Keep both elements of #{1 true}.
+        return elements if len(elements) == len(items) else frozenset(tag_booleans(_hashable(tuple(items))))
     if opening != "{":
         return tuple(items)
     if len(items) % 2 == 0:

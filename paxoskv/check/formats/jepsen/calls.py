@@ -46,8 +46,10 @@ class Call(msgspec.Struct, gc=False):
         return self.result if self.outcome == OK and self.result is not None else self.argument
 
     def operand(self) -> Any:
-        """Like `written_value`, but ignores a completion of another type or with the whole appended string."""
+        """Like `written_value`, but ignores a completion that is "OK", another type or the whole appended string."""
         value = self.written_value()
+        if self.argument is not None and value in ("OK", "ok"):
+            return self.argument
         if self.function == "append" and type(value) is type(self.argument) is str and value.endswith(self.argument):
             return self.argument
         return value if self.argument is None or type(value) is type(self.argument) else self.argument

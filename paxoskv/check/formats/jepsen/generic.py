@@ -6,7 +6,7 @@ from paxoskv.check.formats.jepsen.calls import Call, Recording
 from paxoskv.check.formats.jepsen.key_value import key_encoder
 from paxoskv.check.history import OK, OUTCOMES, UNKNOWN
 from paxoskv.check.model import Model, ModelHistory, ModelOperation
-from paxoskv.check.models import BUILT_IN, Mutex
+from paxoskv.check.models import BUILT_IN, Mutex, Set
 
 
 def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
@@ -21,7 +21,9 @@ def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
     history.time_unit, history.ignored = recording.time_unit, recording.ignored
     for call in calls:
         takes_element = built_in and call.function in ("add", "remove", "enqueue")
-        if takes_element and call.outcome == OK and call.result is not None and call.operand() is not call.result:
+        argument = call.written_value() if takes_element and call.argument is None else call.argument
+        is_checked = isinstance(model, Set) and isinstance(call.result, bool)
+        if takes_element and call.outcome == OK and call.result not in (None, argument) and not is_checked:
             history.ignored[f":{call.function} results that are not the element"] += 1
         try:
             operation = ModelOperation(
@@ -31,7 +33,7 @@ def to_history(recording: Recording, model: Model[Any]) -> ModelHistory:
                 start=times[call.invoked],
                 finish=None if call.outcome == UNKNOWN else times[call.completed],
                 outcome=OUTCOMES[call.outcome],
-                argument=_to_plain(call.operand() if takes_element else call.argument),
+                argument=_to_plain(argument),
                 result=_to_plain(call.result) if call.outcome == OK else None,
                 key=encode_key(call.key) or b"",
             )

@@ -40,6 +40,7 @@ def add_calls(recording: Recording, history: History, model: str, initial: Value
     """Move the calls of `recording` into `history`. `initial` is every key's initial value, in EDN."""
     workloads.unwrap(recording)
     converter = _Converter(recording, model, workloads.find_kinds(recording, model, initial is not None))
+    _skip_writes_of_unknown_values(recording, history)
     calls = recording.calls
     encode_key = key_encoder(calls)
     # Calls are released in batches, so that a large history is never in memory twice.
@@ -57,6 +58,19 @@ def add_calls(recording: Recording, history: History, model: str, initial: Value
     if value is not None:
         history.initial.update(dict.fromkeys(history.keys, (value, None)))
     history.notation = converter.notation
+
+
+def _skip_writes_of_unknown_values(recording: Recording, history: History) -> None:
+    """Where writes report their value on completion, a crashed write of nil is not a delete: its value is unknown."""
+    writes = [call for call in recording.calls if call.argument is None and KIND_BY_FUNCTION[call.function] == PUT]
+    crashed = {call.invoked for call in writes if call.outcome == UNKNOWN and call.operand() is None}
+    if crashed and any(call.outcome == OK and call.result is not None for call in writes):
+        recording.calls[:] = [call for call in recording.calls if call.invoked not in crashed]
+        recording.ignored["crashed writes without a value"] += len(crashed)
+        history.warnings.append(
+            f"line {recording.lines[min(crashed)]}: a crashed write has no value and was skipped, so a read of its "
+            "value is reported as a violation; record values in invocations"
+        )
 
 
 def key_encoder(calls: list[Call]) -> Callable[[Any], Value]:
@@ -108,7 +122,9 @@ class _Converter:
             result = self._encode_state(call.result) if outcome == OK else None
         elif kind in (PUT, DELETE):
             value = call.operand() if kind == PUT else None
-            if outcome == OK and call.result not in (None, value, call.argument):
+            if outcome == OK and kind == DELETE and isinstance(call.result, bool):
+                result = call.result
+            elif outcome == OK and call.result not in (None, value, call.argument):
                 self._recording.ignored[f":{call.function} results that are not the written value"] += 1
             argument = self._encode_state(value)
             kind = DELETE if argument is None else PUT
