@@ -1,4 +1,4 @@
-"""`paxoskv status`: how each node is doing."""
+"""`paxoskv status`: the state and counters of each node."""
 
 import asyncio
 import json
@@ -6,26 +6,27 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
+import msgspec
 from rich.table import Table
 from rich.text import Text
 
 from paxoskv.cli import DEFINITE_ERROR, json_option, make_console
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.client.client import connect
-
-Status = dict[str, Any]
+from paxoskv.monitoring.health import Status, assess
+from paxoskv.monitoring.survey import ask_other_members
 
 _ID_CHARACTERS = 12
 
 
-def _at(*path: str) -> Callable[[Status], object]:
-    def look(status: Status) -> object:
+def _field(*path: str) -> Callable[[Status], object]:
+    def lookup(status: Status) -> object:
         found: Any = status
         for name in path:
             found = found.get(name) if isinstance(found, dict) else None
         return found
 
-    return look
+    return lookup
 
 
 def _dropped(status: Status) -> object:
@@ -37,46 +38,46 @@ def _peers(status: Status) -> object:
 
 
 _ROWS: list[tuple[str, Callable[[Status], object]]] = [
-    ("node", _at("node")),
-    ("incarnation", _at("incarnation")),
+    ("node", _field("node")),
+    ("incarnation", _field("incarnation")),
     ("cluster id", lambda status: (status.get("cluster_id") or "")[:_ID_CHARACTERS] or None),
-    ("features", lambda status: " ".join(status.get("features", ())) or None),
-    ("build", _at("build")),
-    ("up for (s)", _at("uptime_s")),
+    ("features", lambda status: "\n".join(status.get("features", ())) or None),
+    ("build", _field("build")),
+    ("up for (s)", _field("uptime_s")),
     ("peers", _peers),
-    ("keys", _at("keys")),
-    ("cached keys", _at("cached_keys")),
-    ("cached bytes", _at("cached_bytes")),
-    ("operations", _at("engine", "operations")),
-    ("operations in flight", _at("operations_in_flight")),
-    ("operations per batch", _at("batches", "operations_per_turn")),
-    ("disk", _at("disk")),
-    ("write stalls (s)", _at("write_stall_s")),
-    ("journal rows", _at("storage", "journal_rows")),
-    ("commit p50 (ms)", _at("storage", "commit_p50_ms")),
-    ("commit p99 (ms)", _at("storage", "commit_p99_ms")),
-    ("batches per commit", _at("storage", "rows_per_commit")),
-    ("bytes per commit", _at("storage", "bytes_per_commit")),
-    ("preemptions", _at("engine", "preemptions")),
-    ("forwards sent", _at("engine", "relays_sent")),
-    ("unknown outcomes", _at("engine", "unknown_outcomes")),
+    ("keys", _field("keys")),
+    ("cached keys", _field("cached_keys")),
+    ("cached bytes", _field("cached_bytes")),
+    ("operations", _field("engine", "operations")),
+    ("operations in flight", _field("operations_in_flight")),
+    ("operations per batch", _field("batches", "operations_per_turn")),
+    ("disk", _field("disk")),
+    ("write stalls (s)", _field("write_stall_s")),
+    ("journal rows", _field("storage", "journal_rows")),
+    ("commit p50 (ms)", _field("storage", "commit_p50_ms")),
+    ("commit p99 (ms)", _field("storage", "commit_p99_ms")),
+    ("batches per commit", _field("storage", "rows_per_commit")),
+    ("bytes per commit", _field("storage", "bytes_per_commit")),
+    ("preemptions", _field("engine", "preemptions")),
+    ("forwards sent", _field("engine", "relays_sent")),
+    ("unknown outcomes", _field("engine", "unknown_outcomes")),
     ("dropped peer frames", _dropped),
 ]
 
 
 def _match(status: Status) -> object:
-    """How far each follower's log is the leader's, durably. Only the leader knows."""
+    """Return each follower's match index, which only the leader reports."""
     followers = status.get("raft", {}).get("followers", {})
     return " ".join(f"{number}:{follower.get('match')}" for number, follower in followers.items()) or None
 
 
-# After the node's name, in raft mode.
+# In Raft mode, these follow the node id.
 _RAFT_ROWS: list[tuple[str, Callable[[Status], object]]] = [
-    ("role", _at("raft", "role")),
-    ("term", _at("raft", "term")),
+    ("role", _field("raft", "role")),
+    ("term", _field("raft", "term")),
     ("leader", lambda status: status.get("raft", {}).get("leader") or "none known"),
-    ("commit index", _at("raft", "commit_index")),
-    ("applied index", _at("raft", "applied_index")),
+    ("commit index", _field("raft", "commit_index")),
+    ("applied index", _field("raft", "applied_index")),
     ("match index", _match),
 ]
 _NAME_WIDTH = max(len(name) for name, _ in [*_ROWS, *_RAFT_ROWS])
@@ -85,13 +86,14 @@ _NAME_WIDTH = max(len(name) for name, _ in [*_ROWS, *_RAFT_ROWS])
 @click.command(short_help="Show the state of each node.")
 @endpoints_option
 @timeout_option
-@json_option("Print a JSON array of one object for each node.")
+@json_option("Print a JSON array with one object for each endpoint.")
 def status(endpoints: str, timeout: float, as_json: bool) -> None:
     """Show each node's state, peers, key count, disk latency and counters.
 
-    In Raft mode, also show its role, term, leader and log positions.
+    One endpoint is enough to find all members. In Raft mode, also show each node's role, term, leader and log
+    positions. The last line says how many more failures the cluster tolerates.
 
-    Exits with 3 if no node answers.
+    Exits with 3 only if no node answers. To test for a quorum, use `paxoskv health`.
 
     \b
     Examples:
@@ -99,32 +101,48 @@ def status(endpoints: str, timeout: float, as_json: bool) -> None:
         paxoskv status --timeout 1        # if a node hangs
         paxoskv status --json | jq '.[].keys'
     """
-    nodes = asyncio.run(_ask(endpoints, timeout))
+    given, discovered = asyncio.run(survey(endpoints, timeout))
+    nodes = given + discovered
+    health = assess(nodes)
     if as_json:
-        click.echo(json.dumps(nodes))
+        click.echo(
+            json.dumps([node | {"health": msgspec.to_builtins(health)} if node["up"] else node for node in given])
+        )
     else:
         console = make_console()
-        for part in _parts(nodes, console.width):
+        for part in _split_by_width(nodes, console.width):
             console.print(_table(part))
-        for node in nodes:
-            if not node["up"]:
-                click.echo(f"down: {node['error']}", err=True)
-            elif node.get("refusal"):
-                click.echo(f"node {node['node']} is {_printable(node['refusal'])}", err=True)
+        print_failures(nodes)
+        click.echo(health.summary)
     if not any(node["up"] for node in nodes):
         raise SystemExit(DEFINITE_ERROR)
 
 
-async def _ask(endpoints: str, timeout: float) -> list[Status]:
-    client = connect(endpoints, timeout=timeout)
-    try:
-        return await client.status()
-    finally:
-        await client.close()
+async def survey(endpoints: str, timeout: float) -> tuple[list[Status], list[Status]]:
+    """Return the status of each endpoint, and of each other member. Takes at most two timeouts."""
+
+    async def ask(addresses: str) -> list[Status]:
+        client = connect(addresses, timeout=timeout)
+        try:
+            return await client.status()
+        finally:
+            await client.close()
+
+    given = await ask(endpoints)
+    return given, await ask_other_members(given, ask)
 
 
-def _parts(nodes: Sequence[Status], width: int) -> list[Sequence[Status]]:
-    """As many nodes as fit side by side, for as many tables as that takes."""
+def print_failures(nodes: Sequence[Status]) -> None:
+    """Explain on standard error why nodes did not answer, or are refused by their peers."""
+    for node in nodes:
+        if not node["up"]:
+            click.echo(f"down: {_printable(node['error'])}", err=True)
+        elif node.get("refusal"):
+            click.echo(f"node {node['node']} is {_printable(node['refusal'])}", err=True)
+
+
+def _split_by_width(nodes: Sequence[Status], width: int) -> list[Sequence[Status]]:
+    """Split the nodes into groups whose tables fit the terminal's width."""
     cells = [[str(node["address"]), str(_peers(node)), str(_match(node) or "")] for node in nodes]
     column = max(max(map(len, texts)) for texts in cells) + len("│  ")
     count = max(1, (width - _NAME_WIDTH - len("│  │")) // column)
@@ -137,8 +155,8 @@ def _table(nodes: Sequence[Status]) -> Table:
         table.add_column(Text(str(node["address"])), justify="right")
     table.add_row("up", *map(_up, nodes))
     raft = any("raft" in node for node in nodes)
-    for name, look in [_ROWS[0], *(_RAFT_ROWS if raft else ()), *_ROWS[1:]]:
-        table.add_row(name, *[Text(_show(look(node)) if node["up"] else "") for node in nodes])
+    for name, lookup in [_ROWS[0], *(_RAFT_ROWS if raft else ()), *_ROWS[1:]]:
+        table.add_row(name, *[Text(_show(lookup(node)) if node["up"] else "") for node in nodes])
     return table
 
 

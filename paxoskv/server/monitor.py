@@ -94,7 +94,7 @@ class Monitor:
         return BEHIND if health.disk_behind else OK
 
     def _check_disk(self) -> None:
-        state = self.disk_state()
+        state = self._context.vitals.disk = self.disk_state()
         if state != self._logged_disk:
             self._log_disk(self._logged_disk, state)
             self._logged_disk = state

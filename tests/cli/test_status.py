@@ -1,4 +1,4 @@
-"""`paxoskv status`: every node's own account, and what is known of those that give none."""
+"""`paxoskv status`: the table and JSON for reachable and unreachable nodes."""
 
 import json
 
@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from paxoskv.cli import main
 from paxoskv.local.launcher import LocalCluster
 
-PROMISED = [
+DOCUMENTED = [
     "up",
     "incarnation",
     "keys",
@@ -24,12 +24,12 @@ PROMISED = [
 
 
 def rows(text: str) -> dict[str, list[str]]:
-    """The cells of a table, by the first one of each row."""
+    """Return a table's cells by row label."""
     lines = [[cell.strip() for cell in line.strip("│┃").split("│")] for line in text.splitlines() if "│" in line]
     return {line[0]: line[1:] for line in lines}
 
 
-def test_a_healthy_cluster_shows_every_promised_row_for_every_node_in_80_columns(
+def test_a_healthy_cluster_shows_every_documented_row_for_every_node_in_80_columns(
     paxoskv: Call, cluster: LocalCluster
 ) -> None:
     paxoskv("put", "k", "v")
@@ -38,9 +38,9 @@ def test_a_healthy_cluster_shows_every_promised_row_for_every_node_in_80_columns
     found = rows(result.stdout)
     assert found["up"] == ["yes", "yes", "yes"]
     assert found["node"] == ["1", "2", "3"]
-    for name in PROMISED:
+    for name in DOCUMENTED:
         assert len(found[name]) == 3
-        assert "-" not in found[name], "the node says so"
+        assert "-" not in found[name]
     assert all(endpoint in result.stdout for endpoint in cluster.endpoints)
     assert max(map(len, result.stdout.splitlines())) <= 80
     assert "\x1b" not in result.stdout, "colours are for terminals"
@@ -56,7 +56,7 @@ def test_json_is_one_array_of_the_nodes_in_the_order_of_the_endpoints(paxoskv: C
         assert {"incarnation", "keys", "operations_in_flight", "storage", "engine", "peers", "batches"} <= node.keys()
 
 
-def test_a_dead_node_is_a_no_and_a_reason_and_the_others_are_shown(paxoskv: Call, cluster: LocalCluster) -> None:
+def test_a_dead_node_is_reported_with_its_error(paxoskv: Call, cluster: LocalCluster) -> None:
     cluster.kill(2)
     try:
         text, as_json = paxoskv("status"), paxoskv("status", "--json")
@@ -75,7 +75,7 @@ def test_a_dead_node_is_a_no_and_a_reason_and_the_others_are_shown(paxoskv: Call
     }
 
 
-def test_with_no_node_up_it_exits_with_3_and_says_so_of_each() -> None:
+def test_with_no_node_up_it_exits_with_3_and_reports_each_error() -> None:
     arguments = ["status", "--endpoints", "127.0.0.1:1,127.0.0.1:2", "--timeout", "2"]
     text = CliRunner().invoke(main, arguments)
     assert text.exit_code == 3

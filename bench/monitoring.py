@@ -1,0 +1,33 @@
+"""The cost of request metrics: writes per CPU second with and without `--listen-http`. Linux only."""
+
+from functools import partial
+
+from bench.measuring import Figures, command, in_turns, median_ratio, show
+from bench.scale_out import _throughput, local_cluster
+from paxoskv.local.launcher import free_base_port
+
+
+def measure(quick: bool) -> Figures:
+    """Measure two single nodes in turns. Without replication, the metrics' share of the work is largest."""
+    keys, seconds, rounds = (2000, 0.5, 1) if quick else (10_000, 3.0, 5)
+    with (
+        local_cluster(1, "paxos", None, "--listen-http", f"127.0.0.1:{free_base_port(1) + 1}") as on,
+        local_cluster(1, "paxos", None) as off,
+    ):
+        runs = in_turns(
+            {"on": partial(_throughput, on, keys, seconds), "off": partial(_throughput, off, keys, seconds)}, rounds
+        )
+    ratios = {
+        unit: {"ratio": median_ratio([run[unit] for run in runs["on"]], [run[unit] for run in runs["off"]])}
+        for unit in runs["on"][0]
+    }
+    return {"HTTP on / off": ratios}
+
+
+def present(figures: Figures) -> None:
+    """Print the ratios."""
+    show(figures, "Ratios", "ratio", 2)
+
+
+if __name__ == "__main__":
+    command(__doc__, measure, present)()

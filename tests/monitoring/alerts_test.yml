@@ -1,0 +1,139 @@
+# For `promtool test rules`. An alert about one node must fire for instance a and not for instance b.
+rule_files: [../../deploy/prometheus/alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv",instance="a"}', values: '0+0x40'}
+      - {series: 'up{job="paxoskv",instance="b"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvNodeDown
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'a cannot be scraped.'}
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="paxoskv",instance="a"}', values: '0+0x40'}
+      - {series: 'up{job="paxoskv",instance="b"}', values: '0+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvClusterDown
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, severity: critical}
+            exp_annotations: {summary: 'No node can be scraped.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_tolerated_failures{job="paxoskv",instance="a"}', values: '-1+0x40'}
+      - {series: 'paxoskv_tolerated_failures{job="paxoskv",instance="b"}', values: '0+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvNoQuorum
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: critical}
+            exp_annotations: {summary: 'a cannot reach a quorum for every slot.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_tolerated_failures{job="paxoskv",instance="a"}', values: '0+0x40'}
+      - {series: 'paxoskv_members{job="paxoskv",instance="a"}', values: '3+0x40'}
+      - {series: 'paxoskv_tolerated_failures{job="paxoskv",instance="b"}', values: '0+0x40'}
+      - {series: 'paxoskv_members{job="paxoskv",instance="b"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvNoFaultTolerance
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'a would lose its quorum if one more node failed.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_peer_up{job="paxoskv",instance="a",peer="2"}', values: '0+0x40'}
+      - {series: 'paxoskv_peer_up{job="paxoskv",instance="b",peer="2"}', values: '1+0x36 0+0x3'}
+    alert_rule_test:
+      - alertname: PaxoskvPeerUnreachable
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning, peer: "2"}
+            exp_annotations: {summary: 'a cannot reach node 2.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_disk_state{job="paxoskv",instance="a",state="full"}', values: '1+0x40'}
+      - {series: 'paxoskv_disk_state{job="paxoskv",instance="a",state="ok"}', values: '0+0x40'}
+      - {series: 'paxoskv_disk_state{job="paxoskv",instance="b",state="full"}', values: '0+0x40'}
+      - {series: 'paxoskv_disk_state{job="paxoskv",instance="b",state="ok"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvDiskFailing
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: critical, state: full}
+            exp_annotations: {summary: 'a does not vote because its disk state is "full".'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_disk_available_bytes{job="paxoskv",instance="a"}', values: '5+0x40'}
+      - {series: 'paxoskv_disk_size_bytes{job="paxoskv",instance="a"}', values: '100+0x40'}
+      - {series: 'paxoskv_disk_available_bytes{job="paxoskv",instance="b"}', values: '20+0x40'}
+      - {series: 'paxoskv_disk_size_bytes{job="paxoskv",instance="b"}', values: '100+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvDiskAlmostFull
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'a has less than 10% free disk space.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_commit_duration_seconds_bucket{job="paxoskv",instance="a",le="0.25"}', values: '0+1x40'}
+      - {series: 'paxoskv_commit_duration_seconds_bucket{job="paxoskv",instance="a",le="5.0"}', values: '0+100x40'}
+      - {series: 'paxoskv_commit_duration_seconds_bucket{job="paxoskv",instance="a",le="+Inf"}', values: '0+100x40'}
+      - {series: 'paxoskv_commit_duration_seconds_bucket{job="paxoskv",instance="b",le="0.25"}', values: '0+100x40'}
+      - {series: 'paxoskv_commit_duration_seconds_bucket{job="paxoskv",instance="b",le="5.0"}', values: '0+100x40'}
+      - {series: 'paxoskv_commit_duration_seconds_bucket{job="paxoskv",instance="b",le="+Inf"}', values: '0+100x40'}
+    alert_rule_test:
+      - alertname: PaxoskvSlowCommits
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'The p99 commit latency of a exceeds 250 ms.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_request_duration_seconds_bucket{job="paxoskv",instance="a",le="1.0"}', values: '0+1x40'}
+      - {series: 'paxoskv_request_duration_seconds_bucket{job="paxoskv",instance="a",le="5.0"}', values: '0+100x40'}
+      - {series: 'paxoskv_request_duration_seconds_bucket{job="paxoskv",instance="a",le="+Inf"}', values: '0+100x40'}
+      - {series: 'paxoskv_request_duration_seconds_bucket{job="paxoskv",instance="b",le="1.0"}', values: '0+100x40'}
+      - {series: 'paxoskv_request_duration_seconds_bucket{job="paxoskv",instance="b",le="5.0"}', values: '0+100x40'}
+      - {series: 'paxoskv_request_duration_seconds_bucket{job="paxoskv",instance="b",le="+Inf"}', values: '0+100x40'}
+    alert_rule_test:
+      - alertname: PaxoskvSlowRequests
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'The p99 request latency of a exceeds one second.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_requests_total{job="paxoskv",instance="a",result="unavailable"}', values: '0+5x40'}
+      - {series: 'paxoskv_requests_total{job="paxoskv",instance="a",result="condition-failed"}', values: '0+100x40'}
+      - {series: 'paxoskv_requests_total{job="paxoskv",instance="b",result="unavailable"}', values: '0+0x40'}
+      - {series: 'paxoskv_requests_total{job="paxoskv",instance="b",result="condition-failed"}', values: '0+100x40'}
+    alert_rule_test:
+      - alertname: PaxoskvRequestsFailing
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: critical}
+            exp_annotations: {summary: 'More than 1% of the requests to a fail.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_move_progress_ratio{job="paxoskv",instance="a"}', values: '0.5+0x40'}
+      - {series: 'paxoskv_move_progress_ratio{job="paxoskv",instance="b"}', values: '0+0.01x40'}
+    alert_rule_test:
+      - alertname: PaxoskvMoveStalled
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'a is making no progress in the current move.'}
+  - interval: 1m
+    input_series:
+      - {series: 'paxoskv_raft_term{job="paxoskv",instance="a"}', values: '1+1x40'}
+      - {series: 'paxoskv_raft_term{job="paxoskv",instance="b"}', values: '1+0x30 2+0x9'}
+    alert_rule_test:
+      - alertname: PaxoskvFrequentElections
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'a has seen more than four Raft elections in 15 minutes.'}
