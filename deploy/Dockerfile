@@ -1,0 +1,23 @@
+# Build from the repository root: docker build -f deploy/Dockerfile -t paxoskv:0.1.0 .
+FROM python:3.13-slim AS build
+WORKDIR /src
+COPY pyproject.toml setup.py README.md LICENSE ./
+COPY paxoskv paxoskv
+RUN python -m venv /opt/paxoskv && /opt/paxoskv/bin/pip install --no-cache-dir .
+
+FROM python:3.13-slim
+RUN useradd --uid 10001 --user-group --create-home --home-dir /var/lib/paxoskv paxoskv
+COPY --from=build /opt/paxoskv /opt/paxoskv
+ENV PATH=/opt/paxoskv/bin:$PATH
+ENV PAXOSKV_DATA=/var/lib/paxoskv/data
+ENV PAXOSKV_LISTEN_CLIENT=0.0.0.0:7401
+ENV PAXOSKV_LISTEN_PEER=0.0.0.0:7501
+ENV PAXOSKV_LISTEN_HTTP=0.0.0.0:7601
+ENV PAXOSKV_ENDPOINTS=127.0.0.1:7401
+USER 10001:10001
+VOLUME /var/lib/paxoskv
+EXPOSE 7401 7501 7601
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \
+    CMD ["python", "-c", "from urllib.request import *; build_opener(ProxyHandler({})).open('http://127.0.0.1:7601/readyz')"]
+ENTRYPOINT ["paxoskv"]
+CMD ["serve"]

@@ -1,0 +1,154 @@
+# Three nodes. Set the image, then: kubectl apply -f deploy/kubernetes.yaml
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: paxoskv
+data:
+  cluster.toml: |
+    cluster = "paxoskv"
+    mode = "paxos"
+    epoch = 1
+
+    [[nodes]]
+    id = 1
+    client = "paxoskv-0.paxoskv-nodes:7401"
+    peer = "paxoskv-0.paxoskv-nodes:7501"
+
+    [[nodes]]
+    id = 2
+    client = "paxoskv-1.paxoskv-nodes:7401"
+    peer = "paxoskv-1.paxoskv-nodes:7501"
+
+    [[nodes]]
+    id = 3
+    client = "paxoskv-2.paxoskv-nodes:7401"
+    peer = "paxoskv-2.paxoskv-nodes:7501"
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: paxoskv-nodes
+spec:
+  clusterIP: None
+  # Pods must find each other before any of them can be ready.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: paxoskv
+  ports:
+    - {name: client, port: 7401}
+    - {name: peer, port: 7501}
+    - {name: http, port: 7601}
+---
+# One address for Redis clients.
+apiVersion: v1
+kind: Service
+metadata:
+  name: paxoskv
+spec:
+  selector:
+    app.kubernetes.io/name: paxoskv
+  ports:
+    - {name: client, port: 7401}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: paxoskv
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: paxoskv
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: paxoskv
+spec:
+  serviceName: paxoskv-nodes
+  replicas: 3
+  # Readiness needs a quorum, so an ordered start would wait for the first pod forever.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: paxoskv
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: paxoskv
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "7601"
+    spec:
+      automountServiceAccountToken: false
+      # Service links would add unrelated PAXOSKV_ variables.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 30
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: paxoskv
+      containers:
+        - name: paxoskv
+          image: paxoskv:0.1.0
+          args: [serve]
+          env:
+            - name: PAXOSKV_CONFIG
+              value: /etc/paxoskv/cluster.toml
+            - name: PAXOSKV_NODE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            - name: PAXOSKV_REJOIN
+              value: "1"
+          ports:
+            - {name: client, containerPort: 7401}
+            - {name: peer, containerPort: 7501}
+            - {name: http, containerPort: 7601}
+          # The HTTP port opens after recovery.
+          startupProbe:
+            httpGet: {path: /livez, port: http}
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: {path: /livez, port: http}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 5
+            timeoutSeconds: 3
+            failureThreshold: 2
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
+            limits: {memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: config, mountPath: /etc/paxoskv, readOnly: true}
+            - {name: data, mountPath: /var/lib/paxoskv}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - name: config
+          configMap: {name: paxoskv}
+        - name: tmp
+          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
