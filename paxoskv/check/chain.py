@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from paxoskv.check.history import APPEND, CAS, DELETE, INCR, PUT, SWAP, Answer, Columns, Value
 from paxoskv.check.normal import NOBODY, NOT_SEEN, NormalForm, Violated
 from paxoskv.check.semantics import text_of
-from paxoskv.check.sentences import Speaker, quote
+from paxoskv.check.sentences import RowFormatter, quote
 
 
 class Chain:
@@ -29,13 +29,13 @@ class Chain:
         form: NormalForm,
         versions: Sequence[int | None],
         initial: int,
-        speaker: Speaker,
+        fmt: RowFormatter,
         noun: str = "version",
     ) -> None:
         self.form = form
         self.columns: Columns = form.columns
         self.versions = versions
-        self.say = speaker
+        self.fmt = fmt
         self.noun = noun
         self.numbers: list[int] = []
         """State numbers in ascending order, starting with the initial state."""
@@ -119,11 +119,11 @@ class Chain:
             numbers.discard(initial)
             if initial in writers:
                 row = writers[initial]
-                raise Violated(f"{self.say.saw(row)}, which the key already had before the history began.", row)
+                raise Violated(f"{self.fmt.describe(row)}, which the key already had before the history began.", row)
             if seen.get(initial, form.initial) != form.initial:
                 row = self.sighting_of(initial)
                 raise Violated(
-                    f"{self.say.saw(row)}, but before the history began that {self.noun} was {quote(form.initial)}.",
+                    f"{self.fmt.describe(row)}, but initially that {self.noun} was {quote(form.initial)}.",
                     row,
                 )
         self.numbers = [initial, *sorted(numbers)]
@@ -133,7 +133,9 @@ class Chain:
                 row = writers[version]
             else:
                 row = self.sighting_of(version) if version in seen else self.demander_of(version)
-            raise Violated(f"{self.say.saw(row)}, but the key had {self.noun} {initial} before the history began.", row)
+            raise Violated(
+                f"{self.fmt.describe(row)}, but the key had {self.noun} {initial} before the history began.", row
+            )
         self._check_sightings()
         self.loose = [*deletes, *absences]
 
@@ -171,7 +173,7 @@ class Chain:
         for row in itertools.chain(self.form.sightings, self.form.absences):
             if self.versions[row] == version and (value is NOT_SEEN or self._value_seen(row) == value):
                 return row
-        raise AssertionError("nobody saw that version")
+        raise AssertionError("no operation observed that version")
 
     def finders(self) -> dict[Value, int]:
         """For each observed value, a read, cas or swap that observed it."""
@@ -200,9 +202,9 @@ class Chain:
             row = first.setdefault(version, second)
             if row == second:
                 continue
-            both = f"{self.say.who(row)} and {self.say.who(second)}"
+            both = f"{self.fmt.identify(row)} and {self.fmt.identify(second)}"
             if self.noun == "version":
-                raise Violated(f"{both} were both told that they made version {version}.", row, second)
+                raise Violated(f"{both} both created version {version}.", row, second)
             raise Violated(f"{both} both returned {columns.results[second]!r}, so one of them was lost.", row, second)
 
     def _explain_seen_differently(self, readers: list[int]) -> None:
@@ -214,7 +216,7 @@ class Chain:
             value = self._value_seen(other)
             if self._value_seen(row) != value:
                 raise Violated(
-                    f"{self.say.saw(row)}, but {self.say.who(other)} found {quote(value)} under that same "
+                    f"{self.fmt.describe(row)}, but {self.fmt.identify(other)} found {quote(value)} at the same "
                     "version: one version has one value.",
                     row,
                     other,
@@ -248,7 +250,7 @@ class Chain:
             if not right:
                 sighting = self.sighting_of(version)
                 raise Violated(
-                    f"{self.say.saw(sighting)}, but that {self.noun} was made by {self.say.saw(row)}.",
+                    f"{self.fmt.describe(sighting)}, but that {self.noun} was created by {self.fmt.describe(row)}.",
                     sighting,
                     row,
                 )
@@ -306,7 +308,7 @@ class Chain:
 
     def _explain_time(self, at: int) -> None:
         """Something earlier in order began after the operation at place `at` had finished."""
-        rows, versions, say = self.order, self.versions, self.say
+        rows, versions, fmt = self.order, self.versions, self.fmt
         starts = self.columns.starts
         late = rows[at]
         early = max(rows[:at], key=starts.__getitem__)
@@ -315,22 +317,26 @@ class Chain:
         noun = self.noun
         if low == high:
             raise Violated(
-                f"{say.saw(late)}, but what it returned was written only later, by {say.who(early)}.", late, early
+                f"{fmt.describe(late)}, but what it returned was written only later, by {fmt.identify(early)}.",
+                late,
+                early,
             )
         if wrote and self.writers.get(high or 0) == late:
             if noun == "list":
                 self._explain_list(early, late)
-            because = f"{say.who(late)} had made version {high}" if noun == "version" else say.saw(late)
-            raise Violated(f"{say.saw(early)}, although it began after {because}: {noun}s must grow.", early, late)
+            because = f"{fmt.identify(late)} had created version {high}" if noun == "version" else fmt.describe(late)
+            raise Violated(f"{fmt.describe(early)}, although it began after {because}: {noun}s must grow.", early, late)
         if wrote:
-            already = f"{say.who(late)} had already seen version {high}" if noun == "version" else say.saw(late)
-            raise Violated(f"{say.saw(early)}, although before it began {already}.", early, late)
+            already = (
+                f"{fmt.identify(late)} had already seen version {high}" if noun == "version" else fmt.describe(late)
+            )
+            raise Violated(f"{fmt.describe(early)}, although before it began {already}.", early, late)
         witness = [early, late]
-        text = f"{say.saw(early)}, which had been overwritten before it began: "
+        text = f"{fmt.describe(early)}, which had been overwritten before it began: "
         if self.writers.get(high or 0) == late:
-            text += f"{say.saw(late)}."
+            text += f"{fmt.describe(late)}."
         else:
-            text += f"{say.saw(late)}."
+            text += f"{fmt.describe(late)}."
             if high in self.writers:
                 witness.append(self.writers[high])
         if low in self.writers:
@@ -339,13 +345,13 @@ class Chain:
 
     def _explain_list(self, early: int, late: int) -> None:
         """Report two appends that appear in the list against their real-time order."""
-        say, versions = self.say, self.versions
+        fmt, versions = self.fmt, self.versions
         longest = max(self.form.sightings, key=lambda row: versions[row] or 0, default=NOBODY)
         if longest != NOBODY and (versions[longest] or 0) >= (versions[late] or 0):
-            text = f"{say.saw(longest)}, where {say.who(early)} comes before {say.who(late)}"
+            text = f"{fmt.describe(longest)}, where {fmt.identify(early)} comes before {fmt.identify(late)}"
             raise Violated(f"{text}, although it began only after that had succeeded.", longest, early, late)
         # No read shows the later append, but both returned the list's length.
-        text = f"{say.saw(early)}, although it began after {say.saw(late)}"
+        text = f"{fmt.describe(early)}, although it began after {fmt.describe(late)}"
         raise Violated(f"{text}: it must have found a longer list.", early, late)
 
     def maker(self, position: int) -> int | None:

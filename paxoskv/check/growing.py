@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from paxoskv.check.history import APPEND, FAILED, INCR, Columns
 from paxoskv.check.normal import NormalForm, Violated
 from paxoskv.check.semantics import number_of
-from paxoskv.check.sentences import Speaker, quote
+from paxoskv.check.sentences import RowFormatter, quote
 
 Numbers = Sequence[int | None]
 
@@ -30,7 +30,7 @@ def number_counter(form: NormalForm) -> tuple[Numbers, int]:
     arguments, results = columns.arguments, columns.results
     origin = number_of(form.initial)
     if origin is None:
-        raise DoesNotGrow("it did not begin as a number")
+        raise DoesNotGrow("the initial value is not a number")
     numbers: list[int | None] = [None] * len(columns)
     for row in form.unknowns:
         amount = arguments[row]
@@ -41,24 +41,24 @@ def number_counter(form: NormalForm) -> tuple[Numbers, int]:
     if form.mutations:
         sums = list(map(results.__getitem__, form.mutations))
         if set(map(type, sums)) != {int}:
-            raise DoesNotGrow("not every increment tells its result")
+            raise DoesNotGrow("some increments report no result")
         if min(map(arguments.__getitem__, form.mutations)) <= 0:  # type: ignore[operator, type-var]
             raise DoesNotGrow("not every increment is positive")
         if min(sums) <= origin:  # type: ignore[operator, type-var]
-            raise DoesNotGrow("an increment returned less than what the key began with")
+            raise DoesNotGrow("an increment returned less than the initial value")
         for row, result in zip(form.mutations, sums, strict=True):
             numbers[row] = result - origin + 1  # type: ignore[operator]
     for row in form.sightings:
         seen = number_of(results[row])  # type: ignore[arg-type]
         if seen is None:
-            raise DoesNotGrow("something else than a number was seen")
+            raise DoesNotGrow("a non-numeric value was observed")
         if seen < origin:
-            raise DoesNotGrow("less was seen than what the key began with")
+            raise DoesNotGrow("a value below the initial one was observed")
         numbers[row] = seen - origin + 1
     return numbers, first
 
 
-def number_list(form: NormalForm, speaker: Speaker) -> tuple[Numbers, int]:
+def number_list(form: NormalForm, fmt: RowFormatter) -> tuple[Numbers, int]:
     """The state number of each row and of the initial state, derived from the number of appends.
 
     The longest value read gives the order. Raises DoesNotGrow if splitting it into appends could be ambiguous, and
@@ -71,13 +71,13 @@ def number_list(form: NormalForm, speaker: Speaker) -> tuple[Numbers, int]:
         suffix = arguments[row]
         assert isinstance(suffix, bytes)
         if not suffix:
-            raise DoesNotGrow("nothing was appended, which leaves no trace")
+            raise DoesNotGrow("an empty append cannot be observed")
         if appended.setdefault(suffix, row) != row:
-            raise DoesNotGrow("the same was appended twice")
+            raise DoesNotGrow("the same suffix was appended twice")
     in_order = sorted(appended)
     for shorter, longer in itertools.pairwise(in_order):
         if longer.startswith(shorter):
-            raise DoesNotGrow("what was appended begins like something else that was")
+            raise DoesNotGrow("one appended value is a prefix of another")
     by_length: dict[int, int] = {}
     for row in form.sightings:
         value = results[row]
@@ -90,7 +90,7 @@ def number_list(form: NormalForm, speaker: Speaker) -> tuple[Numbers, int]:
         seen = results[longest]
         assert isinstance(seen, bytes)
         text = seen
-    ends = _take_apart(text, base, appended, columns, speaker, longest)
+    ends = _take_apart(text, base, appended, columns, fmt, longest)
     numbers: list[int | None] = [None] * len(columns)
     first = 0 if form.initial is None else 1
     place_of_end = {len(base): 1}
@@ -103,14 +103,14 @@ def number_list(form: NormalForm, speaker: Speaker) -> tuple[Numbers, int]:
         assert longest is not None
         if not text.startswith(value):
             raise Violated(
-                f"{speaker.saw(row)}, but {speaker.saw(longest)}: neither list is the beginning of the other.",
+                f"{fmt.describe(row)}, but {fmt.describe(longest)}: neither list is a prefix of the other.",
                 row,
                 longest,
             )
         place = place_of_end.get(len(value), 0)
         if not place or (place == 1 and form.initial is None):
             raise Violated(
-                f"{speaker.saw(row)}, which ends in the middle of something that was appended: {speaker.saw(longest)}.",
+                f"{fmt.describe(row)}, which ends in the middle of an appended value: {fmt.describe(longest)}.",
                 row,
                 longest,
             )
@@ -120,9 +120,9 @@ def number_list(form: NormalForm, speaker: Speaker) -> tuple[Numbers, int]:
     if any(results[row] is not None for row in unseen):
         unseen.sort(key=lambda row: (results[row] is None, results[row]))
         if any(results[row] is None for row in unseen):
-            raise DoesNotGrow("only some appends tell a length")
+            raise DoesNotGrow("only some appends report a length")
         if form.unknowns:
-            raise DoesNotGrow("appends of unknown outcome may lie between those that nobody saw")
+            raise DoesNotGrow("appends of unknown outcome may lie between unobserved appends")
     else:
         unseen.sort(key=columns.starts.__getitem__)
     for place, row in enumerate(unseen, len(ends) + 2):
@@ -131,13 +131,13 @@ def number_list(form: NormalForm, speaker: Speaker) -> tuple[Numbers, int]:
 
 
 def _take_apart(
-    text: bytes, base: bytes, appended: dict[bytes, int], columns: Columns, speaker: Speaker, longest: int | None
+    text: bytes, base: bytes, appended: dict[bytes, int], columns: Columns, fmt: RowFormatter, longest: int | None
 ) -> list[tuple[int, int]]:
     """(end, row) of each append that a text shows, in its order."""
     if longest is None:
         return []
     if not text.startswith(base):
-        raise Violated(f"{speaker.saw(longest)}, but the list began as {quote(base)}.", longest)
+        raise Violated(f"{fmt.describe(longest)}, but the list began as {quote(base)}.", longest)
     lengths = sorted({len(suffix) for suffix in appended})
     ends: list[tuple[int, int]] = []
     met: set[int] = set()
@@ -153,12 +153,14 @@ def _take_apart(
                 suffix = columns.arguments[failed]
                 if outcome == FAILED and isinstance(suffix, bytes) and suffix and rest.startswith(suffix):
                     raise Violated(
-                        f"{speaker.saw(longest)}, although {speaker.who(failed)} had certainly failed.", longest, failed
+                        f"{fmt.describe(longest)}, although {fmt.identify(failed)} had definitely failed.",
+                        longest,
+                        failed,
                     )
-            raise Violated(f"{speaker.saw(longest)}, of which {quote(rest)} was appended by nobody.", longest)
+            raise Violated(f"{fmt.describe(longest)}, of which {quote(rest)} was never appended.", longest)
         at += length
         if row in met:
-            raise Violated(f"{speaker.saw(longest)}, which has {speaker.who(row)} in it twice.", longest, row)
+            raise Violated(f"{fmt.describe(longest)}, which has {fmt.identify(row)} in it twice.", longest, row)
         met.add(row)
         ends.append((at, row))
     return ends

@@ -1,7 +1,7 @@
-"""What is checked: operations with the times at which clients called and were answered.
+"""A history: client operations with their invocation and completion times.
 
-Operations are kept by key, as columns: an object for each of ten million operations costs more than checking them.
-`Operation` is the form in which people, reports and small programs meet one.
+Operations are stored by key, in columns, because creating an object for each costs more than checking it. `Operation`
+is the row view for reports and the public API.
 """
 
 import marshal
@@ -16,12 +16,12 @@ from dataclasses import dataclass
 from typing import Any, BinaryIO, Final, cast
 
 Value = bytes | None
-"""What a key holds; None is absent."""
+"""A key's value, or None if it is absent."""
 
 Argument = bytes | int | None
 Answer = bytes | int | bool | None
 
-# Kinds and outcomes are these numbers in columns and these words everywhere else.
+# Columns store kinds and outcomes as numbers. Everything else uses their names.
 GET: Final = 0
 PUT: Final = 1
 DELETE: Final = 2
@@ -50,7 +50,7 @@ OUTCOMES: Final = (
 
 KIND_NUMBERS: Final = {name: number for number, name in enumerate(KINDS)}
 ROWS_MAX: Final = 1_000_000
-"""Operations that a history keeps in memory, unless told otherwise: some 300 MB."""
+"""Default number of operations kept in memory, about 300 MB."""
 
 OUTCOME_NUMBERS: Final = {name: number for number, name in enumerate(OUTCOMES)}
 REFUSALS: Final = {
@@ -59,37 +59,36 @@ REFUSALS: Final = {
     INTEGER_OVERFLOW: (INCR,),
     VALUE_TOO_LARGE: (APPEND,),
 }
-"""Which kinds can be refused with an outcome."""
+"""The operation kinds that each rejection applies to."""
 
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """One call of one client on one key.
+    """One client call on one key.
 
-    `argument`, by kind: put, cas and swap, the value to write; append, the suffix; incr, the number to add; else None.
-    `condition`, by kind: put and delete, the version that the key must have (0: it must be absent, None: whatever);
-    cas, the value that it must have (None: it must be absent); else None.
+    `argument` is the new value for put, cas and swap, the suffix for append, and the amount for incr. `condition` is
+    the required version for put and delete (0 for an absent key, None for any), and the expected value for cas (None
+    for an absent key).
 
-    `outcome` is "ok"; "failed" (it certainly did not happen, and nothing was learnt); "unknown" (it may have happened,
-    at any time from its start on); or why the store left the key as it was, having looked at it: "condition-failed",
-    "not-an-integer", "integer-overflow", "value-too-large".
+    `outcome` is "ok", "failed" (no effect and no observation), "unknown" (it may take effect at any time after
+    `start`), or a rejection: "condition-failed", "not-an-integer", "integer-overflow" or "value-too-large".
 
-    `result`, by kind, when ok: get, the value (None: absent); swap, the value before (None: absent); incr, the number
-    after (None: the store does not tell); append, the length in bytes after (None: not told); delete, whether the
-    key was there (None: not told); put and cas, None. When the store left the key as it was: the value that it saw.
+    `result` is the observed value for get, swap and rejections, with None for an absent key. It is the new number for
+    incr, the new length in bytes for append, and whether the key existed for delete; for these, None means not
+    reported. A successful put or cas has no result.
 
-    `version` is the key's version after the operation, 0 when it is then absent, None when the store does not tell.
+    `version` is the key's version after the operation: 0 if the key is absent, None if not reported.
     """
 
     number: int
-    """Its place in the history, from 1: the number of its line, where it was read from a file."""
+    """Position in the history, from 1. For a file, the line number."""
     client: int | str
     kind: str
     key: bytes
     start: float
-    """When it was called. In the history's unit of time, all clients on one clock."""
+    """Invocation time in the history's unit. All clients share one clock."""
     finish: float | None
-    """When it was answered; None when it never was (outcome "unknown"), and then it may take effect at any time."""
+    """Completion time, or None if the outcome is unknown."""
     outcome: str
     argument: Argument = None
     condition: Argument = None
@@ -209,8 +208,8 @@ def row_of(operation: Operation) -> Row:
 class History:
     """Operations by key, initial values, and faults.
 
-    Of more than `rows_max` operations the older ones are kept in a temporary file (its place is that of Python's
-    `tempfile`; some 100 bytes each) and come back key by key.
+    Beyond `rows_max` operations, older ones spill to a file in `tempfile`'s directory, at about 100 bytes each. They
+    are read back one key at a time.
     """
 
     def __init__(
@@ -218,9 +217,9 @@ class History:
     ) -> None:
         self.faults: list[Fault] = list(faults)
         self.initial: dict[bytes, tuple[Value, int | None]] = {}
-        """Value and version that a key had before the history began, for keys that were not absent."""
+        """The initial value and version of each key that existed before the history."""
         self.time_unit = "s"
-        """"s" for seconds; "line" when the recording tool wrote no times and the order of its lines stands for them."""
+        """"s" for seconds, or "line" if the input has no timestamps and line numbers are used instead."""
         self.warnings: list[str] = []
         """Possible problems with the input file. They do not affect the verdict."""
         self.ignored: Counter[str] = Counter()
@@ -240,7 +239,7 @@ class History:
         return self._size
 
     def add(self, operation: Operation) -> None:
-        """Add one operation, in any order of time."""
+        """Add one operation. Operations need not be in time order."""
         self.extend(operation.key, (row_of(operation),))
 
     def extend(self, key: bytes, rows: Sequence[Row]) -> None:
@@ -273,7 +272,7 @@ class History:
         return list(self._columns)
 
     def columns(self, key: bytes) -> Columns:
-        """The operations on one key, as columns. Not to be changed."""
+        """Return one key's operations as columns, which the caller must not modify."""
         held = self._columns[key]
         segments = self._segments.get(key)
         if segments is None:

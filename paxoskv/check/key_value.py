@@ -10,7 +10,7 @@ from paxoskv.check.growing import DoesNotGrow, is_counter, is_list, number_count
 from paxoskv.check.history import DELETE, Columns, Value
 from paxoskv.check.normal import Finding, NormalForm, OutOfBudget, Tick, Violated
 from paxoskv.check.search import explains, search
-from paxoskv.check.sentences import Speaker
+from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.texts import Texts, is_text
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 from paxoskv.check.zones import NotRecognisable, Zones
@@ -33,7 +33,7 @@ class KeyValueTask:
         """Check the key."""
         columns = self.columns
         form = NormalForm(columns, *self.initial)
-        finding, why = _decide(form, Speaker(columns, self.time_unit), budget, tick, self.keep_order)
+        finding, why = _decide(form, RowFormatter(columns, self.time_unit), budget, tick, self.keep_order)
         order = None
         if self.keep_order and finding.order is not None:
             order = list(map(columns.numbers.__getitem__, finding.order))
@@ -50,37 +50,37 @@ class KeyValueTask:
         )
 
 
-def _decide(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, orders: bool) -> tuple[Finding, str]:
+def _decide(form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick, orders: bool) -> tuple[Finding, str]:
     """The finding, and the reason for the choice of algorithm."""
     if form.impossible is not None:
         row, why_not = form.impossible
-        sentence = f"{speaker.saw(row)}, {why_not}."
-        return Finding(Verdict.ILLEGAL, Way.ANSWER, None, sentence, (row,)), "one answer contradicts itself"
+        sentence = f"{fmt.describe(row)}, {why_not}."
+        return Finding(Verdict.ILLEGAL, Way.ANSWER, None, sentence, (row,)), "one response contradicts itself"
     if not _lacks_version(form):
-        found = _by_number(form, form.columns.versions, form.initial_version or 0, speaker, Way.CHAIN, budget, tick)
+        found = _by_number(form, form.columns.versions, form.initial_version or 0, fmt, Way.CHAIN, budget, tick)
         if found is not None:
-            return found, "every answer tells a version"
+            return found, "every response has a version"
     # If some responses have versions, an order derived from values must also match those.
     told = any(form.columns.versions) or bool(form.initial_version)
     try:
-        finding = _by_value(form, speaker, budget, tick, orders or told)
+        finding = _by_value(form, fmt, budget, tick, orders or told)
         if not told or finding.order is None or explains(form, finding.order):
             return finding, _WHY[finding.way]
-        why = "the order that values suggest does not suit versions"
+        why = "the order inferred from values conflicts with the versions"
     except (DoesNotGrow, NotRecognisable) as reason:
         why = str(reason)
-    return search(form, speaker, budget, tick), why
+    return search(form, fmt, budget, tick), why
 
 
 _NOUNS: Final = {Way.CHAIN: "version", Way.COUNTER: "number", Way.LIST: "list"}
 _WHY: Final = {
-    Way.COUNTER: "it only ever grew, by increments that told their result",
-    Way.LIST: "it only ever grew, by appends that can be told apart",
-    Way.ZONES: "every write can be told by its value",
+    Way.COUNTER: "all writes are positive increments with results",
+    Way.LIST: "all writes are distinct appends",
+    Way.ZONES: "every write has a unique value",
 }
 
 
-def _by_value(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, orders: bool) -> Finding:
+def _by_value(form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick, orders: bool) -> Finding:
     """Check a key whose writes are identified by their values. Raises DoesNotGrow or NotRecognisable otherwise."""
     if is_counter(form):
         try:
@@ -89,25 +89,25 @@ def _by_value(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, order
             # A counter that also decreases may still have unique values.
             pass
         else:
-            found = _by_number(form, numbers, initial, speaker, Way.COUNTER, budget, tick)
+            found = _by_number(form, numbers, initial, fmt, Way.COUNTER, budget, tick)
             assert found is not None
             return found
     elif is_list(form):
         try:
-            numbers, initial = number_list(form, speaker)
+            numbers, initial = number_list(form, fmt)
         except Violated as violated:
             return Finding(Verdict.ILLEGAL, Way.LIST, None, violated.sentence, violated.witness)
-        found = _by_number(form, numbers, initial, speaker, Way.LIST, budget, tick)
+        found = _by_number(form, numbers, initial, fmt, Way.LIST, budget, tick)
         assert found is not None
         return found
     texts = None
     if is_text(form):
         try:
-            texts = Texts(form, speaker)
+            texts = Texts(form, fmt)
         except Violated as violated:
             return Finding(Verdict.ILLEGAL, Way.ZONES, None, violated.sentence, violated.witness)
         form = texts.register
-    zones = Zones(form, speaker, orders)
+    zones = Zones(form, fmt, orders)
     finding = zones.check()
     if texts is not None:
         finding.witness = texts.proof(finding.witness)
@@ -117,12 +117,12 @@ def _by_value(form: NormalForm, speaker: Speaker, budget: int, tick: Tick, order
 
 
 def _by_number(
-    form: NormalForm, numbers: Sequence[int | None], initial: int, speaker: Speaker, way: Way, budget: int, tick: Tick
+    form: NormalForm, numbers: Sequence[int | None], initial: int, fmt: RowFormatter, way: Way, budget: int, tick: Tick
 ) -> Finding | None:
     """Check a key whose states have increasing numbers. Returns None if the result would not be exact."""
     chain = walk = None
     try:
-        chain = Chain(form, numbers, initial, speaker, _NOUNS[way])
+        chain = Chain(form, numbers, initial, fmt, _NOUNS[way])
         walk = Walk(chain, budget, tick)
         order = walk.find_order()
     except Violated as violated:
@@ -131,7 +131,7 @@ def _by_number(
             return None
         return Finding(Verdict.ILLEGAL, way, None, violated.sentence, violated.witness, walk.states if walk else 0)
     except OutOfBudget:
-        sentence = f"The budget of {budget:,} states was used up before an order was found or excluded."
+        sentence = f"The budget of {budget:,} states was exhausted without a verdict."
         return Finding(Verdict.UNKNOWN, way, None, sentence, (), budget)
     return Finding(Verdict.OK, way, order, states=walk.states)
 

@@ -52,7 +52,7 @@ class ModelTask:
             deepest = search.run()
         except OutOfBudget:
             found.verdict = Verdict.UNKNOWN
-            found.sentence = f"The budget of {budget:,} states was used up before an order was found or excluded."
+            found.sentence = f"The budget of {budget:,} states was exhausted without a verdict."
         else:
             if deepest.pending:
                 found.verdict = Verdict.ILLEGAL

@@ -250,9 +250,9 @@ def contradiction(columns: Columns, row: int) -> str:
                 return "that is shorter than what it appended"
         elif kind == DELETE and condition is not None:
             if condition == 0 and result is True:
-                return "but it was to delete the key only if there was nothing to delete"
+                return "but its condition required an absent key"
             if condition != 0 and result is False:
-                return "but without the version that it demanded its condition should have failed"
+                return "but its version condition should have failed on an absent key"
         if version == 0 and kind in (PUT, CAS, INCR, APPEND, SWAP, GET) and not (kind == GET and result is None):
             return "with version 0, which only an absent key has"
         return ""
@@ -264,14 +264,14 @@ def contradiction(columns: Columns, row: int) -> str:
             held = result == condition
         else:
             held = result is None if condition == 0 else result is not None and version == condition
-        return "but that is what its condition asked for" if held else ""
+        return "but that satisfies its condition" if held else ""
     number = number_of(result)
     if outcome == NOT_AN_INTEGER and (result is None or number is not None):
         return "but an absent key counts as 0" if result is None else "but that is an integer"
     if outcome == INTEGER_OVERFLOW:
         assert isinstance(argument, int)
         if number is None:
-            return "but that is no integer"
+            return "but that is not an integer"
         if INTEGER_MIN <= number + argument <= INTEGER_MAX:
             return "but the sum would have been within range"
     return ""

@@ -132,7 +132,7 @@ class Call(BaseCall[Operation]):
         if kind in ("get", "swap"):
             answer = _value(result, f"what {kind} returns")
         elif kind == "delete" and not (result is None or isinstance(result, bool)):
-            raise TypeError(f"delete returns whether the key was there, not {result!r}")
+            raise TypeError(f"delete returns whether the key existed, not {result!r}")
         elif kind in ("incr", "append") and (isinstance(result, bool) or not isinstance(result, int | None)):
             raise TypeError(f"{kind} returns a number, not {result!r}")
         elif isinstance(result, int) and kind not in ("put", "cas"):

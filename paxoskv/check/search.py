@@ -24,7 +24,7 @@ from paxoskv.check.history import APPEND, CAS, CONDITION_FAILED, DELETE, INCR, P
 from paxoskv.check.normal import Finding, NormalForm, Tick
 from paxoskv.check.reachability import Prefixes, Writes, can_grow_into
 from paxoskv.check.semantics import REFUSED, can_make, effect, text_of
-from paxoskv.check.sentences import Speaker, quote
+from paxoskv.check.sentences import RowFormatter, quote
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, Verdict, Way
 
 _ANYTHING: Final = object()
@@ -151,16 +151,16 @@ _Place = tuple[tuple[int, ...], int, Hashable]
 """The memoization key: a node without its `used` bits."""
 
 
-def search(form: NormalForm, speaker: Speaker, budget: int, tick: Tick) -> Finding:
+def search(form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick) -> Finding:
     """Search one key.
 
     Tracking ruled-out versions multiplies the states and rarely matters. It is enabled only if the order found without
     it turns out to be invalid.
     """
-    finding = Search(form, speaker, budget, tick).run()
+    finding = Search(form, fmt, budget, tick).run()
     if finding.order is None or explains(form, finding.order):
         return finding
-    return Search(form, speaker, budget, tick, form.named_versions()).run()
+    return Search(form, fmt, budget, tick, form.named_versions()).run()
 
 
 def _bits(group: _Class) -> int:
@@ -218,12 +218,12 @@ class Search:
     """The search for one key. Failed conditions are tracked for the versions in `named`."""
 
     def __init__(
-        self, form: NormalForm, speaker: Speaker, budget: int, tick: Tick, named: frozenset[int] = frozenset()
+        self, form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick, named: frozenset[int] = frozenset()
     ) -> None:
         self._named = named
         self._alike = Alike(form.columns, form.unknowns)
         form = self._form = _merge_equivalent_writes(form, self._alike)
-        self._say = speaker
+        self._fmt = fmt
         self._budget = budget
         self._tick = tick
         columns = form.columns
@@ -394,10 +394,10 @@ class Search:
                 if not states & 0x3FF:
                     self._tick(0x400)
                 if states > self._budget or self._bytes > self._budget * _STATE_BYTES_MAX:
-                    what = "budget" if states > self._budget else "memory that goes with a budget"
+                    what = "budget" if states > self._budget else "memory limit for a budget"
                     sentence = (
-                        f"The {what} of {self._budget:,} states was used up before an order was found or excluded; "
-                        f"everything that was answered before {self._say.time(self._furthest)} has one."
+                        f"The {what} of {self._budget:,} states was exhausted without a verdict; "
+                        f"the history is linearizable up to {self._fmt.time(self._furthest)}."
                     )
                     return Finding(Verdict.UNKNOWN, Way.SEARCH, None, sentence, (), states)
                 moves = self._next(node)
@@ -416,7 +416,7 @@ class Search:
         for at, value in self._observed.items():
             if writes.earliest(value) > self._finishes[at]:
                 missing = "deleted the key" if value is None else f"written {quote(value)}"
-                sentence = f"{self._say.saw(self._rows[at])}, but no operation could have {missing} by then."
+                sentence = f"{self._fmt.describe(self._rows[at])}, but no operation could have {missing} by then."
                 return Finding(Verdict.ILLEGAL, Way.SEARCH, None, sentence, (self._rows[at],))
         return None
 
@@ -580,26 +580,29 @@ class Search:
 
     def _explain(self, states: int) -> Finding:
         """Describe the conflict at the furthest point reached."""
-        say, rows = self._say, self._rows
+        fmt, rows = self._fmt, self._rows
         assert self._urgent is not None
         stuck = rows[self._urgent]
         if self._unreachable and self._victim is None:
             observers = [rows[at] for at in self._unreachable][: WITNESS_OPERATIONS_MAX - 1]
-            text = f"{say.saw(observers[0])}, but no order of the writes and appends explains both that and the rest."
+            text = (
+                f"{fmt.describe(observers[0])}, but no order of the writes and appends explains both that and the rest."
+            )
             return Finding(Verdict.ILLEGAL, Way.SEARCH, None, text, tuple(dict.fromkeys([*observers, stuck])), states)
         held = " or ".join(
-            "a value that nobody found" if self._alike.stands_for_others(value) else quote(value)
+            "an unobserved value" if self._alike.stands_for_others(value) else quote(value)
             for value in list(self._stuck)[: _SHOWN_MAX - 1]
         )
         if len(self._stuck) >= _SHOWN_MAX:
             held += " or other values"
         if self._victim is None:
             if self._needs[self._urgent] in self._stuck and self._calls[self._urgent][4]:
-                text = f"{say.saw(stuck)}, but that version fits into no order that explains the earlier answers."
-            else:
                 text = (
-                    f"{say.saw(stuck)}, but in every order that explains the earlier answers the key then held {held}."
+                    f"{fmt.describe(stuck)}, but that version fits into no order that explains the earlier responses."
                 )
+            else:
+                text = f"{fmt.describe(stuck)}, but in every order that explains the earlier responses "
+                text += f"the key then held {held}."
             witness = [stuck]
         else:
             victim = rows[self._victim]
@@ -609,8 +612,8 @@ class Search:
                 else f"and nothing brings {quote(self._needs[self._victim])} back"  # type: ignore[arg-type]
             )
             text = (
-                f"{say.saw(victim)}, but in every order that explains the earlier answers "
-                f"{say.who(stuck)} comes before it, {why}."
+                f"{fmt.describe(victim)}, but in every order that explains the earlier responses "
+                f"{fmt.identify(stuck)} comes before it, {why}."
             )
             witness = [victim, stuck]
         needed = self._needs[self._victim if self._victim is not None else self._urgent]

@@ -76,7 +76,7 @@ def answer(operation: Operation) -> str:
         return "failed"
     seen = result if isinstance(result, bytes) else None
     at = f" at version {version}" if version else ""
-    made = f", making version {version}" if version else ""
+    made = f", creating version {version}" if version else ""
     if outcome != "ok":
         return f"was refused, finding {quote(seen)}{at}"
     if kind == "get":
@@ -107,20 +107,20 @@ def describe(operation: Operation, unit: str = "s") -> str:
     return f"{call(operation)} by client {name(operation.client)} ({when(operation, unit)}) {answer(operation)}"
 
 
-class Speaker:
+class RowFormatter:
     """Describes the operations of one key by row."""
 
     def __init__(self, columns: Columns, unit: str = "s") -> None:
         self._columns = columns
         self._unit = unit
 
-    def who(self, row: int) -> str:
+    def identify(self, row: int) -> str:
         """The call, client and time interval."""
         operation = self._columns.operation(b"", row)
         unknown = ", outcome unknown" if operation.outcome == "unknown" else ""
         return f"{call(operation)} by client {name(operation.client)} ({when(operation, self._unit)}{unknown})"
 
-    def saw(self, row: int) -> str:
+    def describe(self, row: int) -> str:
         """The call, client, time interval and outcome."""
         return describe(self._columns.operation(b"", row), self._unit)
 

@@ -12,7 +12,7 @@ from typing import Final
 from paxoskv.check.growing import kinds_of
 from paxoskv.check.history import APPEND, CAS, DELETE, INCR, OK, PUT, SWAP, Columns, Value
 from paxoskv.check.normal import NormalForm, Violated
-from paxoskv.check.sentences import Speaker
+from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX
 from paxoskv.check.zones import NotRecognisable
 
@@ -26,9 +26,9 @@ class Texts:
     Raises NotRecognisable if appends are ambiguous, and Violated if one must have taken effect twice.
     """
 
-    def __init__(self, form: NormalForm, speaker: Speaker) -> None:
+    def __init__(self, form: NormalForm, fmt: RowFormatter) -> None:
         self._form = form
-        self._say = speaker
+        self._fmt = fmt
         self._shown_by: dict[int, int] = {}
         """For each append, an operation that observed a value containing it."""
         self._appended = self._tell_apart()
@@ -54,12 +54,12 @@ class Texts:
             suffix = columns.arguments[row]
             assert isinstance(suffix, bytes)
             if not suffix:
-                raise NotRecognisable("nothing was appended, which leaves no trace")
+                raise NotRecognisable("an empty append cannot be observed")
             if appended.setdefault(suffix, row) != row:
-                raise NotRecognisable("the same was appended twice")
+                raise NotRecognisable("the same suffix was appended twice")
         backwards = sorted(suffix[::-1] for suffix in appended)
         if any(longer.startswith(shorter) for shorter, longer in itertools.pairwise(backwards)):
-            raise NotRecognisable("what was appended ends like something else that was")
+            raise NotRecognisable("one appended value is a suffix of another")
         return appended
 
     def _written(self) -> set[bytes]:
@@ -74,9 +74,9 @@ class Texts:
         if form.initial is not None:
             written.add(form.initial)
         if any(self._ending(value) for value in written):
-            raise NotRecognisable("something was written that ends like what was appended")
+            raise NotRecognisable("a written value ends with an appended one")
         if form.initial is None and b"" in written:
-            raise NotRecognisable("what begins with an append may have followed an empty text, or none")
+            raise NotRecognisable("a first append may have followed an empty value or an absent key")
         return written
 
     def _ending(self, text: bytes) -> int:
@@ -110,7 +110,7 @@ class Texts:
                 rest = rest[:-length]
                 work += len(rest)
                 if work > _WORK_BYTES_MAX:
-                    raise NotRecognisable("the texts are too long to be taken apart")
+                    raise NotRecognisable("the values are too long to split into appends")
             absent = not rest and self._form.initial != b"" and rest not in self._origins
             if not (absent or rest in met or rest in self._origins):
                 # The prefix was never written; `zones` will report the whole value.
@@ -124,14 +124,15 @@ class Texts:
         for row in self._form.unknowns:
             condition = columns.conditions[row] if columns.kinds[row] == CAS else None
             if isinstance(condition, bytes) and condition not in met and self._ending(condition):
-                raise NotRecognisable("a cas of unknown outcome demands a text that was appended to, and nobody saw")
+                raise NotRecognisable("a cas of unknown outcome expects an unobserved result of an append")
 
     def _tie(self, row: int, before: Value, after: bytes, seer: int) -> None:
         known = self._after.setdefault(row, after)
         if known != after:
             other = self._shown_by[row]
             raise Violated(
-                f"{self._say.saw(seer)}, but {self._say.saw(other)}: {self._say.who(row)} cannot have led to both.",
+                f"{self._fmt.describe(seer)}, but {self._fmt.describe(other)}: "
+                f"{self._fmt.identify(row)} cannot have led to both.",
                 seer,
                 other,
                 row,
@@ -148,7 +149,7 @@ class Texts:
             length = columns.results[row] if columns.outcomes[row] == OK else None
             after = self._after.get(row)
             if length is not None and (after is None or len(after) != length):
-                raise NotRecognisable("appends tell lengths of texts that nobody saw")
+                raise NotRecognisable("appends report the lengths of unobserved values")
             register.results[row] = None
             if after is None:
                 # Choose a value that differs from all observed values and from those of other appends.

@@ -21,7 +21,7 @@ from typing import Final
 from paxoskv.check.history import CAS, DELETE, FAILED, INCR, OK, PUT, SWAP, Value
 from paxoskv.check.normal import Finding, NormalForm, Violated
 from paxoskv.check.semantics import text_of
-from paxoskv.check.sentences import Speaker, quote
+from paxoskv.check.sentences import RowFormatter, quote
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, Verdict, Way
 
 _NONE: Final = -1
@@ -38,10 +38,10 @@ class NotRecognisable(Exception):
 class Zones:
     """Checks one key, and with `orders` also builds the order. Raises NotRecognisable if zones do not apply."""
 
-    def __init__(self, form: NormalForm, speaker: Speaker, orders: bool) -> None:
+    def __init__(self, form: NormalForm, fmt: RowFormatter, orders: bool) -> None:
         self._form = form
         self._columns = form.columns
-        self._say = speaker
+        self._fmt = fmt
         self._orders = orders
         self.exact = True
         """Whether ILLEGAL is a proof: unknown mutations that no value identifies are left out. OK always is one."""
@@ -85,7 +85,7 @@ class Zones:
                 condition = conditions[row]
                 if condition is not None:
                     if condition != 0:
-                        raise NotRecognisable("a put demands a version, and not every answer tells one")
+                        raise NotRecognisable("a put requires a version, but some responses have none")
                     sources[row] = None
                 write(arguments[row])  # type: ignore[arg-type]
             elif kind == CAS:
@@ -101,9 +101,9 @@ class Zones:
                 sources[row] = text_of(number - amount) if number != amount else _ZERO
                 write(text_of(number))
             elif kind == DELETE:
-                raise NotRecognisable("the key was deleted, and one absence looks like another")
+                raise NotRecognisable("the key was deleted, and absent states cannot be distinguished")
             else:
-                raise NotRecognisable("what an append or a blind increment leaves depends on what was there")
+                raise NotRecognisable("the value after an append or blind increment depends on the previous one")
         clusters = self._clusters
         clusters.update(zip(written, range(1, len(written) + 1), strict=True))
         if len(clusters) != len(written) + 1:
@@ -183,28 +183,30 @@ class Zones:
             if finishes[row] < begun[cluster]:
                 writer = self._writers[cluster]
                 raise Violated(
-                    f"{self._say.saw(row)}, but that was written only later, by {self._say.who(writer)}.", row, writer
+                    f"{self._fmt.describe(row)}, but that was written only later, by {self._fmt.identify(writer)}.",
+                    row,
+                    writer,
                 )
 
     def _explain_unwritten(self, row: int, value: Value) -> None:
-        columns, say = self._columns, self._say
+        columns, fmt = self._columns, self._fmt
         if columns.kinds[row] == INCR and row in self._sources:
-            text = f"{say.saw(row)}, so the key held {quote(value)} before, which nobody wrote"
+            text = f"{fmt.describe(row)}, so the key held {quote(value)} before, which no operation wrote"
         elif row in self._sources:
-            text = f"{say.saw(row)}, so the key held {quote(value)}, which nobody wrote"
+            text = f"{fmt.describe(row)}, so the key held {quote(value)}, which no operation wrote"
         elif value is None:
-            text = f"{say.saw(row)}, but the key was there from the beginning, and nobody removed it"
+            text = f"{fmt.describe(row)}, but the key existed initially and was never deleted"
         else:
-            text = f"{say.saw(row)}, which nobody wrote"
+            text = f"{fmt.describe(row)}, which no operation wrote"
         for failed, outcome in enumerate(columns.outcomes):
             if outcome == FAILED and columns.kinds[failed] in _WRITES and columns.arguments[failed] == value:
-                raise Violated(f"{text} but {say.who(failed)}, which had certainly failed.", row, failed)
+                raise Violated(f"{text} except {fmt.identify(failed)}, which had definitely failed.", row, failed)
         raise Violated(f"{text}.", row)
 
     # Rule 3.
 
     def _tie(self) -> None:
-        clusters, writers, say = self._clusters, self._writers, self._say
+        clusters, writers, fmt = self._clusters, self._writers, self._fmt
         before = self._before = [_NONE] * len(writers)
         after = self._after = [_NONE] * len(writers)
         sources = self._sources
@@ -225,7 +227,8 @@ class Zones:
                 value = sources[row]
                 held = "an absent key" if value is None else quote(value)
                 raise Violated(
-                    f"{say.saw(row)} and {say.saw(other)}: both replaced {held}, and it was there only once.", *witness
+                    f"{fmt.describe(row)} and {fmt.describe(other)}: both replaced {held}, which existed once.",
+                    *witness,
                 )
             after[source] = cluster
             before[cluster] = source
@@ -288,7 +291,7 @@ class Zones:
         # The stable sort keeps each writer before its readers, which are in start order.
         order = sorted(keys, key=keys.__getitem__)
         latest = itertools.accumulate(map(starts.__getitem__, order), max)
-        assert not any(map(operator.gt, latest, map(finishes.__getitem__, order))), "an order against real time"
+        assert not any(map(operator.gt, latest, map(finishes.__getitem__, order))), "the order violates real time"
         return order
 
     # Explanations.
@@ -316,7 +319,7 @@ class Zones:
 
     def _explain_chain(self, root: int, cluster: int) -> None:
         """Report tied clusters whose order contradicts real time."""
-        starts, finishes, say = self._columns.starts, self._columns.finishes, self._say
+        starts, finishes, fmt = self._columns.starts, self._columns.finishes, self._fmt
         earlier = self._chain_of(root)
         earlier = earlier[: earlier.index(cluster)]
         first = min(self._members([cluster]), key=finishes.__getitem__)
@@ -324,13 +327,13 @@ class Zones:
         source = self._before[cluster]
         tie = self._writers[cluster]
         witness = [late, first, tie]
-        text = f"{say.saw(late)}, but before it began "
+        text = f"{fmt.describe(late)}, but before it began "
         if first == tie:
-            text += f"{say.saw(first)}"
+            text += f"{fmt.describe(first)}"
         else:
-            text += f"{say.saw(first)}"
+            text += f"{fmt.describe(first)}"
             if self._value_of(late) == self._value_of(self._writers[source]):
-                text += f", which {say.who(tie)} had put in its place"
+                text += f", which {fmt.identify(tie)} had written over it"
         if late != self._writers[source] and source != _INITIAL:
             witness.append(self._writers[source])
         raise Violated(f"{text}: that had been replaced by then.", *dict.fromkeys(witness))
@@ -347,12 +350,12 @@ class Zones:
         rows = [self._writers[each] for each in circle]
         shown = rows[:WITNESS_OPERATIONS_MAX]
         more = f" and {len(rows) - len(shown)} more" if len(rows) > len(shown) else ""
-        says = "; ".join(self._say.saw(row) for row in shown)
+        says = "; ".join(self._fmt.describe(row) for row in shown)
         raise Violated(f"{says}{more}: each replaced what another of them wrote, so none can have been first.", *shown)
 
     def _explain_overlap(self, one: int, other: int) -> None:
         """Report two blocks that must each precede the other."""
-        starts, finishes, say = self._columns.starts, self._columns.finishes, self._say
+        starts, finishes, fmt = self._columns.starts, self._columns.finishes, self._fmt
         members = [self._members(self._chain_of(root)) for root in (one, other)]
         if max(map(starts.__getitem__, members[1])) > max(map(starts.__getitem__, members[0])):
             one, other = other, one
@@ -361,18 +364,18 @@ class Zones:
         late = max(members[0], key=starts.__getitem__)
         newer = min(members[1], key=finishes.__getitem__)
         witness = [late, newer]
-        text = f"{say.saw(late)}, but before it began {say.saw(newer)}"
+        text = f"{fmt.describe(late)}, but before it began {fmt.describe(newer)}"
         if one == _INITIAL:
             if self._value_of(late) == self._form.initial:
                 held = "the key was absent" if self._form.initial is None else f"{quote(self._form.initial)} was there"
                 text += f", and {held} only before anything was written."
             else:
-                text += ", and what it returned was there only before that."
+                text += ", and the returned value had been overwritten by then."
         else:
             older = min(members[0], key=finishes.__getitem__)
             then = max(members[1], key=starts.__getitem__)
             witness += [older, then]
-            text += f", which is newer: {say.saw(older)} before {say.who(then)} began."
+            text += f", which is newer: {fmt.describe(older)} before {fmt.identify(then)} began."
         for row in (late, newer):
             writer = self._writers[self._clusters[self._value_of(row)]]
             if writer != _NONE:

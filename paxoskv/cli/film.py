@@ -82,9 +82,9 @@ def film(
     if bool(traces) == (scenario is not None):
         raise click.UsageError("give trace files, or --scenario; `paxoskv film --list` names the scenarios")
     if traces and is_given("mode"):
-        raise click.UsageError("--mode says which engine plays a --scenario; a trace has its own")
+        raise click.UsageError("--mode applies only to --scenario; a trace records its own mode")
     if scenario is not None and is_given("events_max"):
-        raise click.UsageError("--events-max bounds what is kept of traces; a --scenario is short")
+        raise click.UsageError("--events-max applies only to traces, not to --scenario")
     if start is not None and end is not None and start >= end:
         raise click.UsageError(f"--from {start:g} is not before --to {end:g}")
     for trace in traces:
@@ -103,7 +103,7 @@ def film(
     except NotATrace as error:
         _refuse(str(error), as_json)
     if keys and not any(key in reel.keys for key in keys for reel in reels):
-        _refuse(f"nothing happens there to {' or '.join(map(repr, keys))}; check --key, --from and --to", as_json)
+        _refuse(f"no events match the key {' or '.join(map(repr, keys))}; check --key, --from and --to", as_json)
     if len(reels) > REELS_MAX:
         _refuse(f"these are {len(reels)} films, and at most {REELS_MAX} fit side by side; give fewer traces", as_json)
     try:

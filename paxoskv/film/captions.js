@@ -1,4 +1,4 @@
-// What is happening, in plain words: a sentence about a group of events, and a note on why it is so.
+// Captions: a sentence that describes a group of events, and a note that explains the protocol rule.
 
 const NOTES = {
   Prepare: "Ballots order the proposers of a key: ballot 3.2 is round 3 of node 2. A higher ballot preempts a lower one.",
@@ -278,7 +278,7 @@ function receivedSentence(frame) {
   return `Node ${frame.target} receives from node ${frame.source} ${what}${more}`;
 }
 
-// What a row of a node's journal holds: the changes that go with it, of keys, or of the log and the vote.
+// Describe the changes in a journal row: keys in Paxos mode, the log and vote in Raft mode.
 function changesOf(reel, start, end) {
   const changes = [];
   for (let index = start + 1; index < end; index += 1) {

@@ -94,7 +94,7 @@ def make_reel(events: Iterable[Event], cut: Cut | None = None, events_max: int =
     if left_out:
         reel.left_out = (
             f"The film shows {len(reel.events):,} events, up to {end:.6g} s of {last:.6g} s; {left_out:,} of the "
-            f"trace's {total:,} are not in it. Cut it with --from, --to or --key to see others."
+            f"trace's {total:,} are omitted. Filter with --from, --to or --key to see others."
         )
     return reel
 

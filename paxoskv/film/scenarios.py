@@ -99,29 +99,28 @@ SCENARIOS: Final[dict[str, Scenario]] = {
     for scenario in (
         Scenario(
             "duel",
-            "Two writers want the same key at once",
+            "Concurrent writes to one key",
             "Two clients write one key through two nodes in the same instant.",
             {
-                "paxos": "Nodes 1 and 3 both claim key a. Two claims cannot both get a majority of promises, so the "
-                "higher ballot wins; and the loser, instead of bidding higher again, hands its client's write to the "
-                "winner. Nobody is turned away, and everybody sees one order.",
-                "raft": "Both writes go to the leader, whatever node the clients talk to. It puts them into its log, "
-                "one after the other, and the log is the order.",
+                "paxos": "Nodes 1 and 3 both run phase 1 for key a, and the higher ballot wins. The preempted node "
+                "forwards its write to the new owner instead of raising its ballot. Both writes succeed, in one "
+                "order.",
+                "raft": "Both writes are sent to the leader, which orders them in its log.",
             },
             _duel,
             leader=2,
         ),
         Scenario(
             "takeover",
-            "A node dies in the middle of a write",
+            "A node crashes during a write",
             "A coordinator crashes after its write has reached only one peer; another node completes the write.",
             {
-                "paxos": "Node 1 dies when one other node has accepted its write. Its client will never know; but the "
-                "next reader, through node 3, meets the half-done write, and finishes it before it answers. Who writes "
-                "next claims the key with a higher ballot. Nobody had to be elected, and nobody waited for a timeout.",
-                "raft": "The leader dies when one follower has its entry. Nothing can be read or written until the "
-                "others notice, and elect the one with the longer log. It opens a new term, and with that the entry is "
-                "committed.",
+                "paxos": "Node 1 crashes after one peer has accepted its write, so its client gets no result. The next "
+                "read, through node 3, finds the partial write and completes it before replying. The next "
+                "writer takes the key with a higher ballot. No election or timeout is needed.",
+                "raft": "The leader crashes after one follower has stored its entry. Reads and writes wait until the "
+                "others time out and elect the node with the longer log. Committing the first entry of the new "
+                "term also commits the old one.",
             },
             _takeover,
             # With this seed, node 1 loses its journal row and the election takes a typical time.
@@ -132,26 +131,25 @@ SCENARIOS: Final[dict[str, Scenario]] = {
             "Cut off",
             "One node of three is partitioned and loses its quorum; the majority keeps serving.",
             {
-                "paxos": "Node 3 is cut off, and the client that talks to it waits: one node of three is no majority. "
-                "The other two go on as if nothing had happened. When the link heals, the write that waited goes "
-                "through, and comes after theirs.",
-                "raft": "The node that is cut off is the leader. It cannot commit anything any more; the others notice "
-                "after a while, elect a new leader, and go on. When the link heals, the old one learns of the new term "
-                "and follows.",
+                "paxos": "Node 3 is cut off from its quorum, so its client waits. The other two keep serving. When "
+                "the partition heals, the waiting write completes and is ordered after theirs.",
+                "raft": "The partitioned node is the leader and can no longer commit. The others time out, elect a new "
+                "leader and resume. When the partition heals, the old leader sees the new term and becomes a "
+                "follower.",
             },
             _minority,
             leader=3,
         ),
         Scenario(
             "lost-ack",
-            "The acknowledgements get lost",
+            "Lost acknowledgements",
             "A write is durable, but its acknowledgements are lost; it is retried and takes effect once.",
             {
-                "paxos": "The second increment is on every disk, but both acknowledgements get lost. Node 1 cannot "
-                "know that, so it sends the same step of the same ballot again; who has it already only says so once "
-                "more. The counter shows 2, not 3.",
-                "raft": "The entry is on every disk, but both acknowledgements get lost. The leader hears of it with "
-                "its next message, since a follower always says up to where its log goes. The counter shows 2, not 3.",
+                "paxos": "The second increment is durable on every node, but both acknowledgements are lost. Node 1 "
+                "resends the same Accept, and the acceptors acknowledge the duplicate. The counter shows 2, not "
+                "3.",
+                "raft": "The entry is durable on every node, but both acknowledgements are lost. The followers report "
+                "their match index again in reply to the leader's next message. The counter shows 2, not 3.",
             },
             _lost_ack,
         ),
@@ -160,10 +158,10 @@ SCENARIOS: Final[dict[str, Scenario]] = {
             "Twelve clients, one key",
             "Twelve clients increment one counter through all nodes at once.",
             {
-                "paxos": "One node holds the key, the others relay to it. What waits together is folded into one step: "
-                "one message to each peer and one row on each disk, for many clients.",
-                "raft": "Followers forward what their clients want in batches. The leader makes an entry of what waits "
-                "together: one message to each peer and one row on each disk, for many clients.",
+                "paxos": "One node owns the key, and the others forward to it. Queued operations are combined into one "
+                "proposal, so many clients share one message per peer and one journal row per node.",
+                "raft": "Followers forward in batches. The leader combines queued operations into one entry, "
+                "so many clients share one message per peer and one journal row per node.",
             },
             _hot_key,
         ),

@@ -69,7 +69,7 @@ def _by_incarnation(traces: Iterable[Iterable[Event]]) -> dict[tuple[int, int], 
             if event["e"] == "begin":
                 process = processes.setdefault((event.get("node", 0), event.get("incarnation", 0)), _Incarnation(event))
             else:
-                assert process is not None, "a trace begins with its begin"
+                assert process is not None, "a trace starts with a begin event"
                 process.events.append(event)
     return processes
 

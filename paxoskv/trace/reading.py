@@ -46,7 +46,7 @@ def read(path: Path, progress: Callable[[int], object] = lambda count: None) -> 
     except FileNotFoundError:
         raise NotATrace(f"there is no file {path}") from None
     except IsADirectoryError:
-        raise NotATrace(f"{path} is a folder; name a trace file in it") from None
+        raise NotATrace(f"{path} is a directory; name a trace file in it") from None
     except OSError as error:
         raise NotATrace(f"{path} cannot be read: {error.strerror or error}") from None
 

@@ -26,7 +26,7 @@ from paxoskv.check.history import History, Operation
 from paxoskv.check.normal import NormalForm
 from paxoskv.check.search import Search
 from paxoskv.check.semantics import effect
-from paxoskv.check.sentences import Speaker
+from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 
 SEEDS = 6000
@@ -122,7 +122,7 @@ def test_longer_histories_are_judged_as_the_search_judges_them() -> None:
         form = NormalForm(columns, *initial)
         if found.way in (Way.ANSWER, Way.SEARCH):
             continue
-        searched = Search(form, Speaker(columns), 5_000, lambda _: None).run()
+        searched = Search(form, RowFormatter(columns), 5_000, lambda _: None).run()
         assert searched.verdict in (found.verdict, Verdict.UNKNOWN), f"seed {seed}: {found.sentence}"
         if found.order is not None:
             assert model.replay(history.operations(KEY), found.order, model.initial_state(*initial)) == "", seed
@@ -142,7 +142,7 @@ def test_neither_a_file_nor_another_order_of_its_lines_changes_a_verdict() -> No
         assert check(again).verdict is check(history).verdict, seed
 
 
-def test_no_gap_of_a_right_history_is_shown_to_be_impossible(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_gap_of_a_linearizable_history_is_refuted(monkeypatch: pytest.MonkeyPatch) -> None:
     """That is tried only where a guess has failed, which in short histories it hardly does."""
     find_order = Walk.find_order
 
@@ -174,7 +174,7 @@ def test_a_refused_delete_is_not_taken_for_one_that_took_effect() -> None:
     assert found.order == [1, 2, 3, 4]
 
 
-def test_a_delete_that_does_not_tell_may_have_found_the_version_that_another_delete_left() -> None:
+def test_a_delete_without_a_result_may_observe_another_deletes_version() -> None:
     """It is as good as a read then, wherever that version is from; and only one of several can have made it."""
     put = Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, 1)
     deletes = [Operation(at, at, "delete", KEY, 2.0 * at, 2.0 * at + 1, "ok", None, None, None, 2) for at in (2, 3)]
@@ -203,7 +203,7 @@ def test_a_delete_that_does_not_tell_may_have_found_the_version_that_another_del
 
 @pytest.mark.parametrize("deleted", [2, 0])
 @pytest.mark.parametrize("told", [3, None])
-def test_an_absent_key_meets_no_demand_but_that_it_be_absent(deleted: int, told: int | None) -> None:
+def test_an_absent_key_satisfies_only_the_absence_condition(deleted: int, told: int | None) -> None:
     """Whatever version the store tells of the deletion, and whether it does."""
     before = [
         Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, 1),
@@ -224,11 +224,11 @@ def test_version_0_of_an_absent_key_says_nothing_of_the_version_at_which_it_was_
     assert check(History([put, delete, get, again])).verdict is Verdict.OK
     [found] = check(History([get, again])).keys
     assert found.sentence.endswith(
-        "at version 2, but that version fits into no order that explains the earlier answers."
+        "at version 2, but that version fits into no order that explains the earlier responses."
     )
 
 
-def test_a_version_that_was_refused_is_not_told_later_of_the_same_value() -> None:
+def test_a_rejected_version_cannot_be_reported_later_for_the_same_value() -> None:
     """Whether the store told that version before, or tells it only afterwards, or acts on it without a word."""
     put = Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, None)
     refused = Operation(2, 2, "put", KEY, 2.0, 3.0, "condition-failed", b"b", 5, b"a", None)
@@ -307,7 +307,7 @@ def test_equivalent_unanswered_writes_are_not_tried_separately() -> None:
     assert found.verdict is Verdict.ILLEGAL
 
 
-def test_lost_writes_that_nobody_saw_do_not_hide_a_stale_read_behind_a_delete() -> None:
+def test_unobserved_writes_do_not_hide_a_stale_read_behind_a_delete() -> None:
     """Any of them may have been what was deleted, and none of them brings back what is read."""
     calls = [("put", b"a", None), ("put", b"b", None), ("delete", None, True), ("put", b"c", None), ("get", None, b"a")]
     answered = [
@@ -378,7 +378,7 @@ def test_an_unwritten_version_is_not_reported_as_an_unwritten_value(
     if kind == "delete":
         history.initial[KEY] = b"a", 1
     [key] = check(history).keys
-    assert key.sentence.endswith("making version 2; nobody made that version.")
+    assert key.sentence.endswith("making version 2; no operation created that version.")
     assert [each.number for each in key.witness] == [2, 1]
 
 
@@ -391,7 +391,7 @@ def test_a_version_from_before_the_history_that_was_only_demanded_is_named() -> 
     assert found.sentence.endswith("but the key had version 3 before the history began.")
 
 
-def test_a_walk_that_gives_up_has_not_filled_the_memory_before(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_abandoned_walk_uses_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of unanswered increments each state leads to as many others, and nearly all of them are new."""
     monkeypatch.setattr(moves, "_EFFECTIVE_MAX", 10_000, raising=False)
     operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(40)]
@@ -436,7 +436,7 @@ def test_a_gap_does_not_scan_all_unanswered_mutations() -> None:
     assert long.states < 12 * short.states
 
 
-def test_the_budget_bounds_the_work_also_where_each_state_takes_much(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_budget_bounds_work_with_expensive_states(monkeypatch: pytest.MonkeyPatch) -> None:
     """No sum of even numbers is odd; and on each of them a thousand increments are tried, which overflow."""
     tried = itertools.count()
     monkeypatch.setattr(moves, "effect", lambda *call: (next(tried), effect(*call))[1])
@@ -473,13 +473,13 @@ def test_untried_moves_allocate_no_nodes() -> None:
     assert peak < 5_000_000
 
 
-def test_the_budget_bounds_memory_also_where_each_state_takes_much() -> None:
+def test_the_budget_bounds_memory_with_large_states() -> None:
     """Of 2,000 clients that write two values at once, a state has to remember who is done."""
     writes = [Operation(at, at, "put", KEY, 0.0, 5000.0 + at, "ok", b"%d" % at) for at in range(2000)]
     twice = [replace(each, number=2000 + each.number, client=2000 + each.number) for each in writes]
     found, peak = peak_of(History([*writes, *twice]), 200)
     assert found.verdict is Verdict.UNKNOWN
-    assert found.sentence.startswith("The memory that goes with a budget of 200 states was used up")
+    assert found.sentence.startswith("The memory limit for a budget of 200 states was used up")
     assert found.states < 200
     assert peak < 10_000_000
 

@@ -178,8 +178,8 @@ UNREADABLE = {
     '{"client": 1, "kind": "get", "start": 2, "finish": 1, "result": null}': "line 1: it finishes at 1",
     CALL.replace('"start"', '"expected": "b", "start"'): 'line 1: "expected" belongs to cas, not to put',
     CALL.replace('"start"', '"by": 2, "start"'): 'line 1: "by" belongs to incr, not to put',
-    CALL.replace("put", "incr"): 'line 1: "value" does not belong to incr, what it adds is "by"',
-    CALL.replace("put", "get"): 'line 1: "value" does not belong to get, what it returned is its "result"',
+    CALL.replace("put", "incr"): 'line 1: "value" does not belong to incr, use "by" for the amount',
+    CALL.replace("put", "get"): 'line 1: "value" does not belong to get, use "result" for the value read',
     CALL.replace("put", "get").replace('"value": "a"', '"if_version": 1'): 'line 1: "if_version" belongs to put and',
     CALL.replace('"start"', '"value_base64": "Yg==", "start"'): 'line 1: "value" is given both as text and as "value_b',
     CALL.replace('"start"', '"key_base64": "Yg==", "start"'): 'line 1: "key" is given both as text and as "key_base64"',
@@ -234,35 +234,35 @@ def history_in(text: str) -> History:
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_what_is_linearizable_is_found_to_be(name: str) -> None:
+def test_linearizable_histories_pass(name: str) -> None:
     history = history_in(GOOD[name])
     assert len(history) > 0
     assert check(history).verdict is Verdict.OK
 
 
 @pytest.mark.parametrize("name", BAD)
-def test_what_is_not_linearizable_is_found_out(name: str) -> None:
+def test_violations_are_detected(name: str) -> None:
     result = check(history_in(BAD[name]))
     assert result.verdict is Verdict.ILLEGAL
     assert all(1 <= len(key.witness) <= 6 and key.sentence for key in result.violations)
 
 
 @pytest.mark.parametrize("text", UNREADABLE)
-def test_what_cannot_be_read_is_refused_with_its_line(text: str) -> None:
+def test_parse_errors_name_the_line(text: str) -> None:
     with pytest.raises(Unreadable) as caught:
         read(io.BytesIO(text.encode("latin1")))
     assert UNREADABLE[text] in str(caught.value)
 
 
 @pytest.mark.parametrize("name", GOOD)
-def test_byte_order_marks_and_carriage_returns_are_passed_over(name: str) -> None:
+def test_byte_order_marks_and_carriage_returns_are_ignored(name: str) -> None:
     text = lines_in(GOOD[name])
     plain = list(read(io.BytesIO(text.encode())))
     assert list(read(io.BytesIO(b"\xef\xbb\xbf" + text.replace("\n", "\r\n").encode()))) == plain
 
 
 @pytest.mark.parametrize("option", [{"format": "json"}, {"model": "set"}])
-def test_a_format_or_a_model_that_is_none_is_named(option: dict[str, str]) -> None:
+def test_unknown_formats_and_models_are_named(option: dict[str, str]) -> None:
     with pytest.raises(ValueError, match=f"{next(iter(option))} is '.*'; it must be one of auto, "):
         read(io.BytesIO(CALL.encode()), **option)  # type: ignore[arg-type]
 
@@ -279,7 +279,7 @@ def test_a_format_or_a_model_that_is_none_is_named(option: dict[str, str]) -> No
         ("5", ":add, :value 2", "7"),
     ],
 )
-def test_what_a_jepsen_history_began_with_is_read_as_its_values_are(initial: str, call: str, read_: str) -> None:
+def test_a_jepsen_initial_value_is_parsed_as_edn(initial: str, call: str, read_: str) -> None:
     lines = [f"{{:process 0, :type {kind}, :f {call}}}" for kind in (":invoke", ":ok")]
     lines += [f"{{:process 1, :type {kind}, :f :read, :value {read_}}}" for kind in (":invoke", ":ok")]
     history = read(io.BytesIO("\n".join(lines).encode()), initial=initial.encode())
@@ -287,7 +287,7 @@ def test_what_a_jepsen_history_began_with_is_read_as_its_values_are(initial: str
 
 
 @pytest.mark.parametrize("initial", [b"a b!", b"", b"[1", b"\xff"])
-def test_a_beginning_that_is_not_one_value_is_refused(initial: bytes) -> None:
+def test_a_malformed_initial_value_is_refused(initial: bytes) -> None:
     with pytest.raises(Unreadable, match=r"^the initial value is .*, expected one value in EDN"):
         read(io.BytesIO(WRITE.encode()), initial=initial)
 
@@ -304,7 +304,7 @@ def test_a_field_that_looks_misspelled_is_warned_of_once() -> None:
     assert json.loads(result.stdout)["warnings"] == history.warnings
 
 
-def test_a_history_may_have_any_number_of_fields_that_mean_nothing() -> None:
+def test_any_number_of_unknown_fields_is_allowed() -> None:
     lines = [CALL.replace("{", f'{{"{number} `\u00e9": {{"x": [1]}}, ') for number in range(300)]
     history = read(io.BytesIO("\n".join(lines).encode()))
     assert len(history) == 300
@@ -330,7 +330,7 @@ def test_a_nemesis_that_kills_and_starts_has_one_fault() -> None:
     assert (fault.kind, fault.start, fault.finish, fault.text) == ("kill", 2.0, 5.0, ":killed")
 
 
-def test_what_is_written_is_read_again() -> None:
+def test_histories_round_trip() -> None:
     history = history_in(GOOD["JSON Lines"])
     target = io.StringIO()
     jsonl.write(history, target)

@@ -198,7 +198,7 @@ def test_the_message_lists_only_the_first_failing_keys(tmp_path: Path) -> None:
 
 def test_a_name_that_cannot_be_written_hides_no_verdict(tmp_path: Path) -> None:
     read = Operation(1, "\ud800", "get", b"k", 0.0, 1.0, "ok", None, None, b"v")
-    with pytest.raises(NotLinearizable, match='returned "v", which nobody wrote'):
+    with pytest.raises(NotLinearizable, match='returned "v", which no operation wrote'):
         assert_linearizable(History([read]), tmp_path)
 
 
@@ -259,7 +259,7 @@ def test_an_invalid_result_is_rejected_when_recorded() -> None:
             call.refused("a", because="not-an-integer")
     with pytest.raises(TypeError, match="value must be bytes, text or None, not 5"):
         recorder.initially("x", 5)  # type: ignore[arg-type]
-    with pytest.raises(ValueError, match="version must not be 0 where the key is there"):
+    with pytest.raises(ValueError, match="version must not be 0 for an existing key"):
         recorder.initially("x", "a", version=0)
     with pytest.raises(TypeError, match="node must be a number or a text"), recorder.fault("kill", 1.5):  # type: ignore[arg-type]
         pass
@@ -275,4 +275,4 @@ def test_buffers_are_recorded_as_they_were() -> None:
     with recorder.call(client=1, kind="get", key="x") as call:
         call.returned(buffer)
     result = check(recorder.history())
-    assert 'returned "b", which nobody wrote' in result.violations[0].sentence
+    assert 'returned "b", which no operation wrote' in result.violations[0].sentence

@@ -11,7 +11,7 @@ from check.generator import KEY, random_history, random_shape
 from paxoskv.check import History, Operation, Verdict, check
 from paxoskv.check.normal import NormalForm
 from paxoskv.check.search import Search
-from paxoskv.check.sentences import Speaker
+from paxoskv.check.sentences import RowFormatter
 
 
 def appends(letters: bytes) -> list[Operation]:
@@ -57,7 +57,7 @@ def test_the_search_over_appends_matches_brute_force() -> None:
         initial = history.initial.get(KEY, (None, None))
         form = NormalForm(history.columns(KEY), *initial)
         if form.impossible is None:
-            found = Search(form, Speaker(form.columns), 10**6, lambda _: None, form.named_versions()).run()
+            found = Search(form, RowFormatter(form.columns), 10**6, lambda _: None, form.named_versions()).run()
             expected = model.has_order(history.operations(KEY), model.initial_state(*initial))
             assert (found.verdict is Verdict.OK) == expected, seed
             verdicts[expected] += 1

@@ -60,14 +60,14 @@ def headline(report: reading_reports.Report) -> str:
     return next(each.text for each in report.elements if each.tag == "h1")
 
 
-def test_a_history_that_is_right_gives_a_report_that_says_so(tmp_path: Path) -> None:
+def test_a_linearizable_history_is_reported_as_such(tmp_path: Path) -> None:
     report = written(tmp_path, History(STALE[:2]), source="run 7")
     assert headline(report) == "Linearizable"
     assert (report.data["verdict"], report.data["keys_wrong"], report.data["source"]) == ("ok", 0, "run 7")
     assert "witness" not in report.data["keys"][0]
 
 
-def test_a_violation_comes_with_its_sentence_and_the_places_of_its_operations(tmp_path: Path) -> None:
+def test_a_violation_has_its_explanation_and_witness_positions(tmp_path: Path) -> None:
     other = Operation(4, 1, "put", b"before", 0.0, 0.1, "ok", b"x")
     history = History((other, *STALE), [Fault("kill", 0.35, None, 2, "kill node 2")])
     result = check(history)
@@ -104,7 +104,7 @@ def test_a_history_without_operations_gives_a_report(tmp_path: Path) -> None:
     assert written(tmp_path, History()).data["keys"] == []
 
 
-def test_every_operation_is_there_as_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_operation_is_preserved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunks, "CHUNK_ROWS", 50)
     rng = random.Random(5)
     kinds = ("get", "put", "delete", "cas", "incr", "append", "swap")
@@ -152,7 +152,7 @@ def test_client_data_is_escaped(tmp_path: Path, value: bytes) -> None:
     assert report.data["faults"][0]["text"] == name
 
 
-def test_a_client_whose_name_is_no_text_is_no_problem(tmp_path: Path) -> None:
+def test_non_text_client_names_are_accepted(tmp_path: Path) -> None:
     report = written(tmp_path, History([Operation(1, "\ud800", "put", b"k", 0.0, 1.0, "ok", b"v")]))
     assert report.data["client_names"] == ["\ud800"]
 
@@ -211,7 +211,7 @@ def test_integers_that_javascript_cannot_hold_keep_their_digits(tmp_path: Path) 
     assert rows[1]["argument"] is not True
 
 
-def test_long_values_are_cut_but_hardly_those_of_a_violation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_witness_values_are_truncated_less_than_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chunks, "TEXT_BYTES_MAX", 4096)
     long = {number: b"%d" % number + b"x" * 9998 + b"%d" % number for number in (1, 2, 3)}
     operations = (
@@ -227,7 +227,7 @@ def test_long_values_are_cut_but_hardly_those_of_a_violation(tmp_path: Path, mon
     assert rows[3]["argument"] == ["cut", "3" + "x" * 511, "x" * 511 + "3", 10_000]
 
 
-def test_values_in_bytes_that_are_no_text_are_cut_at_their_end(tmp_path: Path) -> None:
+def test_binary_values_are_truncated_at_the_end(tmp_path: Path) -> None:
     report = written(tmp_path, History([Operation(1, 1, "put", b"k", 0.0, 1.0, "ok", b"\xff" * 20_000)]))
     assert report.rows(report.data["keys"][0])[0]["argument"] == ["hex", "ff" * 8192, 20_000]
 
@@ -264,7 +264,7 @@ def test_every_violation_is_shown_however_many_operations_there_are(tmp_path: Pa
         assert len(rows) <= operations_max // 4 + len(violation.witness)
 
 
-def test_of_too_many_operations_those_around_the_violation_are_kept(tmp_path: Path) -> None:
+def test_truncation_keeps_operations_near_the_violation(tmp_path: Path) -> None:
     history = with_a_late_stale_read()
     for at in range(50):
         history.add(Operation(1, 1, "put", b"other-%d" % at, 0.0, 1.0, "ok", b"v"))
@@ -280,7 +280,7 @@ def test_of_too_many_operations_those_around_the_violation_are_kept(tmp_path: Pa
     assert all("chunk" not in each for each in report.data["keys"][1:]), "there was no room for them"
 
 
-def test_an_installation_has_everything_that_a_report_is_made_of(tmp_path: Path) -> None:
+def test_the_package_includes_all_report_assets(tmp_path: Path) -> None:
     pytest.importorskip("setuptools", reason="no setuptools here to build with")
     root = Path(__file__).parents[2]
     (tmp_path / "info").mkdir()

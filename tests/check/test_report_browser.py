@@ -66,7 +66,7 @@ def pixel(page: Page, x: float, y: float) -> list[int]:
     return found
 
 
-def test_the_violation_is_what_one_sees_first(page: Page, show: Show) -> None:
+def test_the_report_opens_at_the_violation(page: Page, show: Show) -> None:
     show(with_others())
     assert page.run("document.querySelector('h1').innerText") == "Not linearizable"
     assert page.run("byId('key-name').innerText") == "cart"
@@ -209,7 +209,7 @@ def test_keys_are_found_by_their_names(page: Page, show: Show) -> None:
 
 
 @pytest.mark.parametrize("value", HOSTILE)
-def test_nothing_that_clients_wrote_runs(page: Page, show: Show, value: bytes) -> None:
+def test_client_data_is_never_executed(page: Page, show: Show, value: bytes) -> None:
     name = value.decode(errors="replace")
     operations = (
         Operation(1, name, "put", value, 0.0, 1.0, "ok", value),
@@ -283,7 +283,7 @@ def test_histories_in_lines_count_lines(page: Page, show: Show) -> None:
 
 
 @pytest.mark.parametrize("start", [-1e300, -5.0, 0.0, 1.7e9, 2.0**53, 1e300])
-def test_any_time_can_be_looked_at(page: Page, show: Show, start: float) -> None:
+def test_extreme_timestamps_can_be_viewed(page: Page, show: Show, start: float) -> None:
     finish = start + max(1e-6, abs(start) * 1e-9)
     show(
         History(

@@ -10,7 +10,7 @@ from paxoskv.check.formats import read
 from paxoskv.check.history import History, Operation
 from paxoskv.check.normal import NormalForm
 from paxoskv.check.search import Search
-from paxoskv.check.sentences import Speaker
+from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import Verdict, Way
 
 
@@ -84,7 +84,7 @@ def test_texts_are_judged_as_an_exhaustive_search_judges_them() -> None:
         history = random_history(random.Random(seed))
         [found] = check(history, orders=True).keys
         columns = history.columns(b"")
-        finding = Search(NormalForm(columns), Speaker(columns), 1_000_000, lambda _: None).run()
+        finding = Search(NormalForm(columns), RowFormatter(columns), 1_000_000, lambda _: None).run()
         assert found.verdict is finding.verdict, f"seed {seed}: {found.sentence or finding.sentence}"
         verdicts[found.verdict] += found.way is Way.ZONES
     assert min(verdicts.values()) > 500, verdicts

@@ -35,7 +35,7 @@ def test_a_search_out_of_its_budget_is_unknown() -> None:
     assert "budget of 1 states was used up" in result.output
 
 
-def test_a_history_that_nobody_answered_proves_nothing(tmp_path: Path) -> None:
+def test_a_history_without_responses_proves_nothing(tmp_path: Path) -> None:
     lost = PUT.replace('"finish": 1', '"finish": null, "outcome": "unknown"')
     report = tmp_path / "report.html"
     result = CliRunner().invoke(main, ["check", "-", "--html", str(report)], input=lost * 2)
@@ -45,27 +45,27 @@ def test_a_history_that_nobody_answered_proves_nothing(tmp_path: Path) -> None:
     assert json.loads(CliRunner().invoke(main, ["check", "--json", "-"], input=lost).stdout)["verdict"] == "unknown"
 
 
-def test_what_every_key_held_at_first_may_be_any_bytes() -> None:
+def test_the_initial_value_may_be_any_bytes() -> None:
     """Which is how the command line hands over what is no UTF-8."""
     call = PUT.replace('"put"', '"cas"').replace('"start"', '"expected_base64": "/w==", "start"')
     assert CliRunner().invoke(main, ["check", "--initial", "\udcff", "-"], input=call).exit_code == 0
     assert CliRunner().invoke(main, ["check", "--initial", "x", "-"], input=call).exit_code == 1
 
 
-def test_twenty_keys_that_are_wrong_are_enough_to_read() -> None:
+def test_at_most_twenty_violations_are_printed() -> None:
     wrong = "".join([(PUT + STALE).replace('"x"', f'"x{number}"') for number in range(30)])
     result = CliRunner().invoke(main, ["check", "-"], input=wrong)
     assert result.output.count("Get by client 2") == 20
     assert "and 10 more keys like these; --json shows all" in result.output
 
 
-def test_a_violation_is_a_sentence_and_the_operations_that_prove_it() -> None:
+def test_a_violation_has_an_explanation_and_a_witness() -> None:
     result = CliRunner().invoke(main, ["check", "-"], input=PUT + STALE)
     assert "Get by client 2" in result.output
     assert "NOT linearizable" in result.output
 
 
-def test_for_scripts_there_is_one_json_object() -> None:
+def test_json_output_is_one_object() -> None:
     found = json.loads(CliRunner().invoke(main, ["check", "--json", "-"], input=PUT + STALE).stdout)
     assert found["verdict"] == "illegal"
     assert found["operations"] == 2
@@ -85,7 +85,7 @@ def test_a_file_that_cannot_be_read_is_refused_with_the_line_and_what_was_expect
     assert "expected one of get, put" in result.output
 
 
-def test_two_outputs_are_two_files(tmp_path: Path) -> None:
+def test_two_outputs_cannot_share_a_path(tmp_path: Path) -> None:
     target = tmp_path / "one"
     arguments = ["check", "-", "--html", str(target), "--linearization", str(target)]
     done = CliRunner().invoke(main, arguments, input=PUT + FRESH)

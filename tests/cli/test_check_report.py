@@ -30,7 +30,7 @@ def test_the_report_is_written_and_named(history: str, tmp_path: Path) -> None:
     assert json.loads(done.stdout)["report"] == str(page)
 
 
-def test_a_place_for_the_report_that_is_none_is_refused_before_the_work(history: str, tmp_path: Path) -> None:
+def test_an_invalid_report_path_is_refused_before_checking(history: str, tmp_path: Path) -> None:
     for place in (tmp_path / "nowhere" / "out.html", tmp_path):
         done = program("check", history, "--html", str(place))
         assert done.returncode == 2

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from paxoskv.cli import main
 
 
-def test_an_election_is_seen_whole() -> None:
+def test_an_election_is_explored_exhaustively() -> None:
     arguments = ["explore", "--mode", "raft", "--begin", "cold", "--operations", "", "--timeouts", "1", "--json"]
     done = CliRunner().invoke(main, arguments)
     assert done.exit_code == 0
@@ -16,7 +16,7 @@ def test_an_election_is_seen_whole() -> None:
     assert (found["states"], found["complete"], found["violation"]) == (155, True, None)
 
 
-def test_a_search_that_its_bound_ends_says_so() -> None:
+def test_reaching_the_state_limit_is_reported() -> None:
     done = CliRunner().invoke(main, ["explore", "--mode", "raft", "--states", "50"])
     assert done.exit_code == 3
     assert "--states ended the search" in done.output
@@ -33,7 +33,7 @@ def test_a_search_that_its_bound_ends_says_so() -> None:
         (["--operations", "1: take a"], "kinds are get, put, delete, cas, incr, append, swap"),
     ],
 )
-def test_what_makes_no_sense_is_refused(arguments: list[str], said: str) -> None:
+def test_invalid_options_are_refused(arguments: list[str], said: str) -> None:
     done = CliRunner().invoke(main, ["explore", *arguments])
     assert done.exit_code == 2
     assert said in done.output

@@ -25,10 +25,10 @@ def test_a_scenario_becomes_one_file(tmp_path: Path, mode: str) -> None:
     assert told["bytes"] == html.stat().st_size
     text = html.read_text(encoding="utf-8")
     assert "src=" not in text.replace("img-src", "").replace("script-src", "").replace("style-src", "")
-    assert "Two writers want the same key at once" in text
+    assert "Concurrent writes to one key" in text
 
 
-def test_the_list_has_a_sentence_for_each() -> None:
+def test_list_describes_each_scenario() -> None:
     done = call("film", "--list")
     names = ["duel", "takeover", "minority", "lost-ack", "hot-key"]
     assert [line.split()[0] for line in done.stdout.splitlines()[:5]] == names
@@ -73,14 +73,14 @@ def test_a_simulated_trace_becomes_a_film(tmp_path: Path) -> None:
         (("trace.jsonl", "--from", "5", "--to", "4"), "--from 5 is not before --to 4"),
         (("trace.jsonl", "--from", "100"), "no event is within --from 100"),
         (("--scenario", "duel", "--from", "1e9"), "nothing of duel is left to show: no event is within --from 1e+09"),
-        (("--scenario", "duel", "--key", "nope"), "nothing happens there to 'nope'; check --key"),
+        (("--scenario", "duel", "--key", "nope"), "no events match the key 'nope'; check --key"),
         (("trace.jsonl", "trace.jsonl", "copy.jsonl"), "give fewer traces"),
         (("trace.jsonl", "--html", "nowhere/film.html"), "there is no directory"),
         (("trace.jsonl", "--html", "-"), "not to standard output"),
         (("trace.jsonl", "--html", "."), "is a directory"),
     ],
 )
-def test_what_cannot_be_filmed_is_refused_with_a_sentence(
+def test_invalid_input_gets_a_clear_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, arguments: tuple[str, ...], words: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -96,7 +96,7 @@ def test_what_cannot_be_filmed_is_refused_with_a_sentence(
     assert not Path("film.html").exists()
 
 
-def test_an_output_that_is_full_is_named(tmp_path: Path) -> None:
+def test_a_full_disk_error_names_the_output(tmp_path: Path) -> None:
     done = call("film", "--scenario", "duel", "--html", "/dev/full", "--json")
     assert done.exit_code == 2
     assert "cannot be written: No space left on device" in json.loads(done.stdout)["message"]

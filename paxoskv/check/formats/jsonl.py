@@ -40,14 +40,14 @@ from paxoskv.check.history import (
 )
 from paxoskv.check.sentences import printable
 
-_TWICE: Final = '"%s" is given both as text and as "%s_base64"; which is it?'
-_WITHOUT_VALUE: Final = {GET: ', what it returned is its "result"', DELETE: "", INCR: ', what it adds is "by"'}
+_TWICE: Final = '"%s" is given both as text and as "%s_base64"; give only one'
+_WITHOUT_VALUE: Final = {GET: ', use "result" for the value read', DELETE: "", INCR: ', use "by" for the amount'}
 
 _Scalar = str | int | float | UnsetType | None
 
 
 class _Line(msgspec.Struct, gc=False):
-    """Everything that a line can have."""
+    """The fields of all line types."""
 
     kind: str = ""
     client: int | str | None = None
@@ -74,7 +74,7 @@ class _Line(msgspec.Struct, gc=False):
 
 
 class _InvalidLine(Exception):
-    """What is wrong with a line."""
+    """A line is invalid. The caller adds the line number."""
 
 
 _UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `(.*)` - at `\$\[(\d+)\]`", re.DOTALL)
@@ -94,7 +94,7 @@ class _Decoder:
         self._strict = self._make()
 
     def _make(self) -> "msgspec.json.Decoder[_Line]":
-        """A decoder that refuses fields not met before: it is as quick as one that does not look at them."""
+        """Build a decoder that rejects new field names, which detects them at no extra cost."""
         if len(self._ignored) > _UNKNOWN_FIELDS_MAX:
             return self.single
         fields = [
@@ -105,7 +105,7 @@ class _Decoder:
         return msgspec.json.Decoder(line)
 
     def decode_lines(self, text: bytes) -> list[_Line]:
-        """An object for each line that is not blank. Raises what msgspec raises."""
+        """Decode each non-blank line. Raises msgspec's errors."""
         while True:
             try:
                 return self._strict.decode_lines(text)
@@ -118,7 +118,7 @@ class _Decoder:
     def _ignore_field(self, name: str, line: _Line) -> None:
         self._ignored.append(name)
         self._strict = self._make()
-        # What the line has anyway was not misspelled.
+        # A field that the line already has cannot be the intended spelling.
         missing = [
             field
             for field in _Line.__struct_fields__
@@ -144,7 +144,7 @@ def _read_block(decoder: _Decoder, text: bytes, line: int, history: History) -> 
         objects = []
     lines: Iterable[int] = range(line, line + len(objects))
     if len(objects) != text.count(b"\n") + (not text.endswith(b"\n")):
-        # Blank lines, or one that is wrong.
+        # The block has a blank or invalid line.
         objects, lines = _read_singly(decoder.single, text, line)
     rows: dict[bytes, list[Row]] = {}
     keys: dict[str, bytes] = {}
@@ -267,11 +267,11 @@ def _result(kind: int, outcome: int, condition: Argument, line: _Line) -> Answer
             return result
         if kind != DELETE and isinstance(result, int) and not isinstance(result, bool):
             return result
-        wanted = {DELETE: "true or false: whether the key was there", INCR: "the number after", APPEND: "the length"}
+        wanted = {DELETE: "true or false: whether the key existed", INCR: "the new number", APPEND: "the length"}
         raise _InvalidLine(f'the "result" of {line.kind} must be {wanted[kind]}')
     if not told:
-        what = {GET: "the value, null if there was none", SWAP: "the value before, null if there was none"}
-        raise _InvalidLine(f'"result" is missing: {what.get(kind, "the value that was found, null if there was none")}')
+        what = {GET: "the value, null for an absent key", SWAP: "the previous value, null for an absent key"}
+        raise _InvalidLine(f'"result" is missing: {what.get(kind, "the value that was found, null for an absent key")}')
     if outcome != OK:
         if kind not in REFUSALS[outcome]:
             raise _InvalidLine(f'"{line.kind}" cannot have the outcome "{line.outcome}"')
@@ -321,12 +321,10 @@ def _read_other(line: _Line, history: History) -> None:
             key = _bytes(line.key_base64, "key_base64")
         value = _value(line.initial, line.initial_base64, "initial")
         if line.version is not None and (line.version < 0 or (line.version == 0 and value is not None)):
-            raise _InvalidLine(
-                f'"version" must not be {line.version}{"" if value is None else " where the key is there"}'
-            )
+            raise _InvalidLine(f'"version" must not be {line.version}{"" if value is None else " for an existing key"}')
         if history.initial.setdefault(key, (value, line.version)) != (value, line.version):
             raise _InvalidLine(
-                "another line says that the key held something else before the history; is it two histories?"
+                "another line gives this key a different initial state; does the file contain two histories?"
             )
     else:
         raise _InvalidLine('expected "kind" (an operation), "fault" or "initial"')
@@ -365,13 +363,13 @@ def line_of_fault(fault: Fault) -> str:
 
 
 def line_of_initial(key: bytes, value: Value, version: int | None) -> str:
-    """What a key held before the history, as a line without the line break."""
+    """Encode a key's initial state, without the line break."""
     fields = {**_text("key", key), **_text("initial", value)}
     return json.dumps(fields | ({} if version is None else {"version": version}), ensure_ascii=False)
 
 
 def write(history: History, target: TextIO) -> None:
-    """Write a history to a text stream, whose encoding should be UTF-8 and whose newlines are left alone."""
+    """Write a history to a UTF-8 text stream without newline translation."""
     for key, (value, version) in history.initial.items():
         target.write(line_of_initial(key, value, version) + "\n")
     for fault in history.faults:

@@ -19,10 +19,12 @@ def between(chain: Chain, loose: Loose) -> NoReturn:
     rows = [row for row in chain.order if chain.versions[row] == number]
     after = next(row for row in rows if starts[row] > loose.finish)
     before = next((row for row in rows if finishes[row] < loose.start), None)
-    source = "the key held before the history began" if before is None else f"{chain.say.who(before)} left or found"
-    say = chain.say
+    source = (
+        "the key held before the history began" if before is None else f"{chain.fmt.identify(before)} left or found"
+    )
+    fmt = chain.fmt
     raise Violated(
-        f"{say.saw(loose.row)}, but {say.saw(after)}, the very state that {source}: in between the key "
+        f"{fmt.describe(loose.row)}, but {fmt.describe(after)}, the same state that {source}: in between the key "
         "cannot have been removed.",
         loose.row,
         after,
@@ -32,16 +34,16 @@ def between(chain: Chain, loose: Loose) -> NoReturn:
 
 def orphan(chain: Chain, classes: Sequence[UnknownClass], number: int) -> NoReturn:
     """A state was read or expected, but no operation can have written it."""
-    columns, say = chain.columns, chain.say
+    columns, fmt = chain.columns, chain.fmt
     if number not in chain.seen:
         row = chain.demander_of(number)
         if columns.outcomes[row] != UNKNOWN:
-            raise Violated(f"{say.saw(row)}, but no operation can have made that version before it.", row)
+            raise Violated(f"{fmt.describe(row)}, but no operation can have created that version before it.", row)
         value = columns.arguments[row]
         assert isinstance(value, bytes)
         sighting = chain.finders()[value]
-        text = f"{say.saw(sighting)}, which only {say.who(row)} can have written"
-        raise Violated(f"{text}, but no operation can have made the version that it demanded.", sighting, row)
+        text = f"{fmt.describe(sighting)}, which only {fmt.identify(row)} can have written"
+        raise Violated(f"{text}, but no operation can have created the version that it required.", sighting, row)
     row = chain.sighting_of(number)
     value = chain.seen[number]
     witness = [row]
@@ -60,37 +62,37 @@ def orphan(chain: Chain, classes: Sequence[UnknownClass], number: int) -> NoRetu
         maker = min(makers, key=columns.starts.__getitem__)
         witness.append(maker)
         if columns.starts[maker] > columns.finishes[row]:
-            text = f"which {say.who(maker)} wrote, but only later."
+            text = f"which {fmt.identify(maker)} wrote, but only later."
         else:
-            text = f"which only {say.who(maker)} can have made, and that cannot have happened then."
+            text = f"which only {fmt.identify(maker)} can have created, and that cannot have happened then."
     elif failed:
-        text = f"although {say.who(failed[0])} had certainly failed."
+        text = f"although {fmt.identify(failed[0])} had definitely failed."
         witness.append(failed[0])
     elif answered and chain.noun == "version":
-        text = f"but {say.saw(answered[0])}; nobody made that version."
+        text = f"but {fmt.describe(answered[0])}; no operation created that version."
         witness.append(answered[0])
     elif value == chain.form.initial:
-        text = "but nobody made that version."
+        text = "but no operation created that version."
     else:
-        text = "which nobody wrote."
-    raise Violated(f"{say.saw(row)}, {text}", *witness)
+        text = "which no operation wrote."
+    raise Violated(f"{fmt.describe(row)}, {text}", *witness)
 
 
 def link(chain: Chain, classes: Sequence[UnknownClass], gap: int, contents: list[Value]) -> NoReturn:
     """The next mutation does not fit what the key can have held."""
-    say = chain.say
+    fmt = chain.fmt
     following = chain.numbers[gap + 1]
     row = chain.writers.get(following, NOBODY)
     if row < 0:
         orphan(chain, classes, following)
     before = chain.maker(gap)
     held = " or ".join(quote(value) for value in contents[:3]) + (" or other values" if len(contents) > 3 else "")
-    source = f", left by {say.who(before)}" if before is not None and len(contents) == 1 else ""
-    text = say.saw(row)
+    source = f", left by {fmt.identify(before)}" if before is not None and len(contents) == 1 else ""
+    text = fmt.describe(row)
     witness = [row]
     if following in chain.seen:
         sighting = chain.sighting_of(following)
-        text += f" and {say.saw(sighting)}"
+        text += f" and {fmt.describe(sighting)}"
         witness.append(sighting)
     if before is not None:
         witness.append(before)
@@ -99,20 +101,20 @@ def link(chain: Chain, classes: Sequence[UnknownClass], gap: int, contents: list
 
 def stuck(chain: Chain, members: Sequence[Loose], loose: Loose) -> NoReturn:
     """A delete had nothing to remove, or no delete explains a read of the absent key."""
-    say = chain.say
+    fmt = chain.fmt
     lower = chain.maker(loose.low)
     upper = chain.maker(loose.high + 1)
     if loose.is_delete:
-        text = "there was nothing to remove at any moment at which it can have run"
+        text = "the key was absent throughout the call"
     else:
-        text = "the key held a value all the time"
+        text = "the key existed throughout the call"
     if lower is not None:
-        text += f": it was set by {say.who(lower)}"
+        text += f": it was set by {fmt.identify(lower)}"
         if upper is not None and upper != lower:
-            text += f", later by {say.who(upper)}"
+            text += f", later by {fmt.identify(upper)}"
     if not loose.is_delete:
         text += ", and no delete can account for it"
     witness = [row for row in (loose.row, lower, upper) if row is not None]
     rivals = [each.row for each in members if each.is_delete and each.low <= loose.high]
     witness += [row for row in rivals if row not in witness][: WITNESS_OPERATIONS_MAX - len(witness)]
-    raise Violated(f"{say.saw(loose.row)}, but {text}.", *witness)
+    raise Violated(f"{fmt.describe(loose.row)}, but {text}.", *witness)
