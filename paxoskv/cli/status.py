@@ -41,7 +41,6 @@ _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("node", _field("node")),
     ("incarnation", _field("incarnation")),
     ("cluster id", lambda status: (status.get("cluster_id") or "")[:_ID_CHARACTERS] or None),
-    ("features", lambda status: "\n".join(status.get("features", ())) or None),
     ("build", _field("build")),
     ("up for (s)", _field("uptime_s")),
     ("peers", _peers),
@@ -112,6 +111,8 @@ def status(endpoints: str, timeout: float, as_json: bool) -> None:
         console = make_console()
         for part in _split_by_width(nodes, console.width):
             console.print(_table(part))
+        if features := sorted({name for node in nodes for name in node.get("features", ())}):
+            console.print(Text(f"features: {' '.join(features)}"))
         print_failures(nodes)
         click.echo(health.summary)
     if not any(node["up"] for node in nodes):
