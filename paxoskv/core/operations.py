@@ -1,11 +1,10 @@
-"""What a client can ask of a key, and what each request does to a value.
+"""Operations on one key, and their effect on its value.
 
-Both engines evaluate operations with the one function below, so that they cannot differ in what an
-operation means. It is pure: value, version and expiry in, verdict out. It knows no time: that a value's time has
-passed is a change of its own, which an engine applies before and after each operation (protocol.md section 8).
+Both engines call `evaluate`, so an operation means the same in both. The function is pure and reads no clock: expiry is
+a separate change, which an engine applies before and after each operation.
 
-Besides its key, an operation has three parts that combine freely: its kind with an argument says what becomes of the
-value, its condition when, its expiry what becomes of the time at which the value ceases to exist.
+An operation has three independent parts. Its kind and argument give the new value, its condition decides whether it
+applies, and its expiry gives the new expiry time.
 """
 
 from typing import Final
@@ -22,10 +21,10 @@ DELETE: Final = 2
 CAS: Final = 3  # a put, whose condition None means: must be absent
 INCR: Final = 4
 APPEND: Final = 5
-SWAP: Final = 6  # a put that answers the value it replaced
-EXPIRE: Final = 7  # sets the expiry of what is there
-TAKE: Final = 8  # a delete that answers the value it deleted
-RENEW: Final = 9  # an expire that answers the value
+SWAP: Final = 6  # a put that returns the value it replaced
+EXPIRE: Final = 7  # sets the expiry of an existing key
+TAKE: Final = 8  # a delete that returns the value it deleted
+RENEW: Final = 9  # an expire that returns the value
 SETRANGE: Final = 10
 INCRFLOAT: Final = 11
 
@@ -46,23 +45,21 @@ KIND_NAMES: Final = (
 
 # Conditions beyond None (always), a version from 0 up (0: must be absent) and bytes (the value that must be there).
 EXISTS: Final = -1
-NO_EXPIRY: Final = -2  # also of an absent key
+NO_EXPIRY: Final = -2  # also true of an absent key
 HAS_EXPIRY: Final = -3
 LATER: Final = -4  # the operation's expiry is later than the present one; no expiry is later than any
 SOONER: Final = -5
 HAS_EXPIRY_SOONER: Final = -6
 CONDITION_MIN: Final = HAS_EXPIRY_SOONER
 
-# Expiries beyond None (what the kind does by itself) and a time in milliseconds since the epoch, by which the value
-# ceases to exist.
+# Special expiries. The others are None (the kind's default) and a time in milliseconds since the epoch.
 NEVER: Final = 0
 KEEP: Final = -1
 EXPIRY_MAX: Final = 2**63 - 1
 
 OFFSET_BYTES: Final = 8
 
-# Statuses of a result. Below ERROR_STATUS_MIN an operation was evaluated, and the status says how;
-# from there on it is one of the errors in `core.errors`, by its `status`.
+# Result statuses of evaluated operations. Those from ERROR_STATUS_MIN up identify the errors in `core.errors`.
 OK: Final = 0
 ABSENT: Final = 1  # there was nothing to delete, or to expire
 CONDITION_FAILED: Final = 2
@@ -81,13 +78,14 @@ Expiry = int | None
 
 
 class Operation:
-    """One request of one client, and what the engine remembers about it while it is in flight.
+    """A client request, and the engine's state for it while it is in flight.
 
-    `argument` by kind: put, cas and swap, the new value; append, the suffix; incr, the number to add; incrfloat, its
-    text; setrange, what `range_argument` makes. `condition`: what must be so, or else nothing happens: None
-    (nothing need be; for cas, the key must be absent), a version (0: absent), the value itself, or one of the constants
-    from EXISTS on. `expiry`: a time in milliseconds since the epoch, KEEP, NEVER, or None: puts forget the expiry that
-    was, everything else keeps it. `deadline` is in the engine's time (seconds). `reply` belongs to the driver.
+    argument    put, cas, swap: the new value. append: the suffix. incr: the increment. incrfloat: its text.
+                setrange: the result of `range_argument`.
+    condition   None (unconditional; for cas, absent), a version (0: absent), a value, or a constant such as EXISTS.
+    expiry      Milliseconds since the epoch, KEEP or NEVER. With None, puts clear the expiry and other kinds keep it.
+    deadline    In seconds on the engine's clock.
+    reply       Opaque to the engine; the driver uses it to deliver the result.
     """
 
     __slots__ = (
@@ -125,7 +123,7 @@ class Operation:
         self.reply = reply
         self.retry = retry
         """The encoded operation id of a retryable write, or empty."""
-        # From here on: the engine's. `number` orders the operations of one origin and is 0 until the
+        # Engine state. `number` orders the operations of one origin and is 0 until the
         # operation is first exposed; `exposed` is the first ballot at which it was.
         self.number = 0
         self.exposed = 0
@@ -138,7 +136,7 @@ class Operation:
 
 
 def value_bytes(argument: object, condition: object) -> int:
-    """How much of an operation is values, or parts of some."""
+    """Return the size of the values in an operation's argument and condition."""
     size = 0
     if type(argument) is bytes:
         size = len(argument)
@@ -153,7 +151,7 @@ def range_argument(offset: int, part: bytes) -> bytes:
 
 
 def is_well_formed(kind: int, argument: object, condition: object, expiry: object = None) -> bool:
-    """Whether the parts have the types and ranges that `kind` demands, and go together (lengths aside)."""
+    """Whether the fields are valid for `kind` and consistent with each other. Sizes are not checked."""
     if expiry is not None and (
         type(expiry) is not int or not KEEP <= expiry <= EXPIRY_MAX or kind in (GET, DELETE, TAKE)
     ):
@@ -196,13 +194,13 @@ _TEXT: Final = frozenset((bytes, type(None)))
 
 
 def is_answer(kind: int, result: Result) -> bool:
-    """Whether the result's value has a type that an operation of this kind is answered with."""
+    """Whether the result's value has a valid type for this kind of operation."""
     allowed = _TYPES_WHEN_OK.get(kind, _NOTHING) if result.status == OK else _TEXT
     return type(result.value) in allowed
 
 
 def holds(condition: bytes | int, value: bytes | None, version: int, expires_at: int, expiry: Expiry) -> bool:
-    """Whether what stands is as `condition` demands, of an operation with that expiry."""
+    """Whether the key's state satisfies the condition. `expiry` is the operation's own."""
     if type(condition) is bytes:
         return value == condition
     assert type(condition) is int
