@@ -19,7 +19,7 @@ Judge = Callable[[Operation], Result | None]
 
 
 class Host:
-    """A node with the engine of a test: operations are evaluated at once, but for those that `judge` answers."""
+    """A fake node. Operations on `held_keys` wait for `release`, and `judge` may replace any result."""
 
     id = 1
     key_bytes_max = 1024
@@ -37,7 +37,7 @@ class Host:
         self.submitted = 0
         self.ahead_s = 0.0
         self.limits: list[int | None] = []
-        """Of the pages of scans."""
+        """The requested size of each scan page."""
         self.page_keys_max: int | None = None
         self.judge: Judge = lambda operation: None
 
@@ -54,11 +54,11 @@ class Host:
         self.answer([operation for operation in operations if operation.key not in self.held_keys])
 
     def answer(self, operations: Sequence[Operation]) -> None:
-        """In the next turn."""
+        """Deliver results in the next event-loop iteration."""
         asyncio.get_running_loop().call_soon(self._answer, operations)
 
     def release(self) -> None:
-        """Answer what was held."""
+        """Complete the held operations."""
         held, self.held = self.held, []
         self.held_keys.clear()
         self.answer(held)
@@ -139,7 +139,7 @@ class Server:
 
 
 async def eventually(condition: Callable[[], bool]) -> None:
-    """Wait until it holds; a minute, at most, for the worst of machines."""
+    """Wait up to a minute for the condition."""
     async with asyncio.timeout(60):
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0.01)

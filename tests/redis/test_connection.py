@@ -88,9 +88,7 @@ GET_K = b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n"
     ("first", "second", "answers"),
     [(SET_K, GET_K, b"+OK\r\n$1\r\nv\r\n"), (GET_K, SET_K, b"$-1\r\n+OK\r\n")],
 )
-async def test_what_follows_a_single_command_on_its_key_waits_for_it(
-    server: Server, first: bytes, second: bytes, answers: bytes
-) -> None:
+async def test_later_commands_on_a_busy_key_wait(server: Server, first: bytes, second: bytes, answers: bytes) -> None:
     reader, writer = await blocked_client(server, first)
     [session] = server.sessions.open.values()
     assert session.pending() == 1
@@ -116,7 +114,7 @@ async def test_a_command_in_flight_is_answered_during_shutdown(server: Server) -
     assert await reader.readline() == b"+OK\r\n"
 
 
-async def test_a_single_command_that_fails_says_so_and_is_counted(server: Server) -> None:
+async def test_a_failed_command_is_reported_and_counted(server: Server) -> None:
     reader, _ = await blocked_client(server, SET_K)
     server.host.judge = lambda _: Result(errors.OutcomeUnknown.status, b"in doubt", 0)
     server.host.release()
@@ -130,7 +128,7 @@ def plain(name: bytes, *keys: bytes) -> bytes:
     return b"".join([command.replace(b"$1\r\nk", b"$%d\r\n%b" % (len(key), key)) for key in keys])
 
 
-async def test_a_pipeline_is_answered_up_to_the_key_that_waits_and_what_follows_keeps_its_order(server: Server) -> None:
+async def test_replies_stop_at_a_blocked_command_and_resume_in_order(server: Server) -> None:
     reader, writer = await blocked_client(server, plain(b"SET", b"a", b"k", b"b"))
     assert await reader.readline() == b"+OK\r\n"
     [session] = server.sessions.open.values()
@@ -143,7 +141,7 @@ async def test_a_pipeline_is_answered_up_to_the_key_that_waits_and_what_follows_
     assert await reader.read() == b"+OK\r\n+OK\r\n$1\r\nv\r\n$-1\r\n"
 
 
-async def test_a_failure_within_a_pipeline_has_its_place(server: Server) -> None:
+async def test_an_error_keeps_its_position_in_a_pipeline(server: Server) -> None:
     server.host.judge = lambda each: Result(errors.OutcomeUnknown.status, b"in doubt", 0) if each.key == b"k" else None
     reader, _ = await blocked_client(server, plain(b"GET", b"a", b"k", b"b"))
     server.host.release()
@@ -188,7 +186,7 @@ async def test_a_pipeline_in_the_fair_queue_survives_more_input_and_eof(
     assert not server.sessions.fair_queue.backlogged
 
 
-async def test_answers_keep_their_order_while_a_key_waits_and_nobody_else_waits_for_it(server: Server) -> None:
+async def test_a_blocked_key_delays_only_its_own_connection(server: Server) -> None:
     host = server.host
     host.held_keys.add(b"slow")
     reader, writer = await server.connect()
@@ -198,7 +196,7 @@ async def test_answers_keep_their_order_while_a_key_waits_and_nobody_else_waits_
     another.write(b"GET quick\r\nPING\r\n")
     assert await others.readexactly(14) == b"$1\r\n1\r\n+PONG\r\n"
     assert [operation.key for operation in host.held] == [b"slow"]
-    # What could be done was done, but is not told yet.
+    # The unblocked commands have run, but their replies are held back.
     assert host.submitted == 4
     host.release()
     assert await reader.readexactly(19) == b"$-1\r\n$1\r\n1\r\n+PONG\r\n"
@@ -232,7 +230,7 @@ async def test_a_repeated_key_is_released_once(server: Server, command: bytes) -
     while host.held[0].condition is None:
         host.answer([host.held.pop(0)])
         await eventually(lambda: bool(host.held))
-    # Whatever else was begun with it is there by the time that somebody else is answered.
+    # Once another client has a reply, the whole batch has been submitted.
     others, another = await server.connect()
     another.write(b"PING\r\n")
     await others.readline()
@@ -381,9 +379,9 @@ async def test_a_client_that_does_not_read_is_throttled_then_disconnected(
 async def test_a_pipeline_can_be_sent_whole_before_anything_is_read(server: Server, half_closes: bool) -> None:
     """redis-py does this. Pausing reads too early would deadlock until it resends."""
     reader, writer = await server.connect()
-    values = [b"%010d" % number * 1000 for number in range(4000)]
-    writer.write(b"".join(b"SET k %b\r\nGET k\r\n" % value for value in values))
-    expected = b"".join(b"+OK\r\n$10000\r\n%b\r\n" % value for value in values)
+    values = [b"%010d" % number * 10_000 for number in range(400)]
+    writer.write(b"".join(resp(b"SET", b"k", value) + b"GET k\r\n" for value in values))
+    expected = b"".join(b"+OK\r\n$100000\r\n%b\r\n" % value for value in values)
     async with asyncio.timeout(60):
         await writer.drain()
         if half_closes:
@@ -398,7 +396,7 @@ LARGE_ANSWER_BYTES = len(b"$1048576\r\n") + len(LARGE) + 2
 
 
 @pytest.mark.interpreted
-async def test_large_answers_that_nobody_reads_end_the_connection_and_no_more_are_made(
+async def test_unread_large_replies_stop_commands_and_close_the_connection(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connections, "BACKLOG_S_MAX", 0.2)
@@ -441,7 +439,7 @@ async def sync_with_server(server: Server) -> None:
 
 
 async def test_multi_key_commands_in_flight_are_limited(server: Server) -> None:
-    """Each may come to have an answer of 64 MiB."""
+    """Each may produce a reply of 64 MiB."""
     host = server.host
     keys = [b"%d" % number for number in range(40)]
     host.held_keys |= set(keys)
@@ -489,7 +487,7 @@ async def test_client_list_does_not_show_a_queued_command(server: Server) -> Non
 
 
 async def test_a_continued_scan_doubles_its_page_size(server: Server) -> None:
-    """A page of a few keys costs a round trip to a quorum, as one of many does."""
+    """A page costs one quorum round trip, whatever its size."""
     names = [b"%05d" % number for number in range(9000)]
     server.host.values |= dict.fromkeys(names, (b"v", 1, 0))
     found: list[list[bytes]] = []
@@ -505,7 +503,7 @@ async def test_a_continued_scan_doubles_its_page_size(server: Server) -> None:
 
 
 async def test_a_scan_over_tombstones_doubles_its_page_size(server: Server) -> None:
-    """Or it would look at one in each round trip, where one key was asked for."""
+    """Otherwise COUNT 1 would cost one round trip per tombstone."""
     host = server.host
     host.values |= {b"%03d" % number: (None, 0, 0) for number in range(100)} | {b"last": (b"v", 1, 0)}
     async with redis.asyncio.Redis(port=server.port) as client:
@@ -563,14 +561,16 @@ def failing(status: int, key: bytes) -> Judge:
         (errors.OutcomeUnknown.status, b"INCR bad", b"UNKNOWN"),
         (errors.Unavailable.status, b"MGET a bad", b"CLUSTERDOWN"),
         (errors.Unavailable.status, b"EXISTS a bad", b"CLUSTERDOWN"),
-        # As a whole these have happened in part.
+        # These commands were partly applied.
         (errors.Unavailable.status, b"MSET a 1 bad 1", b"UNKNOWN"),
         (errors.Overloaded.status, b"DEL full bad", b"UNKNOWN"),
         (errors.Overloaded.status, b"DEL a bad", b"TRYAGAIN"),
         (errors.Overloaded.status, b"MSET bad 1", b"TRYAGAIN"),
     ],
 )
-async def test_an_error_says_whether_it_happened(server: Server, status: int, command: bytes, code: bytes) -> None:
+async def test_the_error_code_tells_whether_a_write_may_have_applied(
+    server: Server, status: int, command: bytes, code: bytes
+) -> None:
     server.host.values[b"full"] = (b"v", 1, 0)
     server.host.judge = failing(status, b"bad")
     reader, writer = await server.connect()
@@ -582,7 +582,7 @@ async def test_an_error_says_whether_it_happened(server: Server, status: int, co
     assert server.sessions.error_replies == 1
 
 
-async def test_a_command_of_many_keys_fails_as_unknown_when_some_were_changed_before(server: Server) -> None:
+async def test_a_partly_applied_multi_key_command_fails_as_unknown(server: Server) -> None:
     server.host.judge = failing(errors.Unavailable.status, b"k1999")
     reader, writer = await server.connect()
     writer.write(b"MSET " + b" ".join(b"k%d v" % number for number in range(2000)) + b"\r\n")
@@ -592,7 +592,7 @@ async def test_a_command_of_many_keys_fails_as_unknown_when_some_were_changed_be
 
 
 def encoded(*arguments: bytes) -> bytes:
-    """A command as it goes over the wire."""
+    """Encode a command in RESP."""
     return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in arguments)
 
 
@@ -648,7 +648,7 @@ async def test_a_refused_long_command_is_not_mistaken_for_http(server: Server) -
     assert await reader.readline() == b"+PONG\r\n"
 
 
-async def test_an_answer_of_too_many_bytes_is_refused(server: Server) -> None:
+async def test_an_oversized_reply_is_refused(server: Server) -> None:
     server.host.values[b"k"] = (LARGE, 1, 0)
     reader, writer = await server.connect()
     writer.write(b"MGET" + b" k" * 5000 + b"\r\nEXISTS" + b" k" * 5000 + b"\r\n")
@@ -675,7 +675,7 @@ async def test_a_transaction_over_two_keys_runs_no_commands(server: Server, cut:
 
 
 @pytest.mark.parametrize(("end", "answer"), [(b"DISCARD", b"+OK"), (b"RESET", b"+RESET")])
-async def test_a_transaction_may_be_long_and_ends_without_exec_too(server: Server, end: bytes, answer: bytes) -> None:
+async def test_discard_and_reset_drop_a_long_transaction(server: Server, end: bytes, answer: bytes) -> None:
     reader, writer = await server.connect()
     writer.write(b"MULTI\r\n" + b"INCR n\r\n" * 10_000 + end + b"\r\nGET n\r\n")
     assert await reader.readline() == b"+OK\r\n"
@@ -760,7 +760,7 @@ async def test_a_lock_is_not_released_before_what_it_guards_is_done(
 
 
 @pytest.mark.parametrize("heartbeat", [b"EXPIRE lock 10", b"GETEX lock EX 10"])
-async def test_a_lock_that_is_prolonged_after_its_release_is_still_a_lock(server: Server, heartbeat: bytes) -> None:
+async def test_a_deletion_followed_by_an_expire_still_waits(server: Server, heartbeat: bytes) -> None:
     server.host.held_keys.add(b"data")
     reader, writer = await server.connect()
     writer.write(b"SET quick 1\r\nSET data 1\r\nDEL lock\r\n%b\r\n" % heartbeat)
@@ -820,7 +820,7 @@ async def test_long_pipelines_share_the_in_flight_limit(server: Server) -> None:
     assert server.sessions.fair_queue.share == CALLS_SHARED
 
 
-async def test_deletions_go_together_and_hold_up_nothing_else(server: Server) -> None:
+async def test_deletions_run_concurrently_and_block_no_other_key(server: Server) -> None:
     host = server.host
     host.held_keys |= {b"first", b"last", *[b"%d" % number for number in range(100)]}
     reader, writer = await server.connect()
@@ -991,6 +991,8 @@ async def until_quiet() -> None:
     """Run the event loop until all work that is not blocked has finished."""
     for _ in range(30):
         await asyncio.sleep(0)
+        if not asyncio.get_running_loop()._ready:
+            return
 
 
 @pytest.mark.parametrize("release", [b"PEXPIRE lock 0", b"EXPIRE lock -1", b"GETEX lock PXAT 1", b"SET lock x PXAT 1"])

@@ -1,4 +1,4 @@
-"""Patterns for keys, against a matcher that tries everything; and those that would keep it trying for ever."""
+"""Glob matching: agreement with a backtracking reference, and worst-case patterns."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -7,7 +7,7 @@ from paxoskv.redis.commands.globs import matcher
 
 
 def matches(pattern: bytes, key: bytes) -> bool:
-    """The definition, of stars and question marks."""
+    """Reference matcher for `*` and `?`."""
     if not pattern:
         return not key
     if pattern[:1] == b"*":
@@ -20,7 +20,7 @@ def some(letters: bytes) -> st.SearchStrategy[bytes]:
 
 
 @given(members=some(b"abc-^"), key=some(b"abcd-^"))
-def test_a_class_is_the_bytes_that_it_names(members: bytes, key: bytes) -> None:
+def test_a_character_class_matches_its_bytes(members: bytes, key: bytes) -> None:
     negated, named = members[:1] == b"^", members.removeprefix(b"^")
     allowed: set[int] = set()
     while named:
@@ -36,20 +36,20 @@ def test_a_class_is_the_bytes_that_it_names(members: bytes, key: bytes) -> None:
 
 
 @given(pattern=some(b"ab*?"), key=some(b"ab"))
-def test_a_key_matches_as_the_definition_has_it(pattern: bytes, key: bytes) -> None:
+def test_matching_agrees_with_the_reference(pattern: bytes, key: bytes) -> None:
     assert matcher(pattern, 10)(key) is matches(pattern, key)
 
 
 def test_no_pattern_keeps_a_node_busy() -> None:
-    """Trying each way to place the stars would take longer than the sun will shine."""
+    """Backtracking would take exponential time."""
     nested = matcher(b"a*" * 500 + b"b", 1024)
     assert not nested(b"a" * 1024)
     assert nested(b"a" * 1023 + b"b")
     assert not matcher(b"*a" * 512 + b"[bc]*?b", 1024)(b"a" * 1000)
-    # Of so many parts each takes a byte of the key, so there is no need to look at them.
+    # Each part consumes a byte, so a pattern with too many cannot match.
     assert not matcher(b"*?" * 32_768, 1024)(b"a" * 1024)
 
 
-def test_as_many_parts_as_a_key_has_bytes_are_matched() -> None:
+def test_a_pattern_may_have_one_part_per_key_byte() -> None:
     assert matcher(b"*?" * 1024, 1024)(b"a" * 1024)
     assert not matcher(b"*?" * 1024, 1024)(b"a" * 1023)

@@ -95,19 +95,25 @@ def both(redis_client: redis.Redis, real_port: int) -> Iterator[tuple[redis.Redi
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_lock_scripts_match_redis(both: tuple[redis.Redis, redis.Redis], name: str) -> None:
     """Compares the reply, value and TTL for each state of the key."""
-    for state in ({}, {"value": "token"}, {"value": "token", "px": 60_000}, {"value": "other", "px": 60_000}):
-        for values in (("100000", "0"), ("100000", "1"), ("-10", "0"), ("-10", "1"), ("-80000", "0")):
-            if "redlock" in name and values[0][0] == "-":
-                continue  # SET rejects a negative TTL.
-            found = []
-            for client in both:
-                client.delete("lock")
-                if state:
-                    client.set("lock", **state)  # type: ignore[arg-type]
-                answer = client.eval(SCRIPTS[name], 1, "lock", "token", *values)
-                left = client.pttl("lock")
-                found.append((answer, client.get("lock"), left if left < 0 else round(left / 20_000)))
-            assert found[0] == found[1], (state, values)
+    states = ({}, {"value": "token"}, {"value": "token", "px": 60_000}, {"value": "other", "px": 60_000})
+    arguments = [("100000", "0"), ("100000", "1")]
+    if "redlock" not in name and "release" not in name:  # These reject or ignore a negative TTL.
+        arguments += [("-10", "0"), ("-10", "1"), ("-80000", "0")]
+    cases = {f"{state} {values}": (state, values) for state in states for values in arguments}
+
+    def run(client: redis.Redis) -> dict[str, object]:
+        pipeline = client.pipeline(transaction=False)
+        for key, (state, _) in cases.items():
+            if state:
+                pipeline.set(key, **state)
+        pipeline.execute()
+        for key, (_, values) in cases.items():
+            pipeline.eval(SCRIPTS[name], 1, key, "token", *values).get(key).pttl(key)
+        replies = pipeline.execute()
+        ttls = [ttl if ttl < 0 else round(ttl / 20_000) for ttl in replies[2::3]]
+        return {key: rest for key, *rest in zip(cases, replies[0::3], replies[1::3], ttls, strict=True)}
+
+    assert run(both[0]) == run(both[1])
 
 
 def test_a_lock_of_redis_py_is_acquired_extended_reacquired_and_released(

@@ -1,4 +1,4 @@
-"""Bytes to commands, however they arrive."""
+"""The RESP parser, with input split at any position."""
 
 import itertools
 import sys
@@ -32,7 +32,7 @@ def test_a_command_may_be_cut_at_every_byte() -> None:
 
 
 @given(COMMANDS, st.lists(st.integers(min_value=1, max_value=900), max_size=20))
-def test_what_is_encoded_is_parsed(commands: list[list[bytes]], pieces: list[int]) -> None:
+def test_commands_round_trip(commands: list[list[bytes]], pieces: list[int]) -> None:
     data = encoded(commands)
     parser = Parser(4096)
     found: list[list[bytes]] = []
@@ -43,7 +43,7 @@ def test_what_is_encoded_is_parsed(commands: list[list[bytes]], pieces: list[int
 
 
 @given(st.binary(max_size=300))
-def test_any_bytes_are_commands_or_a_refusal(data: bytes) -> None:
+def test_any_input_parses_or_raises_a_protocol_error(data: bytes) -> None:
     parser = Parser(64)
     said = "Protocol error: "
     try:
@@ -54,7 +54,7 @@ def test_any_bytes_are_commands_or_a_refusal(data: bytes) -> None:
     assert all(commands)
 
 
-def test_commands_before_broken_bytes_are_given() -> None:
+def test_commands_before_a_protocol_error_are_returned() -> None:
     with pytest.raises(RespError, match=r"expected '\$', got '\+'") as caught:
         Parser(64).feed(b"PING\r\n*1\r\n+PING\r\n")
     assert caught.value.commands == [[b"PING"]]
@@ -65,7 +65,7 @@ def test_a_value_longer_than_allowed_is_refused_before_it_is_read() -> None:
         Parser(64).feed(b"*1\r\n$65\r\n")
 
 
-def test_empty_commands_are_passed_over() -> None:
+def test_empty_commands_are_skipped() -> None:
     assert Parser(64).feed(b"*0\r\n\r\n*-1\r\nPING\r\n") == [[b"PING"]]
 
 
@@ -76,8 +76,8 @@ def test_a_command_of_too_many_bytes_is_refused_though_each_element_is_short() -
         parser.feed(b"$3\r\nabc\r\n" * 100)
 
 
-def test_a_command_of_very_many_elements_is_taken_a_part_at_a_time() -> None:
-    """A loop that is given all bytes at once had nothing else done for a quarter of a second."""
+def test_a_long_command_is_parsed_in_slices() -> None:
+    """Parsing it at once would block the event loop."""
     command = [b"DEL", *[b"%d" % number for number in range(5000)]]
     parser = Parser(1024)
     data = encoded([command, [b"PING"]])
@@ -90,7 +90,7 @@ def test_a_command_of_very_many_elements_is_taken_a_part_at_a_time() -> None:
 
 
 def outcome(parser: Parser, pieces: list[bytes]) -> tuple[list[list[bytes]], str]:
-    """The commands in the pieces, and what is said of them."""
+    """Return the parsed commands and the error, if any."""
     found: list[list[bytes]] = []
     for piece in pieces:
         try:

@@ -1,4 +1,4 @@
-"""Redis clients against nodes of ours."""
+"""Redis clients against real clusters."""
 
 import asyncio
 import contextlib
@@ -8,6 +8,7 @@ import signal
 import socket
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -39,7 +40,7 @@ def test_ten_thousand_commands_in_one_write_are_answered_in_order(ports: list[in
 
 
 def test_scan_asks_nodes_for_no_more_keys_than_it_was_asked_for(ports: list[int], redis_client: redis.Redis) -> None:
-    """A page of two thousand keys from every replica, whatever COUNT was: 15 times as long."""
+    """A full page from every replica would make a small SCAN slow."""
 
     def scanned() -> int:
         with paxoskv.sync.connect(f"127.0.0.1:{ports[0]}") as kv:
@@ -82,7 +83,7 @@ def test_config_resetstat_resets_the_info_counters(redis_client: redis.Redis) ->
 def test_config_set_explains_where_to_set_a_parameter(
     redis_client: redis.Redis, name: str, value: str, hint: str
 ) -> None:
-    """All were sent to cluster.toml, which has nearly none of them."""
+    """Most of these parameters are not in cluster.toml."""
     with pytest.raises(redis.ResponseError, match=f"can't set immutable config; it is {hint}"):
         redis_client.config_set(name, value)
 
@@ -159,13 +160,13 @@ def test_a_key_expires(redis_client: redis.Redis) -> None:
     assert redis_client.set("k", "w", nx=True)
 
 
-def test_what_cannot_be_done_atomically_is_refused_with_a_reason(redis_client: redis.Redis) -> None:
+def test_atomic_multi_key_commands_are_refused_with_a_reason(redis_client: redis.Redis) -> None:
     for command in ("RENAME a b", "MSETNX a 1", "EVAL x 2 a b"):
         with pytest.raises(redis.ResponseError, match="is not supported: "):
             redis_client.execute_command(*command.split())
 
 
-def test_keys_and_values_beyond_the_bounds_are_refused_and_the_connection_goes_on(redis_client: redis.Redis) -> None:
+def test_invalid_sizes_are_refused_without_closing_the_connection(redis_client: redis.Redis) -> None:
     for key in ("", "k" * 1025):
         with pytest.raises(redis.ResponseError, match="a key has 1 to 1024 bytes"):
             redis_client.set(key, 1)
@@ -186,7 +187,7 @@ def test_keys_and_values_beyond_the_bounds_are_refused_and_the_connection_goes_o
     ],
     ids=lambda value: value[0] if isinstance(value, list) else "",
 )
-def test_what_would_keep_a_node_busy_is_refused(redis_client: redis.Redis, command: list[str], sentence: str) -> None:
+def test_expensive_requests_are_refused(redis_client: redis.Redis, command: list[str], sentence: str) -> None:
     with pytest.raises(redis.ResponseError, match=sentence):
         redis_client.execute_command(*command)
     assert redis_client.ping()
@@ -216,10 +217,8 @@ async def test_the_asyncio_client_has_the_same_commands(ports: list[int], redis_
         assert await pipeline.execute() == [2, 2, "x", 3]
 
 
-def test_changes_of_one_key_in_pipelines_through_all_nodes_are_made_in_their_order(
-    ports: list[int], redis_client: redis.Redis
-) -> None:
-    """All fight for the key; each sees its own changes in order, and none twice."""
+def test_contended_pipelines_keep_their_order(ports: list[int], redis_client: redis.Redis) -> None:
+    """Each client sees its own increments in order, and none is applied twice."""
     found: list[list[int]] = []
 
     def run(port: int) -> None:
@@ -311,7 +310,7 @@ class Counting:
         source.close()
 
     def close(self) -> None:
-        # Closing alone would not wake who waits in accept.
+        # Closing alone would not wake a thread blocked in accept.
         self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
 
@@ -321,7 +320,7 @@ class Counting:
 def test_every_command_gets_a_reply_and_an_increment_is_sent_once(
     tmp_path: Path, mode: str, stop: signal.Signals
 ) -> None:
-    """redis-py with its default settings, and the majority gone before the answer."""
+    """redis-py with its default settings, after the quorum is lost."""
     with running_cluster(tmp_path, mode=mode) as cluster:
         one, *others = list(cluster.config.nodes.values())
         relay = Counting(one.client.port, b"$6\r\nINCRBY\r\n$1\r\nn\r\n")
@@ -330,12 +329,14 @@ def test_every_command_gets_a_reply_and_an_increment_is_sent_once(
             assert relay.sent == 1
             for node in others:
                 cluster.signal(node.id, stop)
-            with pytest.raises(redis.ResponseError) as caught:
-                client.incr("n")
+            # Both commands may wait for their timeout, so they run concurrently.
+            with ThreadPoolExecutor(1) as pool:
+                read = pool.submit(client.get, "n")
+                with pytest.raises(redis.ResponseError) as caught:
+                    client.incr("n")
             assert isinstance(caught.value, DEFINITE) or str(caught.value).startswith("UNKNOWN ")
             assert relay.sent == 2
-            with pytest.raises(DEFINITE):
-                client.get("n")
+            assert isinstance(read.exception(), DEFINITE)
             assert client.ping()
 
 
@@ -351,7 +352,7 @@ def few_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("few_files")
 @pytest.mark.parametrize("name", ["client", "peer"])
 def test_a_node_survives_many_connections(tmp_path: Path, name: str) -> None:
-    """The journal had to grow when there was no descriptor left to open it with, which passed for a broken disk."""
+    """Connections must leave enough file descriptors for the journal to grow."""
     with running_cluster(tmp_path / "cluster", nodes=1) as cluster, contextlib.ExitStack() as stack:
         node = next(iter(cluster.config.nodes.values()))
         with redis.Redis(port=node.client.port) as client:
@@ -363,7 +364,7 @@ def test_a_node_survives_many_connections(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.usefixtures("few_files")
-def test_connections_beyond_the_descriptors_are_refused_and_the_others_go_on(tmp_path: Path) -> None:
+def test_only_connections_over_the_file_limit_are_refused(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", nodes=1) as cluster, contextlib.ExitStack() as stack:
         port = next(iter(cluster.config.nodes.values())).client.port
         early = stack.enter_context(redis.Redis(port=port))

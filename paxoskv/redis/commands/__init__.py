@@ -2,6 +2,7 @@
 
 from paxoskv.redis.commands import (
     client,
+    cluster,
     counters,
     expiry,
     keys,
@@ -18,6 +19,7 @@ __all__ = [
     "TABLE",
     "Command",
     "client",
+    "cluster",
     "counters",
     "expiry",
     "find",

@@ -51,12 +51,6 @@ def select(session: Session, arguments: Arguments) -> bytes:
     return replies.OK
 
 
-@command("readonly", 1, "loading stale fast", NO_KEY, "cluster", "3.0.0", "Fails: Redis Cluster is unsupported.")
-def readonly(session: Session, arguments: Arguments) -> bytes:
-    # valkey-cli sends READONLY before a scan, and aborts on any other error.
-    raise CommandError("ERR This instance has cluster support disabled")
-
-
 @command("auth", -2, _ALWAYS, NO_KEY, "connection", "1.0.0", "Authenticates the default user.", "[username] password")
 def auth(session: Session, arguments: Arguments) -> bytes:
     if len(arguments) > 2:
