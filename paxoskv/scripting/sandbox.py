@@ -3,6 +3,7 @@
 Lua cannot interrupt its C functions, such as pattern matching. The caller must limit the CPU time of the process.
 """
 
+import random
 from collections.abc import Callable
 from functools import cache
 from hashlib import sha1
@@ -34,6 +35,8 @@ def check_syntax(source: bytes) -> bytes | None:
 def run_script(source: bytes, keys: list[bytes], arguments: list[bytes], run: RunCommand, protocol: int) -> bytes:
     """Return the script's encoded reply, which may be an error. Raises Aborted."""
     lua = _new_state()
+    # The generator belongs to the C library, so an earlier script's seed would outlive its Lua state.
+    lua.globals()[b"math"][b"randomseed"](random.getrandbits(31))
     api = _Api(lua, run)
     try:
         status, result, line = lua.execute(

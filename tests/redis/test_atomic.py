@@ -65,6 +65,8 @@ async def test_scripts_have_no_python_files_bytecode_or_shared_state(client):
     assert await client.eval(types, 0) == [b"nil", b"function", b"string"]
     await client.eval("string.kept = 1 rawset(_G, 'kept', 1)", 0)
     assert await client.eval("return string.kept or rawget(_G, 'kept')", 0) is None
+    draw_then_seed = "local drawn = math.random(2^30) math.randomseed(1) return drawn"
+    assert len({await client.eval(draw_then_seed, 0) for _ in range(3)}) == 3
 
 
 async def test_a_write_is_repeated_after_a_conflict_but_not_after_an_unknown_outcome(server, client):
