@@ -4,7 +4,7 @@ A command passes through these modules:
 
     connection   socket, buffering and flow control; `fair_queue` shares the node between connections
     parser       bytes to commands
-    pipeline     checks a command (`validation`), runs its handler (`commands`) and keeps replies in order
+    pipeline     checks a command (`rights`, `validation`), runs its handler (`commands`) and keeps replies in order
     order        holds an operation back until earlier commands on its key allow it to start
     host         the node, which executes operations
     atomic       executes scripts and transactions as a read and a conditional write

@@ -10,6 +10,7 @@ The connection appends parsed commands to `queued` and drives four steps:
 Calls run concurrently, as far as `order` allows.
 """
 
+import asyncio
 from collections import deque
 from collections.abc import Sequence
 from typing import Final, Protocol
@@ -17,12 +18,12 @@ from typing import Final, Protocol
 from paxoskv.core.operations import GET, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.redis import replies
+from paxoskv.redis import replies, rights
 from paxoskv.redis.atomic.executor import DEFERRED
 from paxoskv.redis.commands import find
 from paxoskv.redis.commands.client import NO_DATABASE
 from paxoskv.redis.commands.strings import ok_reply, value_reply
-from paxoskv.redis.commands.table import Call, Command, CommandError, Plan, SingleCall, arity_error, failure
+from paxoskv.redis.commands.table import AsyncCall, Call, Command, CommandError, Plan, SingleCall, arity_error, failure
 from paxoskv.redis.commands.transactions import NOT_QUEUED, abort, enqueue
 from paxoskv.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Order
 from paxoskv.redis.parser import DISCARDED
@@ -89,6 +90,8 @@ class Pipeline:
         """A call over all keys, or very many. No other command starts until it finishes."""
         self._exclusive_read_deadline: float | None = None
         """Until when a read-only exclusive call continues on a half-closed connection. None for a write."""
+        self._task: asyncio.Task[bytes] | None = None
+        """Runs an `AsyncCall`. No other command starts until it finishes."""
         self._validated_arguments = 0
         """Progress through the first queued command, if it is validated in slices."""
         self._protocol_error = ""
@@ -106,6 +109,8 @@ class Pipeline:
         """Start nothing more. Operations in flight still complete."""
         self.ended = True
         self._order.close()
+        if self._task is not None:
+            self._task.cancel()
         self._driver = None  # Breaks a reference cycle.
 
     # Starting commands. A `_try_` method returns False if it leaves the command queued.
@@ -117,7 +122,7 @@ class Pipeline:
         room = min(self._calls_max, calls_max) - len(self._calls)
         started = 0
         allows_fast_path = self._allows_fast_path()
-        while queued and started < room and not self.ended:
+        while queued and started < room and not self.ended and self._task is None:
             if not (allows_fast_path and self._try_fast_path(queued[0], now)):
                 if not self._try_start(queued[0], now):
                     break
@@ -133,6 +138,7 @@ class Pipeline:
         return session.replies == ON and not (
             session.in_transaction
             or session.select_failed
+            or not session.access.is_authenticated
             or session.full_order
             or self._order.tagged
             or self._plans_in_flight
@@ -187,6 +193,7 @@ class Pipeline:
         if command is DISCARDED:
             raise CommandError(f"TRYAGAIN {self._host.partial_requests.reason}")
         spec = find(command)
+        rights.check_command(self._session, spec)
         if len(command) > _ATOMIC_ARGUMENTS_MAX and (self._session.in_transaction or "noscript" in spec.flags):
             raise CommandError(f"ERR this command is limited to {_ATOMIC_ARGUMENTS_MAX} arguments")
         if self._session.select_failed and spec.accesses_data:
@@ -196,6 +203,7 @@ class Pipeline:
     def _enqueue(self, command: list[bytes], spec: Command) -> None:
         keys = spec.keys(command[spec.words :])
         self._validator.check_keys(keys)
+        rights.check_writes(self._session, spec, keys)
         self._add_call(Call(enqueue(self._session, spec, command, keys)))
 
     def _refuse(self, command: list[bytes], reason: str) -> None:
@@ -203,7 +211,7 @@ class Pipeline:
         name = command[0].lower() if command else b""
         if self._session.in_transaction:
             self._session.transaction.failed = True
-        if name == b"exec" and len(command) > 1:
+        if name == b"exec" and (len(command) > 1 or self._session.in_transaction):
             reason = abort(self._session, reason)
         elif name == b"select" and command[1:] != [b"0"]:
             # redis-cli and pipelining clients continue after the error, and would reach database 0.
@@ -219,7 +227,8 @@ class Pipeline:
             return True
         if spec.name == "exec" and self._order.is_tag_busy(self._session.transaction.keys):
             return True
-        return (spec.covers_all or self._sessions.serial or self._session.full_order) and bool(self._order.busy)
+        is_serial = self._sessions.serial or self._session.full_order
+        return (is_serial or spec.covers_all or spec.name in rights.CHANGES_USER) and bool(self._order.busy)
 
     def _try_handler(self, command: list[bytes], spec: Command, now: float) -> bool:
         session = self._session
@@ -230,6 +239,8 @@ class Pipeline:
         if self._order.is_tag_busy(keys):
             return False
         self._validator.check_keys(keys)
+        if len(keys) > 1:
+            rights.check_writes(session, spec, keys)
         if spec.key_step > 1:
             self._validator.check_values(arguments[1::2])
         previous_command, session.last_command = session.last_command, spec.name
@@ -239,10 +250,20 @@ class Pipeline:
         elif isinstance(outcome, bytes):
             self.ended = session.closing
             self._add_call(Call(outcome))
+        elif isinstance(outcome, AsyncCall):
+            self._add_call(outcome)
+            self._task = asyncio.create_task(outcome.coroutine)
+            self._task.add_done_callback(self._finish_async_call)
         elif not self._try_plan(outcome, spec, keys, exclusive=spec.covers_all):
             session.last_command = previous_command
             return False
         return True
+
+    def _finish_async_call(self, task: "asyncio.Task[bytes]") -> None:
+        self._task = None
+        if self._driver is not None and not task.cancelled():
+            self._calls[-1].reply = task.result()
+            self._driver.resume_soon()
 
     def _start_single(self, call: SingleCall, now: float) -> None:
         self._validator.check_operation(call.operation)
@@ -263,7 +284,9 @@ class Pipeline:
             raise CommandError(arity_error(spec.name))
         start, self._validated_arguments = self._validated_arguments or spec.words, 0
         end = start + _SLICE_ARGUMENTS
-        self._validator.check_keys(command[start : end : spec.key_step])
+        keys = command[start : end : spec.key_step]
+        self._validator.check_keys(keys)
+        rights.check_writes(self._session, spec, keys)
         if spec.key_step > 1:
             self._validator.check_values(command[start + 1 : end : 2])
         if end < len(command):

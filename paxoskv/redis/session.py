@@ -54,6 +54,7 @@ class Session:
 
     def reset(self) -> None:
         """Apply RESET."""
+        self.access.log_out()
         self.protocol = 2
         self.name = b""
         self.no_touch = False
@@ -89,7 +90,7 @@ class Session:
             **dict.fromkeys(_MEMORY, 0),
             "events": "r",
             "cmd": self.last_command,
-            "user": "default",
+            "user": self.access.user or "default",
             "redir": -1,
             "resp": self.protocol,
             "pending": self.pending(),

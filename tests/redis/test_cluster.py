@@ -76,8 +76,7 @@ def test_a_cluster_client_routes_to_all_nodes(port, protocol):
         assert client.register_script("return redis.call('incr', KEYS[1])")(["key1"]) == 2
         assert client.pipeline(transaction=True).incr("key1").incr("key1").execute() == [3, 4]
         assert set(client.scan_iter()) == set(client.keys()) == VALUES.keys()
-        assert client.dbsize(target_nodes=client.RANDOM) == len(VALUES)
-        print("DEFAULTS", client.dbsize(), len(client.keys()), len(list(client.scan_iter())))
+        assert client.dbsize() == len(client.keys()) == len(VALUES)
         client.flushdb()
         assert client.dbsize() == 0
 

@@ -19,6 +19,7 @@ from paxoskv.redis import replies
 from paxoskv.redis.atomic.messages import KeyState, Program, Request, Response
 from paxoskv.redis.atomic.process import WorkerFailed, WorkerProcess
 from paxoskv.redis.host import Host
+from paxoskv.security.session import Session as Access
 
 DEFERRED: Final = Result(CONDITION_FAILED, None, 0)
 """The result of a job that would delete its key and may not yet. Compared by identity."""
@@ -36,13 +37,18 @@ _STOPPING: Final = Result(errors.ShuttingDown.status, b"the node is stopping; us
 class Job(Operation):
     """A program, which a pipeline orders like a conditional write. Its result's value is the encoded reply."""
 
-    __slots__ = ("program", "size")
+    __slots__ = ("access", "program", "size")
 
-    def __init__(self, key: bytes, program: Program, size: int) -> None:
+    def __init__(self, key: bytes, program: Program, size: int, access: Access) -> None:
         super().__init__(CAS, key, condition=b"")
+        self.access = access
         self.program = program
         self.size = size
         """Approximate bytes of the program."""
+
+    def rights(self) -> tuple[bool, bool]:
+        """Return whether the client may read and write the key now."""
+        return self.access.may_read(self.key), self.access.may_write(self.key)
 
 
 class Executor:
@@ -89,9 +95,14 @@ class Executor:
 
 
 def _next_batch(queue: deque[Job]) -> list[Job]:
+    """Return the oldest jobs with equal rights: the dispatcher checks a batch against its first job's session."""
+    rights = queue[0].rights()
     jobs: list[Job] = []
     size = 0
     for job in queue:
+        if job.rights() != rights:
+            break
+        job.program.may_write = rights[1]
         jobs.append(job)
         size += job.size
         if len(jobs) == _BATCH_MAX or size > _BATCH_BYTES:
@@ -159,7 +170,7 @@ class _Batch:
         operation.deadline = deadline
         result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         operation.reply = (self, result)
-        self._host.submit([operation], self._host.open_session(""))
+        self._host.submit([operation], self._jobs[0].access)
         return await result
 
     def completed(self, future: "asyncio.Future[Result]", result: Result) -> bool:

@@ -143,6 +143,7 @@ class Draft:
             return outcome.finish(self._apply(outcome.operation), protocol)
         while isinstance(outcome, Plan):
             outcome = outcome.finish([self._apply(operation) for operation in outcome.operations], protocol)
+        assert isinstance(outcome, bytes)
         return outcome
 
     def _apply(self, operation: Operation) -> Result:

@@ -1,18 +1,22 @@
 """Connection commands: PING, SELECT, AUTH, HELLO, CLIENT and others."""
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
+from paxoskv.core import errors
 from paxoskv.core.numbers import parse_integer
 from paxoskv.redis import replies
 from paxoskv.redis.commands.table import (
     NO_KEY,
     SYNTAX_ERROR,
     Arguments,
+    AsyncCall,
     CommandError,
     arity_error,
     command,
     container,
+    error_reply,
     integer,
     printable,
 )
@@ -24,6 +28,7 @@ NO_DATABASE: Final = "ERR no database is selected: the last SELECT failed; only 
 _ALWAYS: Final = "noscript loading stale fast no_auth allow_busy"
 _HELLO: Final = "[protover [AUTH (username password)] [SETNAME clientname]]"
 _BAD_NAME: Final = "ERR Client names cannot contain spaces, newlines or special characters."
+_WRONG_PASSWORD: Final = "WRONGPASS invalid username-password pair or user is disabled."
 _NAME_BYTES_MAX: Final = 1024
 _PRINTABLE: Final = bytes(range(33, 127))
 
@@ -51,27 +56,40 @@ def select(session: Session, arguments: Arguments) -> bytes:
     return replies.OK
 
 
-@command("auth", -2, _ALWAYS, NO_KEY, "connection", "1.0.0", "Authenticates the default user.", "[username] password")
-def auth(session: Session, arguments: Arguments) -> bytes:
+@command("auth", -2, _ALWAYS, NO_KEY, "connection", "1.0.0", "Logs in.", "[username] password")
+def auth(session: Session, arguments: Arguments) -> bytes | AsyncCall:
     if len(arguments) > 2:
         raise CommandError(SYNTAX_ERROR)
-    if len(arguments) == 1:
+    if len(arguments) == 1 and not session.host.requires_login:
         raise CommandError(
             "ERR AUTH <password> called without any password configured for the default user. "
             "Are you sure your configuration is correct?"
         )
-    _check_user(arguments[0])
-    return replies.OK
+    return _log_in(session, arguments[0] if len(arguments) == 2 else b"default", arguments[-1], lambda: replies.OK)
 
 
-def _check_user(name: bytes) -> None:
-    if name != b"default":
-        raise CommandError("WRONGPASS invalid username-password pair or user is disabled.")
+def _log_in(session: Session, user: bytes, password: bytes, on_success: Callable[[], bytes]) -> bytes | AsyncCall:
+    if session.host.requires_login:
+        return AsyncCall(_check_password(session, user, password, on_success))
+    if user != b"default":
+        raise CommandError(_WRONG_PASSWORD)
+    return on_success()
+
+
+async def _check_password(session: Session, user: bytes, password: bytes, on_success: Callable[[], bytes]) -> bytes:
+    try:
+        await session.host.log_in(session.access, user.decode(errors="replace"), password)
+    except errors.AuthenticationFailed:
+        return replies.error(_WRONG_PASSWORD)
+    except errors.PaxosKVError as error:
+        return error_reply(error)
+    return on_success()
 
 
 @command("hello", -1, _ALWAYS, NO_KEY, "connection", "6.0.0", "Chooses RESP2 or RESP3.", _HELLO)
-def hello(session: Session, arguments: Arguments) -> bytes:
+def hello(session: Session, arguments: Arguments) -> bytes | AsyncCall:
     protocol = session.protocol
+    credentials: tuple[bytes, bytes] | None = None
     options = deque(arguments)
     if options:
         version = parse_integer(options.popleft())
@@ -83,9 +101,7 @@ def hello(session: Session, arguments: Arguments) -> bytes:
     while options:
         option = options.popleft()
         if option.upper() == b"AUTH" and len(options) >= 2:
-            _check_user(options[0])
-            options.popleft()
-            options.popleft()
+            credentials = options.popleft(), options.popleft()
         elif option.upper() == b"SETNAME" and options:
             name = options.popleft()
             _check_name(name)
@@ -93,6 +109,14 @@ def hello(session: Session, arguments: Arguments) -> bytes:
             session.name = name
         else:
             raise CommandError(f"ERR Syntax error in HELLO option '{printable(option)}'")
+    if credentials is not None:
+        return _log_in(session, credentials[0], credentials[1], lambda: _switch_protocol(session, protocol))
+    if not session.access.is_authenticated:
+        raise CommandError("NOAUTH HELLO needs a login: send AUTH first, or use HELLO <proto> AUTH <user> <pass>")
+    return _switch_protocol(session, protocol)
+
+
+def _switch_protocol(session: Session, protocol: int) -> bytes:
     session.protocol = protocol
     fields = [
         (b"server", replies.bulk(b"redis")),

@@ -53,7 +53,8 @@ def _start(session: Session, script: Script) -> SingleCall:
         return reply
 
     size = size_of([script.source, *script.keys, *script.arguments])
-    return SingleCall(Job(script.keys[0] if script.keys else b"", Program([script], session.protocol), size), finish)
+    key = script.keys[0] if script.keys else b""
+    return SingleCall(Job(key, Program([script], session.protocol), size, session.access), finish)
 
 
 def _register_eval(name: str, by_digest: bool, read_only: bool) -> None:

@@ -1,6 +1,6 @@
 """The command table, and the types and helpers that handlers share."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Final, final
 
@@ -88,7 +88,18 @@ class Plan(Call):
         """How many of the results are missing."""
 
 
-Handler = Callable[[Session, Arguments], "bytes | SingleCall | Plan"]
+@final
+class AsyncCall(Call):
+    """A call whose reply a coroutine computes, such as a login. Later commands wait for it."""
+
+    __slots__ = ("coroutine",)
+
+    def __init__(self, coroutine: Coroutine[None, None, bytes]) -> None:
+        super().__init__()
+        self.coroutine = coroutine
+
+
+Handler = Callable[[Session, Arguments], "bytes | SingleCall | Plan | AsyncCall"]
 
 
 @dataclass(slots=True, eq=False)
@@ -314,6 +325,8 @@ _CODES: Final = {
     errors.ShuttingDown.status: "TRYAGAIN",
     errors.Unavailable.status: "CLUSTERDOWN",
     errors.OutcomeUnknown.status: "UNKNOWN",
+    errors.AuthenticationFailed.status: "NOAUTH",
+    errors.PermissionDenied.status: "NOPERM",
 }
 
 
@@ -322,6 +335,11 @@ def failure(result: Result) -> bytes | None:
     if result.status < operations.ERROR_STATUS_MIN:
         return None
     return replies.error(f"{_CODES.get(result.status, 'ERR')} {_reason(result)}")
+
+
+def error_reply(error: errors.PaxosKVError) -> bytes:
+    """Return the reply for an error that the host raised."""
+    return replies.error(f"{_CODES.get(error.status, 'ERR')} {error}")
 
 
 def _reason(result: Result) -> str:

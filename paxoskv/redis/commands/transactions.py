@@ -73,7 +73,7 @@ def exec_(session: Session, arguments: Arguments) -> SingleCall:
         raise CommandError("EXECABORT Transaction discarded because of previous errors.")
     if len(transaction.keys) > 1:
         raise CommandError(abort(session, ONE_KEY_ONLY))
-    job = Job(min(transaction.keys, default=b""), transaction.program, 0)
+    job = Job(min(transaction.keys, default=b""), transaction.program, 0, session.access)
     job.program.protocol = session.protocol
     for words in transaction.commands:
         step, size = _prepare(session, words)
