@@ -13,13 +13,19 @@ import importlib
 from typing import TYPE_CHECKING
 
 from paxoskv.client.client import Client, connect
+from paxoskv.client.coordination.election import Election
+from paxoskv.client.coordination.lock import Lock
+from paxoskv.client.coordination.store import Event
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.core.errors import (
+    AuthenticationFailed,
     BadRequest,
     ClientClosed,
     ConditionFailed,
     ConfigurationError,
     IntegerOverflow,
+    LockLost,
+    LockTimeout,
     NotAnInteger,
     NotANumber,
     NotReached,
@@ -28,11 +34,14 @@ from paxoskv.core.errors import (
     OutOfLimits,
     Overloaded,
     PaxosKVError,
+    PermissionDenied,
     ProtocolError,
     ShuttingDown,
     StorageError,
+    TimestampRefused,
     Unavailable,
     ValueTooLarge,
+    ValueUnavailable,
 )
 
 if TYPE_CHECKING:
@@ -54,15 +63,21 @@ else:
 
 __all__ = [
     "Appended",
+    "AuthenticationFailed",
     "BadRequest",
     "Client",
     "ClientClosed",
     "ConditionFailed",
     "ConfigurationError",
     "Counter",
+    "Election",
     "Entry",
+    "Event",
     "Found",
     "IntegerOverflow",
+    "Lock",
+    "LockLost",
+    "LockTimeout",
     "NotANumber",
     "NotAnInteger",
     "NotReached",
@@ -71,12 +86,15 @@ __all__ = [
     "OutcomeUnknown",
     "Overloaded",
     "PaxosKVError",
+    "PermissionDenied",
     "ProtocolError",
     "ShuttingDown",
     "StorageError",
     "Swapped",
+    "TimestampRefused",
     "Unavailable",
     "ValueTooLarge",
+    "ValueUnavailable",
     "__version__",
     "connect",
 ]

@@ -41,18 +41,20 @@ _YES = ("1", "on", "t", "true", "y", "yes")  # The values that click reads as tr
 _SHOWN_BYTES_MAX = 60
 
 _DATA_COMMANDS = ("get", "put", "delete", "cas", "incr", "append", "swap", "expire", "persist", "ttl", "scan")
+_BACKUP_COMMANDS = ("backup", "restore", "salvage", "compact")
+_SHARED_MODULES = dict.fromkeys(_DATA_COMMANDS, "data") | dict.fromkeys(_BACKUP_COMMANDS, "backup")
 _SECTIONS = {
-    "Run a cluster": ("cluster", "serve", "status", "raft"),
-    "Read and write keys": _DATA_COMMANDS,
+    "Run a cluster": ("cluster", "serve", "status", "health", "member", "raft"),
+    "Read and write keys": (*_DATA_COMMANDS, "watch", "lock"),
+    "Secure a cluster": ("certs", "user"),
+    "Back up and recover": _BACKUP_COMMANDS,
     "Test and measure": ("demo", "bench", "verify", "check"),
     "Study the protocols": ("simulate", "explore", "film"),
 }
-_COMMANDS = {
-    name: f"paxoskv.cli.{'data' if name in _DATA_COMMANDS else name}" for names in _SECTIONS.values() for name in names
-}
+_COMMANDS = {name: f"paxoskv.cli.{_SHARED_MODULES.get(name, name)}" for names in _SECTIONS.values() for name in names}
 # Interrupting these commands cannot leave a write in doubt.
-_READ_ONLY = {"get", "ttl", "scan", "status"}
-_OFFLINE = {"simulate", "explore", "check", "film"}
+_READ_ONLY = {"get", "ttl", "scan", "status", "health", "watch", "backup", "compact"}
+_OFFLINE = {"simulate", "explore", "check", "film", "salvage", "certs"}
 
 
 class _Group(click.Group):

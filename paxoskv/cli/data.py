@@ -4,6 +4,7 @@ import difflib
 import itertools
 import json
 import math
+import os
 import re
 import sys
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from paxoskv.cli import NOT_THERE, Number, json_option, value_fields
 from paxoskv.cli.streams import answers
 from paxoskv.client.arguments import TTL_S_MAX
 from paxoskv.client.blocking import BlockingClient
+from paxoskv.client.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.core.errors import OutOfLimits
 from paxoskv.core.limits import VALUE_BYTES_CEILING
 
@@ -26,8 +28,21 @@ DEFAULT_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 _STDIN = "-"
 
 
+def _export(context: click.Context, parameter: click.Parameter, value: str | None) -> None:
+    """Pass a login option on through its variable, to every client of the command and its worker processes."""
+    if value is not None:
+        os.environ[str(parameter.envvar)] = value
+
+
 def endpoints_option(command: F) -> F:
-    """Add --endpoints."""
+    """Add --endpoints, --user and --tls-ca."""
+    for flag, variable, metavar, text in (
+        ("--tls-ca", CA_VARIABLE, "FILE", "Connect with TLS, trusting this CA certificate."),
+        ("--user", USER_VARIABLE, "NAME", f"Log in as this user, with the password in {PASSWORD_VARIABLE}."),
+    ):
+        command = click.option(
+            flag, envvar=variable, show_envvar=True, metavar=metavar, help=text, expose_value=False, callback=_export
+        )(command)
     return click.option(
         "--endpoints",
         default=DEFAULT_ENDPOINTS,

@@ -12,6 +12,7 @@ from typing import Any, Generic, Literal, TypeVar, overload
 
 from paxoskv.client import client as asynchronous
 from paxoskv.client.arguments import Data
+from paxoskv.client.credentials import Tls
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.client.routing import CLOSED
 from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
@@ -89,9 +90,29 @@ class BlockingClient:
     """
 
     def __init__(
-        self, endpoints: str | Iterable[str], *, timeout: float, prefer: str | int | None, linger: bool
+        self,
+        endpoints: str | Iterable[str],
+        *,
+        timeout: float,
+        prefer: str | int | None,
+        linger: bool,
+        retry_writes: bool = True,
+        discover: bool = True,
+        tls: Tls = None,
+        user: str | None = None,
+        password: str | None = None,
     ) -> None:
-        self._client = asynchronous.Client(endpoints, timeout=timeout, prefer=prefer, linger=linger)
+        self._client = asynchronous.Client(
+            endpoints,
+            timeout=timeout,
+            prefer=prefer,
+            linger=linger,
+            retry_writes=retry_writes,
+            discover=discover,
+            tls=tls,
+            user=user,
+            password=password,
+        )
         self._process = os.getpid()
         self._loop = asyncio.new_event_loop()
         self._ending: asyncio.Task[None] | None = None
@@ -336,7 +357,26 @@ async def _opened(client: asynchronous.Client) -> None:
 
 
 def connect(
-    endpoints: str | Iterable[str], *, timeout: float = 5.0, prefer: str | int | None = None, linger: bool = True
+    endpoints: str | Iterable[str],
+    *,
+    timeout: float = 5.0,
+    prefer: str | int | None = None,
+    linger: bool = True,
+    retry_writes: bool = True,
+    discover: bool = True,
+    tls: Tls = None,
+    user: str | None = None,
+    password: str | None = None,
 ) -> BlockingClient:
     """Create a blocking client; see `paxoskv.connect`. Use it in a ``with`` statement, or call `close`."""
-    return BlockingClient(endpoints, timeout=timeout, prefer=prefer, linger=linger)
+    return BlockingClient(
+        endpoints,
+        timeout=timeout,
+        prefer=prefer,
+        linger=linger,
+        retry_writes=retry_writes,
+        discover=discover,
+        tls=tls,
+        user=user,
+        password=password,
+    )

@@ -5,13 +5,19 @@ import contextlib
 import math
 import os
 import warnings
-from collections.abc import AsyncGenerator, Awaitable, Generator, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable
 from types import TracebackType
 from typing import Any, Final, Literal, overload
 
-from paxoskv.client import answers
+from paxoskv.client import answers, bulk
 from paxoskv.client.answers import Answered
 from paxoskv.client.arguments import Data, bytes_of, expiry_of, lifetime_ms_of, seconds_of, version_of
+from paxoskv.client.coordination.election import Election
+from paxoskv.client.coordination.lock import Lock
+from paxoskv.client.coordination.store import Event
+from paxoskv.client.coordination.update import Update
+from paxoskv.client.coordination.watch import watch_events
+from paxoskv.client.credentials import Credentials, Tls
 from paxoskv.client.link import HedgedRead
 from paxoskv.client.requests import Get, Request, ScanPage, Write
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
@@ -44,9 +50,19 @@ class Client:
     """
 
     def __init__(
-        self, endpoints: str | Iterable[str], *, timeout: float, prefer: str | int | None, linger: bool
+        self,
+        endpoints: str | Iterable[str],
+        *,
+        timeout: float,
+        prefer: str | int | None,
+        linger: bool,
+        retry_writes: bool = True,
+        discover: bool = True,
+        tls: Tls = None,
+        user: str | None = None,
+        password: str | None = None,
     ) -> None:
-        self._router = Router(endpoints, prefer, linger)
+        self._router = Router(endpoints, prefer, linger, discover, Credentials.resolve(tls, user, password))
         self._timeout = seconds_of(timeout)
         # The event loop and process that own the connections, set on first use.
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -268,6 +284,69 @@ class Client:
         assert not isinstance(old, int)
         return Swapped(old, version)
 
+    async def get_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry | PaxosKVError]:
+        """Return each key's entry or error, in order. The reads are independent, and `timeout` applies to each."""
+        return await bulk.run_each(bulk.keys_of(keys), lambda key: self.get(key, timeout=timeout))
+
+    async def put_many(
+        self, items: bulk.Pairs, *, ttl: float | None = None, timeout: float | None = None
+    ) -> list[int | PaxosKVError]:
+        """Set a mapping's keys, or (key, value) pairs, in any order and not atomically.
+
+        Returns each pair's new version or error. `timeout` applies to each write.
+        """
+        return await bulk.run_each(bulk.pairs_of(items), lambda pair: self.put(*pair, ttl=ttl, timeout=timeout))
+
+    async def delete_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[bool | PaxosKVError]:
+        """Delete the keys, not atomically. Returns, in order, whether each existed, or its error."""
+        return await bulk.run_each(bulk.keys_of(keys), lambda key: self.delete(key, timeout=timeout))
+
+    async def update(
+        self,
+        key: Data,
+        function: Callable[[bytes | None], Data | None],
+        *,
+        ttl: float | None = None,
+        timeout: float | None = None,
+    ) -> Entry:
+        """Replace the value with `function(value)` atomically, and return the new entry. None means an absent key.
+
+        The function runs again after each conflict. The key keeps its TTL unless `ttl` is given. Raises ConditionFailed
+        if conflicts last for `timeout`.
+        """
+        update = self._begin_update(key, ttl, timeout)
+        while (entry := await update.write(function(await update.read()))) is None:
+            pass
+        return entry
+
+    def _begin_update(self, key: Data, ttl: float | None, timeout: float | None) -> Update:
+        return Update(self, key, ttl, self._timeout if timeout is None else seconds_of(timeout))
+
+    async def watch(self, key: Data | None = None, *, prefix: Data | None = None) -> AsyncGenerator[Event, None]:
+        """Yield the current state of a key, or of all keys with `prefix`, and then their changes.
+
+        Events are in order for each key. Intermediate values may be skipped, but the last one always arrives. The watch
+        outlasts failed nodes and outages.
+        """
+        watched = prefix if key is None else key
+        if watched is None or (key is not None and prefix is not None):
+            raise BadRequest("watch takes either a key or a prefix")
+        self._start()
+        async with contextlib.aclosing(watch_events(self._router, bytes_of(watched, "key"), key is None)) as events:
+            async for event in events:
+                yield event
+
+    def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> Lock:
+        """Return a lock on the key `name`, for ``async with``. It outlives a dead holder by up to `ttl` seconds.
+
+        Acquiring it waits without limit, or raises LockTimeout after `timeout` seconds.
+        """
+        return Lock(self, name, ttl, timeout)
+
+    def election(self, name: Data, ttl: float = 10.0) -> Election:
+        """Return a candidate in the election on the key `name`. A dead leader is replaced within `ttl` seconds."""
+        return Election(self, name, ttl)
+
     async def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
         """Return each node's status in endpoint order; ``{"address", "up": False, "error"}`` if it is unreachable."""
         self._start()
@@ -309,7 +388,16 @@ class Client:
 
 
 def connect(
-    endpoints: str | Iterable[str], *, timeout: float = 5.0, prefer: str | int | None = None, linger: bool = True
+    endpoints: str | Iterable[str],
+    *,
+    timeout: float = 5.0,
+    prefer: str | int | None = None,
+    linger: bool = True,
+    retry_writes: bool = True,
+    discover: bool = True,
+    tls: Tls = None,
+    user: str | None = None,
+    password: str | None = None,
 ) -> Client:
     """Create a client. `endpoints` is ``"host:port,host:port"`` or an iterable of addresses.
 
@@ -317,8 +405,22 @@ def connect(
 
     `timeout` is the default, in seconds, for connecting and for each call. `prefer` is an endpoint, or its index, that
     gets all operations while it is reachable. `linger` batches concurrent writes for up to 5 ms when that measurably
-    lowers their latency.
+    lowers their latency. `retry_writes` resends writes through other nodes, to take effect at most once. `discover`
+    also connects to the members that are not among the endpoints.
+
+    `tls` is a CA file, an `ssl.SSLContext`, True for the system's CAs, or False. It defaults to PAXOSKV_TLS_CA, and
+    `user` and `password` to PAXOSKV_USER and PAXOSKV_PASSWORD.
 
     Raises NotReached if no node responds, and BadRequest for invalid endpoints or endpoints of different clusters.
     """
-    return Client(endpoints, timeout=timeout, prefer=prefer, linger=linger)
+    return Client(
+        endpoints,
+        timeout=timeout,
+        prefer=prefer,
+        linger=linger,
+        retry_writes=retry_writes,
+        discover=discover,
+        tls=tls,
+        user=user,
+        password=password,
+    )

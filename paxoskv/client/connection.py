@@ -10,14 +10,22 @@ import json
 import os
 import re
 import socket
+import ssl
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
-from paxoskv.core.errors import BadRequest, NotReached, ProtocolError
+import msgspec
+
+from paxoskv.client.answers import error_of
+from paxoskv.client.credentials import Credentials
+from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, ProtocolError
 from paxoskv.core.operations import GET, Argument, Expiry
 from paxoskv.net.sockets import discard_unsent, keep_alive
+from paxoskv.security.tls import explain_failure
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
+
+ResultT = TypeVar("ResultT")
 
 # Local status codes. LOST: the request was sent and got no reply.
 LOST: Final = -1
@@ -31,6 +39,12 @@ _REQUEST_BYTES: Final = 66
 _BUFFER_BYTES: Final = 1024 * 1024
 _PAUSE_S: Final = 0.01
 _URGENT_MS: Final = 100
+# A node hashes passwords one at a time, so a login may have to queue.
+_LOGIN_S: Final = 10.0
+
+
+class CallsUnsupported(BadRequest):
+    """The node runs a release without named calls."""
 
 
 class Callback(Protocol):
@@ -99,6 +113,10 @@ class Connection(asyncio.Protocol):
         self._waiting_since = 0.0
         """When the oldest unsent request was submitted."""
         self._asked: dict[int, asyncio.Future[Any]] = {}
+        self._movable: set[asyncio.Future[Any]] = set()
+        """The calls among `_asked` that another node can serve."""
+        self.clock_offset_ms = 0.0
+        """The node's wall clock minus loop time, as of its last report."""
         self._scans: dict[int, PageCallback] = {}
         self._reason = "the node closed the connection"
 
@@ -111,16 +129,25 @@ class Connection(asyncio.Protocol):
         on_lost: Callable[["Connection", str], None],
         name: str = "",
         cluster_id: str = "",
+        credentials: Credentials | None = None,
+        server_name: str = "",
     ) -> "Connection":
-        """Connect and negotiate the protocol version. Raises NotReached.
+        """Connect, negotiate the protocol version and log in. Raises NotReached or AuthenticationFailed.
 
         `name` replaces the address in messages. With `cluster_id`, a node of another cluster rejects all requests.
+        `credentials` default to the environment's. The certificate must match `server_name`, or else `host`.
         """
+        credentials = credentials or Credentials.resolve()
+        tls = credentials.tls
         loop = asyncio.get_running_loop()
         address = name or (f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
 
         async def dial(hello: bytes) -> Connection:
-            return (await loop.create_connection(lambda: cls(address, on_lost, hello), host, port))[1]
+            hostname = None if tls is None else server_name or host
+            _, dialed = await loop.create_connection(
+                lambda: cls(address, on_lost, hello), host, port, ssl=tls, server_hostname=hostname
+            )
+            return dialed
 
         connection: Connection | None = None
         try:
@@ -140,16 +167,31 @@ class Connection(asyncio.Protocol):
                 connection.close(reason)
             raise NotReached(f"{address}: {reason}") from None
         except ProtocolError as error:
-            is_full = wire.FULL in str(error)
-            hint = "" if is_full else "; check that this is the client port of a paxoskv node of this version"
+            has_remedy = wire.FULL in str(error) or "TLS" in str(error)
+            hint = "" if has_remedy else "; check that this is the client port of a paxoskv node of this version"
             raise NotReached(f"{address}: {error}{hint}") from None
         except OSError as error:
-            raise NotReached(f"{address}: {explain(error)}") from None
+            is_tls = tls is not None and isinstance(error, ssl.SSLError | ConnectionResetError)
+            raise NotReached(f"{address}: {explain_failure(error) if is_tls else explain(error)}") from None
         except asyncio.CancelledError:
             if connection is not None:
                 connection.close()
             raise
+        assert connection.hello is not None
+        # A node of another cluster never gets the password.
+        if credentials.user and (not cluster_id or connection.hello.cluster_id in ("", cluster_id)):
+            await connection._log_in(credentials)
         return connection
+
+    async def _log_in(self, credentials: Credentials) -> None:
+        try:
+            async with asyncio.timeout(_LOGIN_S):
+                await self.call("login", (credentials.user, credentials.password), type(None))
+        except BaseException as error:
+            self.close(str(error) or "the login did not finish")
+            if isinstance(error, TimeoutError) or (isinstance(error, PaxosKVError) and error.retryable):
+                raise NotReached(str(error) or f"{self.address}: the login timed out") from None
+            raise
 
     async def wait_for_cluster_id(self, seconds: float) -> None:
         """Wait up to `seconds` for a node of a new cluster to learn its id, or to disconnect."""
@@ -222,8 +264,8 @@ class Connection(asyncio.Protocol):
 
     @property
     def has_pending(self) -> bool:
-        """Whether any operation or scan awaits a reply."""
-        return bool(self.in_flight or self._scans)
+        """Whether any request awaits a reply."""
+        return bool(self.in_flight or self._scans or self._asked)
 
     @property
     def unsent(self) -> int:
@@ -287,22 +329,49 @@ class Connection(asyncio.Protocol):
         if refusal := await self._ask((wire.COMMAND,), name, argument):
             raise BadRequest(f"{self.address}: {refusal}")
 
-    async def _ask(self, head: tuple[int], *rest: object) -> Any:
-        if self.closed or self._transport is None:
+    @property
+    def _is_legacy(self) -> bool:
+        return self.hello is None or self.hello.cluster_id is None
+
+    async def call(self, name: str, request: object, result_type: type[ResultT], fails_over: bool = False) -> ResultT:
+        """Run a named call. With `fails_over`, `abandon_calls` ends it."""
+        if self._is_legacy:
+            raise CallsUnsupported(f"{self.address}: this node's release does not support {name}; upgrade it")
+        payload = await self._ask((wire.CALL,), name, framing.encode(request), fails_over=fails_over)
+        try:
+            return msgspec.msgpack.decode(payload, type=result_type)
+        except msgspec.DecodeError as error:
+            raise ProtocolError(f"{self.address}: malformed reply to {name}: {error}") from None
+
+    def abandon_calls(self) -> None:
+        """Fail the calls that another node can serve."""
+        for future in self._movable:
+            if not future.done():
+                future.set_exception(NotReached(f"{self.address}: the node is unresponsive"))
+
+    async def _ask(self, head: tuple[int], *rest: object, fails_over: bool = False) -> Any:
+        if self._transport is None or self._transport.is_closing():
             raise NotReached(f"{self.address}: {self._reason}")
         identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
         future = self._asked[identifier] = self.loop.create_future()
         self._transport.write(framing.pack((*head, identifier, *rest)))
+        if fails_over:
+            self._movable.add(future)
         try:
             return await future
         finally:
-            self._asked.pop(identifier, None)
+            self._movable.discard(future)
+            if self._asked.pop(identifier, None) is not None and head[0] == wire.CALL:
+                self._write((wire.CANCEL, identifier))
+
+    def _write(self, frame: tuple[object, ...]) -> None:
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(framing.pack(frame))
 
     def probe(self) -> None:
         """Send a liveness probe. Any reply clears `suspect`."""
-        if self._transport is not None and not self._transport.is_closing():
-            self._last_id = (self._last_id + 1) & wire.ID_MAX
-            self._transport.write(framing.pack((wire.STATUS, self._last_id)))
+        self._last_id = (self._last_id + 1) & wire.ID_MAX
+        self._write((wire.STATUS if self._is_legacy else wire.PING, self._last_id))
 
     def close(self, reason: str = "this client closed the connection") -> None:
         """Close the connection; callbacks that are left get LOST or UNSENT, and the reason."""
@@ -366,6 +435,7 @@ class Connection(asyncio.Protocol):
         kind = body[0]
         if kind == wire.HELLO:
             self.hello = wire.parse_node_hello(body)
+            self.clock_offset_ms = self.hello.wall_ms - 1000 * self._heard_at
             if not self._handshake.done():
                 self._handshake.set_result(None)
             if self.hello.cluster_id != "":
@@ -376,6 +446,10 @@ class Connection(asyncio.Protocol):
             future = self._asked.get(body[1])
             if future is not None and not future.done():
                 future.set_result(body[2])
+        elif kind == wire.REPLY:
+            self._on_reply(wire.parse_reply(body))
+        elif kind == wire.PING and len(body) == 3 and type(body[2]) is int:
+            self.clock_offset_ms = body[2] - 1000 * self._heard_at
         elif kind == wire.PAGE:
             identifier, status, reason, items, cursor = wire.parse_page(body)
             take = self._scans.pop(identifier, None)
@@ -393,6 +467,15 @@ class Connection(asyncio.Protocol):
             raise ProtocolError(f"the node closed the connection: {body[1]}")
         else:
             raise ProtocolError("the node sent an unknown frame type")
+
+    def _on_reply(self, reply: wire.CallReply) -> None:
+        future = self._asked.pop(reply.id, None)
+        if future is None or future.done():
+            return
+        if reply.status:
+            future.set_exception(error_of(reply.status, reply.payload, 0, self.address))
+        else:
+            future.set_result(reply.payload)
 
     def _leave(self) -> None:
         """Close the connection to a draining node once all replies have arrived."""

@@ -14,12 +14,21 @@ from typing import Any, Final, TypeVar
 
 from paxoskv.client.answers import Answered
 from paxoskv.client.connection import LOST, Connection, explain
+from paxoskv.client.credentials import Credentials
 from paxoskv.client.deadlines import Deadlines, after
 from paxoskv.client.health import Health
 from paxoskv.client.identity import ClusterPin
 from paxoskv.core import operations
 from paxoskv.core.address import Address
-from paxoskv.core.errors import BadRequest, NotReached, OutOfLimits, PaxosKVError, Unavailable
+from paxoskv.core.errors import (
+    AuthenticationFailed,
+    BadRequest,
+    NotReached,
+    OutOfLimits,
+    PaxosKVError,
+    PermissionDenied,
+    Unavailable,
+)
 from paxoskv.core.operations import Argument, Expiry
 from paxoskv.net.names import Name
 
@@ -32,6 +41,10 @@ _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 0.5
 # Reconnect to a node that stays unresponsive this long. TCP does not report a peer that has lost power.
 _SILENCE_S_MAX: Final = 10.0
+# Calls that can fail over, such as watches, leave a node that has been suspected this long.
+_ABANDON_S: Final = 0.3
+# A refused password is tried again at this interval, in case the user has been created since.
+_LOGIN_RETRY_S: Final = 5.0
 _PROBE_S: Final = 0.1
 # Maximum operations in flight per connection. Further callers wait.
 _IN_FLIGHT_MAX: Final = 8192
@@ -50,6 +63,8 @@ class Hooks:
     """An unresponsive node has responded."""
     route: Callable[[], None]
     """A leader hint changed, or a connection was lost."""
+    refused: Callable[[], None]
+    """A node has refused the login."""
 
 
 _log: Final = logging.getLogger("paxoskv")
@@ -163,7 +178,23 @@ class WaitQueue:
 class Link:
     """One endpoint, its current connection, and the task that reconnects it."""
 
-    def __init__(self, address: Address, hooks: Hooks, group: list[Health], pin: ClusterPin) -> None:
+    def __init__(
+        self,
+        address: Address,
+        hooks: Hooks,
+        group: list[Health],
+        pin: ClusterPin,
+        credentials: Credentials,
+        is_discovered: bool = False,
+    ) -> None:
+        self.is_discovered = is_discovered
+        """The address comes from the cluster map, and may not be meant for this client's network."""
+        self.is_retired = False
+        """The link is no longer needed, and does not reconnect."""
+        self.node = 0
+        """The id of the node last reached here."""
+        self.login_error = ""
+        self._credentials = credentials
         self.host, self.port = address
         self.address = str(address)
         self._name = Name(self.host)
@@ -217,6 +248,8 @@ class Link:
     def stop(self) -> None:
         """Stop reconnecting and close the connection. Await `stopped` for completion."""
         self._attempted.set()
+        if self.health in self._group:
+            self._group.remove(self.health)
         if self._task is not None:
             self._task.cancel()
         if self.connection is not None:
@@ -239,14 +272,21 @@ class Link:
     async def _keep_connected(self) -> None:
         backoff = _BACKOFF_S_MIN
         while True:
+            if self.is_retired:
+                await asyncio.sleep(_BACKOFF_S_MAX)
+                continue
             try:
                 connection = await self._connect()
+            except AuthenticationFailed as error:
+                self.reason = self.login_error = str(error)
+                self._hooks.refused()
+                backoff = _LOGIN_RETRY_S
             except NotReached as error:
-                self.reason, self.mismatch = str(error), ""
+                self.reason, self.mismatch, self.login_error = str(error), "", ""
                 if not self._warned:
                     self._warned = True
                     rest = "calls wait for it" if len(self._group) == 1 else "using the other nodes meanwhile"
-                    _log.warning("%s; %s", self.reason, rest)
+                    _log.log(logging.INFO if self.is_discovered else logging.WARNING, "%s; %s", self.reason, rest)
             except Exception as error:
                 # Only this task reconnects, so it must survive any error, such as a resolver that has shut down.
                 self.reason = f"{self.address}: {type(error).__name__}: {error}"
@@ -281,7 +321,9 @@ class Link:
             self.reason = self.mismatch = str(error)
             connection.close(self.reason)
         else:
-            self.connection, self.mismatch = connection, ""
+            assert connection.hello is not None
+            self.connection, self.mismatch, self.login_error = connection, "", ""
+            self.node = connection.hello.node
             self.was_verified |= connection.verified
         self._hooks.handshake(self, connection)
         return not self.mismatch
@@ -296,7 +338,14 @@ class Link:
         for host, seconds in attempts:
             try:
                 return await Connection.open(
-                    host, self.port, seconds, self._on_lost, self.address, self._pin.cluster_id
+                    host,
+                    self.port,
+                    seconds,
+                    self._on_lost,
+                    self.address,
+                    self._pin.cluster_id,
+                    self._credentials,
+                    self.host,
                 )
             except NotReached as error:
                 reason = str(error)
@@ -499,6 +548,21 @@ class Link:
             self._scans.discard(future)
             connection.forget(identifier)
 
+    async def call(self, name: str, request: object, result_type: type[T], fails_over: bool) -> T:
+        """Run a named call. With `fails_over`, raise NotReached if the node becomes unresponsive."""
+        connection = self.connection
+        if connection is None or not connection.verified or connection.leaving:
+            raise NotReached(self.reason or f"{self.address}: the node is not serving")
+        self._begin()
+        if connection.suspect:
+            after(_ABANDON_S, self._abandon_calls, connection)
+        return await connection.call(name, request, result_type, fails_over)
+
+    def _abandon_calls(self, connection: Connection) -> None:
+        # With no other node to go to, waiting is better than starting over.
+        if connection.suspect and len(self._group) > 1:
+            connection.abandon_calls()
+
     def _begin(self) -> bool:
         """Start health checks for a new request. Returns whether to sample its latency."""
         health = self.health
@@ -522,8 +586,9 @@ class Link:
         self.wake_all()
         loop = asyncio.get_running_loop()
         self._suspected_at = self._probe_at = loop.time()
-        if self._silence_timer is None:  # Otherwise it was probed recently.
-            connection.probe()
+        connection.probe()
+        after(_ABANDON_S, self._abandon_calls, connection)
+        if self._silence_timer is None:
             self._silence_timer = after(_SILENCE_S_MAX, self._close_if_unresponsive, connection)
 
     def probe_if_unresponsive(self) -> None:
@@ -557,6 +622,8 @@ class Link:
             if asked is not None:
                 self.suspect(asked)
             return self._down(f"no answer within {seconds:g} s")
+        except (AuthenticationFailed, PermissionDenied):
+            raise
         except PaxosKVError as error:
             return self._down(str(error))
 

@@ -1,7 +1,7 @@
 """The client's links to the nodes, and the choice of node for each request.
 
 Any node can coordinate any request. The router tries the user's preferred node, then the Raft leader for writes, then
-the nodes in an order given by the key's hash. All clients use the same order, so a key keeps its owner and a write
+the key's replicas in an order given by its hash. All clients use the same order, so a key keeps its owner and a write
 needs one round trip instead of two. Unresponsive and slow nodes come last.
 """
 
@@ -12,25 +12,35 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from paxoskv.client.connection import Connection, find_leader
+from paxoskv.client.credentials import Credentials
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.health import Health
 from paxoskv.client.identity import ClusterPin, explain_unverified
 from paxoskv.client.linger import Linger
-from paxoskv.client.link import CONNECT_S, Hooks, Link, WaitQueue
-from paxoskv.cluster.placement import home_index
-from paxoskv.core.errors import BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
+from paxoskv.client.link import Hooks, Link, WaitQueue
+from paxoskv.client.topology import Topology
+from paxoskv.core.address import Address
+from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
 
 CLOSED: Final = "the client is closed; create a new one with connect()"
 
 # Once one node has connected, the others get twice as long as it took, within these bounds.
 _GRACE_S_MIN: Final = 0.01
 _GRACE_S_MAX: Final = 0.1
+_PREFERRED_S: Final = 0.25
 
 
 class Router:
-    """Owns one link per endpoint. It holds no reference to the client, so an abandoned client can be collected."""
+    """Owns one link per node. It holds no reference to the client, so an abandoned client can be collected."""
 
-    def __init__(self, endpoints: str | Iterable[str], prefer: str | int | None = None, linger: bool = False) -> None:
+    def __init__(
+        self,
+        endpoints: str | Iterable[str],
+        prefer: str | int | None = None,
+        linger: bool = False,
+        discover: bool = False,
+        credentials: Credentials | None = None,
+    ) -> None:
         self.closed = False
         self.has_sent = False
         """Whether any request was sent, which commits the client to the pinned cluster."""
@@ -40,14 +50,22 @@ class Router:
         """Writes waiting for an unresponsive node to respond."""
         self._backing_off = WaitQueue()
         """Calls that every node has refused. Only a new connection ends their wait early."""
-        hooks = Hooks(self._on_handshake, self._stalled.release, self._update_leader)
+        hooks = Hooks(self._on_handshake, self._stalled.release, self._update_leader, self._changed.set)
         pin = ClusterPin()
         group: list[Health] = []
-        self.links = [Link(address, hooks, group, pin) for address in parse_endpoints(endpoints)]
+        login = credentials or Credentials.resolve()
+
+        def start_link(address: Address) -> Link:
+            link = Link(address, hooks, group, pin, login, is_discovered=True)
+            link.start()
+            return link
+
+        given = [Link(address, hooks, group, pin, login) for address in parse_endpoints(endpoints)]
+        self._topology = Topology(given, start_link if discover else None)
+        self.links = self._topology.links
+        """The endpoints, then the discovered nodes. The topology changes this list in place."""
         self._preferred = _find_preferred(self.links, prefer)
         self._leader: Link | None = None
-        ring = sorted(self.links, key=lambda link: (link.host, link.port))
-        self._orders = [ring[home:] + ring[:home] for home in range(len(ring))]
         self._linger = Linger() if linger else None
         self._rng = random.Random()
         self._conflict = ""
@@ -65,16 +83,21 @@ class Router:
         began = loop.time()
         try:
             async with asyncio.timeout(timeout):
-                while not self.closed and not any(link.connection or link.mismatch for link in self.links):
+                while not self.closed and not any(
+                    link.connection or link.mismatch or link.login_error for link in self.links
+                ):
                     await self._wait_for_change()
         except TimeoutError:
             raise self.unreachable(timeout) from None
         if self._preferred is not None and not self._preferred.usable:
-            await self._preferred.first_attempt(min(CONNECT_S, timeout))
+            await self._preferred.first_attempt(min(_PREFERRED_S, timeout))
         # This lets keys start at their usual coordinators, and exposes mixed endpoints before any write.
         grace = min(max(_GRACE_S_MIN, 2 * (loop.time() - began)), _GRACE_S_MAX, timeout)
+        if self._topology.fetch is not None:
+            await asyncio.wait([self._topology.fetch], timeout=grace)
         await asyncio.gather(*[link.first_attempt(grace) for link in self.links])
         self.check_open()
+        self._check_login()
 
     def stop(self) -> None:
         """Start closing every link, and wake all waiting calls."""
@@ -82,6 +105,8 @@ class Router:
         self._stalled.release()
         self._backing_off.release()
         self._changed.set()
+        if self._topology.fetch is not None:
+            self._topology.fetch.cancel()
         for link in self.links:
             link.stop()
 
@@ -98,11 +123,23 @@ class Router:
         if self._conflict:
             raise BadRequest(self._conflict)
 
+    def _check_login(self) -> None:
+        """Raise AuthenticationFailed if some node has refused the login and none has accepted it."""
+        refusals = [link.login_error for link in self.links if link.login_error]
+        if refusals and not any(link.connection for link in self.links):
+            raise AuthenticationFailed(refusals[0])
+
+    def link_to(self, node: int) -> Link | None:
+        """Return the link that last reached the node with this id."""
+        return self._topology.by_node.get(node)
+
     async def status(self, timeout: float) -> list[dict[str, Any]]:
         """Return each node's status, in endpoint order."""
         if self.closed:
             raise ClientClosed(CLOSED)
-        return await asyncio.gather(*[link.status(timeout) for link in self.links])
+        statuses = await asyncio.gather(*[link.status(timeout) for link in self._topology.endpoints])
+        self._check_login()
+        return statuses
 
     def pick(self, key: bytes, avoid: set[Link], is_read: bool) -> Link | None:
         """Return the best verified link outside `avoid`, if there is one."""
@@ -112,7 +149,7 @@ class Router:
         if preferred is not None and preferred.usable and preferred not in avoid:
             return preferred
         fallback = None
-        for link in self._orders[home_index(key, len(self._orders))]:
+        for link in self._topology.order(key):
             connection = link.connection
             if connection is None or not connection.verified or link in avoid:
                 continue
@@ -122,13 +159,18 @@ class Router:
                 fallback = link
         return fallback
 
+    def check_reachable(self) -> None:
+        """Raise if waiting for a connection is pointless: the cluster was rebuilt, or refuses the login."""
+        self._check_login()
+        if all(link.mismatch for link in self._topology.endpoints) and not any(link.connection for link in self.links):
+            raise BadRequest(self.links[0].mismatch)
+
     async def wait_for_handshake(self, deadline: float) -> bool:
         """Wait for any node's next handshake. Returns False at the deadline, which is in loop time.
 
         Raises BadRequest if every endpoint now belongs to another cluster.
         """
-        if all(link.mismatch for link in self.links):
-            raise BadRequest(self.links[0].mismatch)
+        self.check_reachable()
         try:
             async with asyncio.timeout_at(deadline):
                 await self._wait_for_change()
@@ -157,13 +199,14 @@ class Router:
 
     def _on_handshake(self, link: Link, connection: Connection) -> None:
         self._changed.set()
-        if connection.verified:
+        if connection.verified and not self.closed:
+            self._topology.update()
             if self._linger is not None:
                 self._linger.add(connection)
             self._update_leader()
             self._backing_off.release()
             self._stalled.release()
-        elif link.mismatch and not (link.was_verified or self.has_sent):
+        elif link.mismatch and not (link.was_verified or link.is_discovered or self.has_sent):
             # A race between handshakes must not decide which cluster gets the data. Later, a foreign node is only
             # skipped: it may have been given the address of a node that is down.
             self._conflict = link.mismatch

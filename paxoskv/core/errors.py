@@ -133,6 +133,18 @@ class ValueUnavailable(OutcomeUnknown):
     code, status = "value-unavailable", 33
 
 
+class LockTimeout(PaxosKVError, TimeoutError):
+    """A lock or election was still held by another client when the timeout ended."""
+
+    code = "lock-timeout"
+
+
+class LockLost(PaxosKVError):
+    """A lock's lease ended before its release, so another client may have held it at the same time."""
+
+    code, definite = "lock-lost", False
+
+
 class ProtocolError(PaxosKVError):
     """A frame was malformed or used an unsupported protocol version. The connection is closed."""
 

@@ -6,10 +6,11 @@ at most one journal row. No timer waits for a batch to fill: the next batch grow
 
 import asyncio
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
 from paxoskv.cluster.reconfiguration import ClusterEngine
+from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
@@ -38,6 +39,7 @@ class Driver:
         self.engine = engine
         self.backlogs: set[OutputBacklog] = set()
         """Client connections with unread replies, which count against the engine's memory budget."""
+        self.on_hints: Callable[[Sequence[Interest]], None] = lambda hints: None
         self.draining = False
         self.batches = 0
         self.batched_operations = 0
@@ -175,6 +177,8 @@ class Driver:
             row = framing.encode([context.codec.encode(message) for message in effects.journal])
             self._storage.append(effects.sequence, row)
         self._output.finish_iteration(effects.answers)
+        if effects.hints:
+            self.on_hints(effects.hints)
         for event in effects.events:
             context.log.info(event.name, **event.fields)
         if effects.loads:

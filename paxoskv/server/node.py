@@ -35,6 +35,7 @@ from paxoskv.server.restore_calls import RestoreCalls
 from paxoskv.server.storage_calls import StorageCalls
 from paxoskv.server.user_calls import UserCalls
 from paxoskv.server.user_store import UserStore
+from paxoskv.server.watches import Watches
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
 
@@ -65,6 +66,7 @@ class Node:
         self.dispatcher = Dispatcher(context, self.driver, self.cluster, self)
         self.users = UserStore(context, storage, self.cluster, self.dispatcher)
         UserCalls(context, self.dispatcher, self.users).register()
+        self.watches = Watches(context, self.driver, self.dispatcher.calls)
         self.clients = Clients(context, self.dispatcher)
         self.monitor = Monitor(context, storage, self.driver, self.peers)
         MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)
@@ -192,6 +194,7 @@ class Node:
             "uptime_s": round(context.uptime_s(), 1),
             "keys": max(storage.record_count - own_records, engine["cached_keys"]),
             "clients": self.clients.count,
+            "watches": self.watches.count,
             "write_stall_s": round(driver.checkpointer.stall.seconds, 3),
             "stale_frames": self.peers.listener.stale_frames,
             **engine,

@@ -100,11 +100,6 @@ class Hub:
         watch.reply = reply
         self._serve(watch)
 
-    def end_poll(self, watch: Watch) -> None:
-        """Answer an idle poll with an empty batch."""
-        if not watch.is_reading:
-            self._answer(watch, Batch([]))
-
     def on_hints(self, hints: Iterable[Interest]) -> None:
         """Handle `Effects.hints`."""
         touched: dict[Watch, None] = {}

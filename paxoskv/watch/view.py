@@ -1,8 +1,18 @@
 """A watcher's side of a watch: what it has seen, and which events a batch of reads adds to that."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from paxoskv.core.scan import Item
+
+WATCH_CALL: Final = "watch"
+
+
+class Poll(NamedTuple):
+    """Asks for a watch's next batch. A node that does not know the id starts with the current state."""
+
+    watch_id: bytes
+    key: bytes
+    is_prefix: bool
 
 
 class Batch(NamedTuple):

@@ -32,6 +32,8 @@ class FakeNode:
         self.cluster_id: str | None = "a" * 32
         """Empty before the cluster has formed. None makes this a version 3 node, which cannot negotiate."""
         self.port = 0
+        self.capabilities: tuple[str, ...] = ()
+        self.wall_ms = 1_000_000
         self.silent_at_hello = False
         """Takes connections, and never introduces itself."""
         self.after_hello: bytes | None = None
@@ -123,7 +125,10 @@ class FakeNode:
         """Encode this node's handshake."""
         version = wire.LEGACY_VERSION if self.cluster_id is None else wire.WIRE_VERSION
         return wire.pack_node_hello(
-            wire.NodeHello(self.cluster, self.node, 1024, VALUE_BYTES_MAX, self.cluster_id), version
+            wire.NodeHello(
+                self.cluster, self.node, 1024, VALUE_BYTES_MAX, self.cluster_id, self.capabilities, 0, self.wall_ms
+            ),
+            version,
         )
 
     def learn_id(self, cluster_id: str) -> None:
@@ -267,11 +272,13 @@ class _Session(asyncio.Protocol):
                 node.take(self, wire.parse_requests(frame))
             elif body[0] == wire.SCAN:
                 node.take_scan(self, body[1:])
-            elif body[0] == wire.STATUS:
+            elif body[0] in (wire.STATUS, wire.PING):
                 node.statuses_seen += 1
                 node.changed()
                 if not node.hang:
-                    self.write(framing.pack((wire.STATUS, body[1], node.status_json)))
+                    self.write(
+                        framing.pack((body[0], body[1], node.status_json if body[0] == wire.STATUS else node.wall_ms))
+                    )
             elif body[0] == wire.FAULT:
                 self.write(framing.pack((wire.FAULT, body[1], "no faults here" if body[2] == "none" else "")))
             elif body[0] == wire.HELLO and node.instead_of_hello is not None:

@@ -16,7 +16,6 @@ from hypothesis import strategies as st
 import paxoskv
 from paxoskv.client import link as link_module
 from paxoskv.client.identity import ClusterPin
-from paxoskv.cluster.placement import home_index
 from paxoskv.core import errors, operations
 from paxoskv.core.address import Address
 from paxoskv.wire import client as wire
@@ -1044,9 +1043,7 @@ async def test_a_write_does_not_wait_for_room_at_a_silent_node_when_another_is_b
     async with both(pair) as kv:
         await ready(kv, 2)
         key = next(
-            key
-            for key in map(str, range(99))
-            if kv._router._orders[home_index(key.encode(), 2)][0] is kv._router.links[0]
+            key for key in map(str, range(99)) if kv._router._topology.order(key.encode())[0] is kv._router.links[0]
         )
         first.hang = True
         in_the_way = asyncio.create_task(kv.put(key, "v"))

@@ -1,0 +1,60 @@
+"""Leader election: a lock whose holder publishes a value."""
+
+import contextlib
+from collections.abc import AsyncGenerator
+
+from paxoskv.client.arguments import Data, bytes_of
+from paxoskv.client.coordination.lock import Lock, label_of
+from paxoskv.client.coordination.store import Store
+from paxoskv.core.errors import BadRequest
+
+
+class Election:
+    """One candidate or observer, from `Client.election`."""
+
+    def __init__(self, store: Store, name: Data, ttl: float) -> None:
+        self.name = bytes_of(name, "key")
+        self._store = store
+        self._ttl = ttl
+        self._term: Lock | None = None
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this candidate leads, by this process's clock."""
+        return self._term is not None and self._term.held
+
+    async def campaign(self, value: Data = b"", *, timeout: float | None = None) -> Lock:
+        """Wait until elected, and publish `value`. Raises LockTimeout.
+
+        Returns the term as a held lock, with its fencing `token` and `wait_lost`.
+        """
+        if self.is_leader:
+            raise BadRequest("this candidate is already the leader; resign first")
+        await self.resign()
+        term = Lock(self._store, self.name, self._ttl, timeout, bytes_of(value, "value"))
+        await term.acquire()
+        self._term = term
+        return term
+
+    async def resign(self) -> None:
+        """End this candidate's term, if it has one."""
+        term, self._term = self._term, None
+        if term is not None:
+            await term.release()
+
+    async def leader(self) -> bytes | None:
+        """Return the leader's value, or None if there is no leader."""
+        return _published((await self._store.get(self.name)).value)
+
+    async def observe(self) -> AsyncGenerator[bytes | None, None]:
+        """Yield the leader's value, or None, now and after each change of term. Short terms may be skipped."""
+        last: bytes | None = b""
+        async with contextlib.aclosing(self._store.watch(self.name)) as events:
+            async for event in events:
+                if event.value != last:  # A renewal changes only the version.
+                    last = event.value
+                    yield _published(last)
+
+
+def _published(value: bytes | None) -> bytes | None:
+    return None if value is None else label_of(value)
