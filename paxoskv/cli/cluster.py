@@ -1,7 +1,9 @@
 """`paxoskv cluster`: a whole cluster on this machine."""
 
+import asyncio
 import json
 import os
+import shlex
 import signal
 import time
 from pathlib import Path
@@ -18,6 +20,7 @@ from paxoskv.local import launcher
 from paxoskv.server import config
 
 _POLL_S = 0.1
+_ENVIRONMENT_NAME = "client.env"
 
 
 @click.command(short_help="Run a whole cluster on this machine.")
@@ -62,6 +65,12 @@ _POLL_S = 0.1
     help="Replace a node whose data is lost. May be repeated, but a majority must remain.",
 )
 @click.option("--http", is_flag=True, envvar="PAXOSKV_HTTP", help="Serve node i's dashboard and metrics on PORT+200+i.")
+@click.option(
+    "--secure",
+    is_flag=True,
+    envvar="PAXOSKV_SECURE",
+    help="Create the cluster with TLS and an admin user, and write the client settings to DIR/client.env.",
+)
 @click.option("--cache-bytes", type=Size(), envvar="PAXOSKV_CACHE_BYTES", help="Size of each node's record cache.")
 @click.option(
     "--fault-injection",
@@ -85,6 +94,7 @@ def cluster(
     replicas: int | None,
     replace: tuple[int, ...],
     http: bool,
+    secure: bool,
     cache_bytes: int | None,
     fault_injection: bool,
     trace: Path | None,
@@ -121,7 +131,9 @@ def cluster(
                 by=new,
             )
     had_folder, is_new = folder.exists(), not os.path.exists(folder / launcher.CONFIG_NAME)
-    local = launcher.LocalCluster(launcher.prepare(folder, nodes, base_port, mode, replicas), options, http=http)
+    local = launcher.LocalCluster(
+        launcher.prepare(folder, nodes, base_port, mode, replicas, secure), options, http=http
+    )
     for settings in local.config.nodes.values():
         if warning := settings.data_setting.expand().warning:
             warn(warning)
@@ -145,6 +157,12 @@ def cluster(
         raise
     if trace is not None:
         _create_directory(trace)  # It may be inside the cluster directory, which had to be empty until now.
+    environment, setup = folder / _ENVIRONMENT_NAME, None
+    if secure or (os.path.exists(environment) and all(node.tls_dir for node in local.config.nodes.values())):
+        from paxoskv.local.secure import SecureSetup  # Importing `cryptography` is slow.
+
+        setup = SecureSetup(local.config, environment)
+        setup.issue_certificates()
     try:
         for number in local.config.nodes:
             local.start(number)
@@ -153,8 +171,10 @@ def cluster(
             seconds = local.wait_ready(number, given_up=lambda: stopping)
             if not stopping:
                 _report_ready(as_json, node, seconds)
+        if setup and not stopping:
+            asyncio.run(setup.add_admin())
         if not stopping:
-            _report_all_ready(as_json, local)
+            _report_all_ready(as_json, local, environment if setup else None)
         gone: set[int] = set()
         while not stopping:
             time.sleep(_POLL_S)
@@ -189,16 +209,16 @@ def _report_ready(as_json: bool, node: launcher.NodeProcess, seconds: float) -> 
     )
 
 
-def _report_all_ready(as_json: bool, local: launcher.LocalCluster) -> None:
+def _report_all_ready(as_json: bool, local: launcher.LocalCluster, environment: Path | None) -> None:
     if local.http:
         url = f"http://{launcher.http_address(next(iter(local.config.nodes.values())))}/"
         _report(as_json, f"dashboard: {url}", event="dashboard", url=url)
     endpoints = ",".join(local.endpoints)
+    export = f". {shlex.quote(str(environment.absolute()))}" if environment else f"export PAXOSKV_ENDPOINTS={endpoints}"
     put, get = how_to_call("put", "greeting", "hello"), how_to_call("get", "greeting")
     _report(
         as_json,
-        f"all {len(local.nodes)} nodes ready. Next, in another shell:\n"
-        f"  export PAXOSKV_ENDPOINTS={endpoints}; {put}; {get}",
+        f"all {len(local.nodes)} nodes ready. Next, in another shell:\n  {export}; {put}; {get}",
         event="all-ready",
         endpoints=endpoints,
         config=str(local.config.path),

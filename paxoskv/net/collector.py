@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 # A cached record uses at most one allocator block for this many bytes.
-_BYTES_OF_A_BLOCK: Final = 48
+_BYTES_PER_BLOCK: Final = 48
 _SPARE_BLOCKS: Final = 300_000
 
 
@@ -35,7 +35,7 @@ class Collector:
 
 
 def _other_blocks(cached_bytes: int) -> int:
-    return max(sys.getallocatedblocks() - cached_bytes // _BYTES_OF_A_BLOCK, 0)
+    return max(sys.getallocatedblocks() - cached_bytes // _BYTES_PER_BLOCK, 0)
 
 
 def give_back_memory() -> None:

@@ -16,9 +16,9 @@ def run(main: Callable[[], Coroutine[Any, Any, int]]) -> int:
 
 
 def why_slower() -> str:
-    """Why the running loop is not uvloop's, "" if it is."""
+    """Return why uvloop is not in use, or an empty string if it is."""
     try:
         import uvloop
     except ImportError as error:
         return str(error)
-    return "" if isinstance(asyncio.get_running_loop(), uvloop.Loop) else "another loop was asked for"
+    return "" if isinstance(asyncio.get_running_loop(), uvloop.Loop) else "another loop was requested"

@@ -61,9 +61,9 @@ class Name:
         except OSError as failure:
             error = failure
         except UnicodeError:
-            error = socket.gaierror(socket.EAI_NONAME, "it is no name of a host")
+            error = socket.gaierror(socket.EAI_NONAME, "invalid host name")
 
-        def tell() -> None:
+        def deliver() -> None:
             if error is None:
                 lookup.set_result(found)
             else:
@@ -71,4 +71,4 @@ class Name:
                 lookup.exception()  # Mark it retrieved; all callers may have timed out.
 
         with contextlib.suppress(RuntimeError):  # The loop is closed.
-            lookup.get_loop().call_soon_threadsafe(tell)
+            lookup.get_loop().call_soon_threadsafe(deliver)

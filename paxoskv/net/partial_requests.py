@@ -22,8 +22,8 @@ class PartialRequests:
         """`log` is called with the reason for each dropped request."""
         self.bytes = 0
         self.reason = (
-            f"requests that have not all arrived take over {bytes_max >> 20} MiB of this node, and this one had stood "
-            "still for the longest; send fewer large ones at once"
+            f"partially received requests exceed {bytes_max >> 20} MiB on this node, and this one was "
+            "idle longest; send fewer large ones at once"
         )
         self._log = log
         self._bytes_max = bytes_max

@@ -19,7 +19,7 @@ def keep_alive(transport: asyncio.BaseTransport) -> None:
     connection = transport.get_extra_info("socket")
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (("TCP_KEEPIDLE", _IDLE_S), ("TCP_KEEPCNT", _PROBES), ("TCP_KEEPINTVL", _PROBE_S)):
-        # Not every system lets them be set.
+        # Not all platforms have these options.
         if hasattr(socket, name):
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 

@@ -84,7 +84,7 @@ class Session:
     def find_user(self, table: UserTable) -> User | None:
         """Return the session's user, if its login is valid under this table."""
         user = table.users.get(self.user)
-        return user if user is not None and user.password == self._password else None
+        return None if user is None or user.password != self._password else user
 
     def update_rights(self) -> None:
         """Derive the rights from the current table."""

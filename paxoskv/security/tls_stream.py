@@ -25,7 +25,6 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
     """The protocol of a TCP transport, and the transport of an application protocol."""
 
     _tcp: asyncio.Transport
-    _timer: asyncio.TimerHandle
 
     def __init__(
         self,
@@ -42,6 +41,8 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, context.protocol == ssl.PROTOCOL_TLS_SERVER)
         self._factory = factory
+        self._timer: asyncio.TimerHandle | None = None
+        """The handshake timeout. None until there is a TCP transport."""
         self._plain_text_reply = plain_text_reply
         self._application: asyncio.Protocol | None = None
         self._error: OSError | None = None
@@ -53,7 +54,10 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         self._tcp = cast(asyncio.Transport, transport)
         self.remote_host = (transport.get_extra_info("peername") or "?")[0]
         self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_S_MAX, self.fail, "the TLS handshake timed out")
-        self._advance()
+        if self._error is None:
+            self._advance()
+        else:
+            self._tcp.abort()
 
     def data_received(self, data: bytes) -> None:
         is_first, self.has_received = not self.has_received, True
@@ -92,11 +96,13 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
         """Break the connection, after trying to send the TLS alert that tells the other side why."""
         self._error = ConnectionAbortedError(reason)
         self._end_handshake(reason)
-        self._flush()
-        self._tcp.abort()
+        if self._timer is not None:
+            self._flush()
+            self._tcp.abort()
 
     def _end_handshake(self, failure: str) -> None:
-        self._timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         if not self.handshake.done():
             self.handshake.set_result(failure)
 
@@ -135,9 +141,12 @@ class TlsStream(asyncio.Transport, asyncio.Protocol):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if self._output_ended or self._error is not None:
             return
-        for start in range(0, len(data), _CHUNK_BYTES):
-            self._tls.write(data[start : start + _CHUNK_BYTES])
-            self._flush()
+        try:
+            for start in range(0, len(data), _CHUNK_BYTES):
+                self._tls.write(data[start : start + _CHUNK_BYTES])
+                self._flush()
+        except ssl.SSLError as error:
+            self.fail(explain_failure(error))
 
     def write_eof(self) -> None:
         if not self._output_ended:

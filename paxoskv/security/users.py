@@ -1,6 +1,7 @@
 """The user table and the rules for changing it. Changes return a new table, or raise BadRequest."""
 
 import re
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -12,6 +13,7 @@ from paxoskv.security.passwords import PasswordHash
 
 TABLE_BYTES_MAX: Final = 256 * 1024
 """Fits into a peer frame under the smallest value size limit."""
+_RECENT_CHANGES_MAX: Final = 64
 _NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 
 
@@ -53,6 +55,7 @@ class UserTable(Struct, frozen=True):
     """The value of USERS_KEY. Once it has a user, it always has an admin."""
 
     users: dict[str, User] = {}
+    recent_changes: tuple[int, ...] = ()
 
     @classmethod
     def decode(cls, encoded: bytes | str) -> "UserTable":
@@ -62,6 +65,12 @@ class UserTable(Struct, frozen=True):
     def encode(self) -> bytes:
         """Encode the table as JSON."""
         return msgspec.json.encode(self)
+
+    def apply_once(self, change_id: int, change: Callable[["UserTable"], "UserTable"]) -> "UserTable":
+        """Apply a change, unless it is a resend of a recent one."""
+        if change_id in self.recent_changes:
+            return self
+        return replace(change(self), recent_changes=(*self.recent_changes, change_id)[-_RECENT_CHANGES_MAX:])
 
     def add(self, name: str, password: PasswordHash, rights: Rights) -> "UserTable":
         """Add a user."""

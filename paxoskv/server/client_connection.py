@@ -134,7 +134,7 @@ class ClientConnection(asyncio.Protocol):
         if self._stalled_checks < _STALLED_CHECKS_MAX:
             self._schedule_stall_check()
         else:
-            self._goodbye("it began a frame, and the rest does not come")
+            self._goodbye("timed out waiting for the rest of a frame")
 
     # Requests.
 
@@ -160,7 +160,7 @@ class ClientConnection(asyncio.Protocol):
             error = self._admin_refusal() or self._dispatcher.admin.command(command.name, command.argument)
             self._write(framing.pack((wire.COMMAND, command.id, error)))
         else:
-            raise ProtocolError(f"unknown kind of frame: {framing.shown(kind)}")
+            raise ProtocolError(f"unknown frame type: {framing.shown(kind)}")
 
     def _send_status(self, identifier: int) -> None:
         error = self._dispatcher.policy.check_access(self._session, Access.STATUS)
@@ -234,7 +234,7 @@ class ClientConnection(asyncio.Protocol):
             self._write_page(request.id, _BAD, str(error).encode())
             return
         if self._scans >= _SCANS_MAX:
-            text = f"{_SCANS_MAX} scans of this connection are under way; try again"
+            text = f"{_SCANS_MAX} scans are in flight on this connection; try again"
             self._write_page(request.id, errors.Overloaded.status, text.encode())
             return
         deadline = self._dispatcher.now() + request.timeout_ms / 1000
@@ -250,7 +250,7 @@ class ClientConnection(asyncio.Protocol):
         config = self._context.config
         bound_max = config.limits.key_bytes_max + 1
         if not 0 < request.timeout_ms <= wire.TIMEOUT_MS_MAX:
-            raise ValueError(f"a timeout is 1 to {wire.TIMEOUT_MS_MAX} ms")
+            raise ValueError(f"the timeout must be 1 to {wire.TIMEOUT_MS_MAX} ms")
         if request.limit is not None and request.limit < 1:
             raise ValueError("the limit of a scan is 1 or above")
         if max(len(request.start), len(request.end or b"")) > bound_max:
@@ -260,7 +260,7 @@ class ClientConnection(asyncio.Protocol):
         start = wire.parse_cursor(config.cluster, config.mode, request.start, request.end, request.cursor)
         if len(start) > bound_max and start != AFTER_SYSTEM_KEYS:
             # No node issues such a cursor, and it might not fit into a peer frame.
-            raise ValueError("this cursor goes on behind the longest key; begin the scan again")
+            raise ValueError("the cursor is longer than any key; begin the scan again")
         return start
 
     def finish_scan(self, identifier: int, operation: ScanOperation, start: bytes, status: int, reason: Any) -> None:
@@ -318,9 +318,7 @@ class ClientConnection(asyncio.Protocol):
         self._socket.want_input(self._socket.is_writable and self._in_flight < _IN_FLIGHT_MAX)
 
     def _evict(self) -> None:
-        self._context.log.warning(
-            "client closed", client=self._peername, reason="it sends requests and does not read the answers"
-        )
+        self._context.log.warning("client closed", client=self._peername, reason="it does not read its replies")
         self._socket.abort()
 
     def _goodbye(self, reason: str) -> None:

@@ -23,6 +23,7 @@ from paxoskv.server.calls import Access, Call, Caller, CallTable
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
+from paxoskv.server.future_target import FutureTarget
 from paxoskv.server.request_policy import STOPPING, RequestPolicy, error_of
 from paxoskv.server.resources import clients_max
 from paxoskv.wire import client as wire
@@ -57,22 +58,6 @@ class Admin(Protocol):
         """Run an engine command. Return an error message, or an empty string."""
 
 
-class _FutureTarget:
-    """A reply target whose tokens are futures."""
-
-    def completed(self, future: "asyncio.Future[Result]", result: Result) -> bool:
-        if future.cancelled():
-            return False
-        if result.status >= ERROR_STATUS_MIN:
-            future.set_exception(error_of(result))
-        else:
-            future.set_result(result)
-        return False
-
-    def flush(self) -> None:
-        """Do nothing: results are not buffered."""
-
-
 class Dispatcher:
     """The node as client connections see it. Implements `redis.host.Host`."""
 
@@ -91,6 +76,7 @@ class Dispatcher:
         self._context = context
         self._driver = driver
         self._cluster = cluster
+        self._futures = FutureTarget()
         self._scans: dict[Operation, ScanFilter] = {}
         self._blind_retries: set[Operation] = set()
         """Retryable writes without the read right. A reused id would return another operation's stored value."""
@@ -239,7 +225,7 @@ class Dispatcher:
         if operation.deadline == float("inf"):
             operation.deadline = self.now() + _INTERNAL_TIMEOUT_S
         future: asyncio.Future[Result] = self._context.loop.create_future()
-        operation.reply = (_FutureTarget(), future)
+        operation.reply = (self._futures, future)
         return future
 
     # Results.

@@ -126,9 +126,7 @@ class _Handshakes:
     def add(self, stream: TlsStream, limit: int) -> TlsStream:
         """Over the limit, drop the oldest handshake, so that idle connections cannot lock others out."""
         if self._pending and len(self._pending) >= limit:
-            oldest = self._pending.pop(next(iter(self._pending)))
-            # Deferred, because a connection from the same burst has no transport yet.
-            asyncio.get_running_loop().call_soon(oldest.fail, "too many TLS handshakes are in progress")
+            self._pending.pop(next(iter(self._pending))).fail("too many TLS handshakes are in progress")
         self._pending[stream.handshake] = stream
         stream.handshake.add_done_callback(lambda _: self._finish(stream))
         return stream

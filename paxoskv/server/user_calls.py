@@ -79,7 +79,7 @@ class UserCalls:
             user = caller.find_user(table)
             if table.users and (user is None or (needs_admin and not user.rights.admin)):
                 raise PermissionDenied("this change needs the admin right")
-            return change(table)
+            return table.apply_once(request.change_id, change)
 
         await self._store.update(authorized_change)
         self._context.log.info(event, user=request.name, by=author or "anonymous")

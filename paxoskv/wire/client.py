@@ -201,23 +201,23 @@ class NodeHello(Extensible, frozen=True):
 
 def make_cursor(cluster: str, mode: str, start: bytes, end: bytes | None, following: bytes) -> bytes:
     """Encode a cursor that resumes this scan at `following`, on any node of the cluster."""
-    return _seal(cluster, mode, start, end, following) + following
+    return _checksum(cluster, mode, start, end, following) + following
 
 
 def parse_cursor(cluster: str, mode: str, start: bytes, end: bytes | None, cursor: bytes) -> bytes:
     """Return the key at which the scan resumes. Raise ValueError if the cursor belongs to another scan or cluster."""
-    seal, following = cursor[:_SEAL_BYTES], cursor[_SEAL_BYTES:]
-    if seal != _seal(cluster, mode, start, end, following):
-        raise ValueError("this is no cursor of a scan of that range in this cluster and mode; begin the scan again")
+    checksum, following = cursor[:_CHECKSUM_BYTES], cursor[_CHECKSUM_BYTES:]
+    if checksum != _checksum(cluster, mode, start, end, following):
+        raise ValueError("the cursor belongs to another range, cluster or mode; begin the scan again")
     return following
 
 
-def _seal(cluster: str, mode: str, start: bytes, end: bytes | None, following: bytes) -> bytes:
+def _checksum(cluster: str, mode: str, start: bytes, end: bytes | None, following: bytes) -> bytes:
     """Compute a cursor's checksum. It detects mistakes and is not authentication."""
-    return hashlib.blake2s(framing.pack((cluster, mode, start, end, following)), digest_size=_SEAL_BYTES).digest()
+    return hashlib.blake2s(framing.pack((cluster, mode, start, end, following)), digest_size=_CHECKSUM_BYTES).digest()
 
 
-_SEAL_BYTES: Final = 8
+_CHECKSUM_BYTES: Final = 8
 # Argument types of the common requests, which need no further checks without a condition or expiry.
 _PLAIN_ARGUMENTS: Final = {operations.GET: type(None), operations.PUT: bytes, operations.DELETE: type(None)}
 
@@ -227,7 +227,7 @@ def parse_requests(body: bytes) -> list[Request]:
     try:
         requests = _REQUESTS.decode(body)[1]
     except framing.MALFORMED as error:
-        raise ProtocolError(f"malformed REQUESTS, of which each is {_shape(Request)}: {error}") from error
+        raise ProtocolError(f"malformed REQUESTS, expected a list of {_shape(Request)}: {error}") from error
     for request in requests:
         expiry = request.expiry
         if request.lifetime_ms is not None:
@@ -272,17 +272,17 @@ def pack_node_hello(hello: NodeHello, version: int = WIRE_VERSION) -> bytes:
 
 
 def pack_requests(requests: Sequence[Request]) -> bytes:
-    """One frame of requests; keep it below the frame limit."""
+    """Encode a REQUESTS frame. The caller keeps it within the frame limit."""
     return framing.pack((REQUESTS, requests))
 
 
 def pack_answers(answers: Sequence[Answer]) -> bytes:
-    """One frame of answers; keep it below the frame limit."""
+    """Encode an ANSWERS frame. The caller keeps it within the frame limit."""
     return framing.pack((ANSWERS, answers))
 
 
 def parse_node_hello(body: tuple[Any, ...]) -> NodeHello:
-    """A node's HELLO. Raises ProtocolError when it speaks another version or is malformed."""
+    """Decode a node's handshake. Raises ProtocolError."""
     if len(body) < 2 or body[1] not in range(VERSIONS.oldest, VERSIONS.newest + 1):
         raise ProtocolError(f"the node speaks another version of the client protocol: {framing.shown(body[1:2])}")
     return validate(body[2:], NodeHello, "HELLO")
@@ -293,7 +293,7 @@ def parse_answers(body: bytes) -> list[Answer]:
     try:
         return _ANSWERS.decode(body)[1]
     except framing.MALFORMED as error:
-        raise ProtocolError(f"malformed ANSWERS, of which each is {_shape(Answer)}: {error}") from error
+        raise ProtocolError(f"malformed ANSWERS, expected a list of {_shape(Answer)}: {error}") from error
 
 
 def parse_page(body: tuple[Any, ...]) -> tuple[int, int, bytes, tuple[Any, ...], bytes | None]:

@@ -22,20 +22,20 @@ MALFORMED: Final = (msgspec.DecodeError, ValueError, RecursionError)
 _LENGTH: Final = Struct(">I")
 
 encode: Final[Callable[[object], bytes]] = msgspec.msgpack.Encoder().encode
-"""A value as msgpack."""
+"""Encode a value as msgpack."""
 
 
 def pack(body: object) -> bytes:
-    """One frame around `body`."""
+    """Encode `body` as one frame."""
     packed = encode(body)
     return _LENGTH.pack(len(packed)) + packed
 
 
 def unpack(body: bytes | memoryview) -> tuple[Any, ...]:
-    """The array in a frame's body, whatever its shape. Arrays become tuples, and binary stays bytes.
+    """Decode a frame's body. Arrays become tuples, and binary stays bytes.
 
     Memory is bounded by the frame's length: msgpack refuses a count that exceeds the bytes that are left,
-    nesting is limited to 1,024, and maps are refused in whole. An empty array costs nothing as a tuple.
+    nesting is limited to 1,024, and maps are rejected. An empty array costs nothing as a tuple.
     """
     try:
         value = msgpack.unpackb(body, use_list=False, max_map_len=0, max_ext_len=0)
@@ -44,7 +44,7 @@ def unpack(body: bytes | memoryview) -> tuple[Any, ...]:
     except (ValueError, TypeError, OverflowError, msgpack.exceptions.UnpackException) as error:
         raise ProtocolError(f"the frame is not msgpack: {str(error) or type(error).__name__}") from error
     if type(value) is not tuple or not value:
-        raise ProtocolError(f"a frame holds an array, not {type(value).__name__}")
+        raise ProtocolError(f"a frame must hold an array, not {type(value).__name__}")
     return value
 
 
@@ -58,7 +58,7 @@ _SHOWN.maxstring = _SHOWN.maxother = 200
 
 
 class FrameBuffer:
-    """Cuts a byte stream into frame bodies, fed whole or a byte at a time."""
+    """Splits a byte stream into frame bodies."""
 
     __slots__ = ("_buffer", "_frame_bytes_max")
 
@@ -78,7 +78,7 @@ class FrameBuffer:
             buffer += data
             if len(buffer) < LENGTH_BYTES:
                 return []
-            # Until the frame is whole nothing is sliced, so a large one that trickles in costs one copy.
+            # Slice only complete frames, so that a large one that arrives slowly is copied once.
             if len(buffer) < LENGTH_BYTES + self._length(_LENGTH.unpack_from(buffer)[0]):
                 return []
             data = bytes(buffer)

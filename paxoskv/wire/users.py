@@ -1,20 +1,21 @@
 """The calls that manage users."""
 
+import secrets
 from typing import Annotated, Final
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
 from paxoskv.security.users import Rights
 
 LOGIN: Final = "login"
 """Takes a user name and a password."""
-LIST: Final = "user-list"
+LIST: Final = "user.list"
 """Returns `Rights` by user name."""
-ADD: Final = "user-add"
-REMOVE: Final = "user-remove"
-SET_PASSWORD: Final = "user-passwd"
-GRANT: Final = "user-grant"
-REVOKE: Final = "user-revoke"
+ADD: Final = "user.add"
+REMOVE: Final = "user.remove"
+SET_PASSWORD: Final = "user.passwd"
+GRANT: Final = "user.grant"
+REVOKE: Final = "user.revoke"
 
 
 class UserChange(Struct, frozen=True):
@@ -23,3 +24,5 @@ class UserChange(Struct, frozen=True):
     name: Annotated[str, Meta(max_length=256)]
     password: str = ""
     rights: Rights = Rights()
+    change_id: int = field(default_factory=lambda: secrets.randbits(63))
+    """Lets the cluster recognize a resent call."""

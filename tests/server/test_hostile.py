@@ -13,7 +13,7 @@ from msgspec.structs import replace
 import paxoskv
 from paxoskv.core import errors, operations
 from paxoskv.local.launcher import LocalCluster
-from paxoskv.net import partial_requests as unfinished
+from paxoskv.net import partial_requests
 from paxoskv.wire import client, framing, peer
 
 
@@ -33,19 +33,19 @@ HOSTILE = {
     "a length just over the limit": (3 * 1024 * 1024 + 1).to_bytes(4, "big"),
     "no msgpack": _frame(b"\xc1\xc1\xc1"),
     "deep nesting": _frame(b"\x91" * 100_000),
-    "nesting that msgpack takes, and no repr": _frame(b"\x91" * 1000 + b"\x00"),
-    "a version that msgpack takes, and no repr": _frame(b"\x92\x00" + b"\x91" * 1000 + b"\x00"),
-    "a peer's version that msgpack takes, and no repr": _frame(b"\x92\x10" + b"\x91" * 1000 + b"\x00"),
-    "a command that msgpack takes, and no repr": _frame(b"\x94\x08\x01" + b"\x91" * 1000 + b"\xc0\xc0"),
-    "a command with an argument that no repr takes": _frame(b"\x94\x08\x01\xa1x" + b"\x91" * 1000 + b"\xc0"),
-    "a fault with an argument that no repr takes": _frame(b"\x94\x04\x01\xa1x" + b"\x91" * 1000 + b"\xc0")
+    "nesting too deep for repr": _frame(b"\x91" * 1000 + b"\x00"),
+    "a version nested too deeply for repr": _frame(b"\x92\x00" + b"\x91" * 1000 + b"\x00"),
+    "a peer's version nested too deeply for repr": _frame(b"\x92\x10" + b"\x91" * 1000 + b"\x00"),
+    "a command nested too deeply for repr": _frame(b"\x94\x08\x01" + b"\x91" * 1000 + b"\xc0\xc0"),
+    "a command with an argument nested too deeply for repr": _frame(b"\x94\x08\x01\xa1x" + b"\x91" * 1000 + b"\xc0"),
+    "a fault with an argument nested too deeply for repr": _frame(b"\x94\x04\x01\xa1x" + b"\x91" * 1000 + b"\xc0")
     + _frame(b"\xc1"),
     "an array that claims four billion elements": _frame(b"\xdd\xff\xff\xff\xff"),
     "a million empty maps": _frame(b"\xdd\x00\x0f\x42\x40" + b"\x80" * 1_000_000),
     "a text": b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
     "a number": _frame(b"\x07"),
     "an unknown kind": framing.pack((99, 1)),
-    "requests that are none": framing.pack((client.REQUESTS, (1, 2, 3))),
+    "malformed requests": framing.pack((client.REQUESTS, (1, 2, 3))),
     "a request with a wrong argument": framing.pack((client.REQUESTS, ((1, 4, b"k", b"not a number", None, 1000),))),
     "a request with an endless timeout": framing.pack((client.REQUESTS, ((1, 0, b"k", None, None, 2**40),))),
     "more requests than may be in flight": framing.pack((client.REQUESTS, ((1, 0, b"k", None, None, 1000),) * 8193)),
@@ -92,12 +92,12 @@ async def test_unfinished_frames_use_bounded_memory(cluster: LocalCluster) -> No
     address = cluster.config.node(1).client
     size = cluster.config.limits.frame_bytes_max
     connections = []
-    for _ in range(unfinished.BYTES_MAX // size + 2):
+    for _ in range(partial_requests.BYTES_MAX // size + 2):
         reader, writer = await asyncio.open_connection(address.host, address.port)
         connections.append((reader, writer))
         writer.write(_frame(bytes(size))[:-1])
         await writer.drain()
-    assert b"requests that have not all arrived take over 256 MiB" in await connections[0][0].read()
+    assert b"partially received requests exceed 256 MiB" in await connections[0][0].read()
     async with paxoskv.connect(str(address), timeout=60) as kv:
         await kv.put("large", bytes(1024 * 1024))
     for _, writer in connections:
@@ -123,12 +123,12 @@ async def test_hostile_bytes_end_their_connection_and_nothing_else(
     address = node.client if port == "client" else node.peer
     data = HOSTILE[what]
     if bytewise and len(data) > 1000:
-        data = data[:1000]  # The start is what parsers trip over; the rest is a matter of patience.
+        data = data[:1000]  # Parser errors show in the first bytes.
     async with paxoskv.connect(cluster.endpoints[0]) as bystander:
         await bystander.put("before", "1")
         reader, writer = await asyncio.open_connection(address.host, address.port)
         writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        with contextlib.suppress(ConnectionError):  # The node may have had enough in the middle of it.
+        with contextlib.suppress(ConnectionError):  # The node may close the connection early.
             for part in [data[i : i + 1] for i in range(len(data))] if bytewise else [data]:
                 writer.write(part)
                 await writer.drain()
@@ -215,7 +215,7 @@ async def test_mismatched_handshakes_are_refused_with_the_reason(cluster: LocalC
 
 
 async def test_a_mutated_peer_frame_never_kills_a_node(cluster: LocalCluster) -> None:
-    """Everything after the HELLO of an honest node, with bytes flipped: refused, or harmless."""
+    """A handshake with random bytes changed is refused or harmless."""
     import random
 
     rng = random.Random(7)

@@ -1,4 +1,4 @@
-"""Frames: whatever bytes come, whole or one at a time, the answer is frames or ProtocolError."""
+"""Any input, however it is split, yields frames or a ProtocolError."""
 
 import pytest
 from hypothesis import given
@@ -21,13 +21,13 @@ def tuples(value: object) -> object:
 
 
 @given(st.lists(bodies, min_size=1, max_size=5))
-def test_what_was_packed_is_unpacked_with_arrays_as_tuples(body: list[object]) -> None:
+def test_frames_round_trip_with_arrays_as_tuples(body: list[object]) -> None:
     [frame] = framing.FrameBuffer(LIMIT * 10).feed(framing.pack(body))
     assert framing.unpack(frame) == tuples(body)
 
 
 @given(st.lists(st.binary(min_size=1, max_size=50), max_size=6), st.lists(st.integers(1, 70), min_size=1))
-def test_frames_are_cut_alike_however_the_stream_is_cut(frames: list[bytes], cuts: list[int]) -> None:
+def test_frames_do_not_depend_on_how_the_stream_is_split(frames: list[bytes], cuts: list[int]) -> None:
     stream = b"".join(len(frame).to_bytes(4, "big") + frame for frame in frames)
     buffer = framing.FrameBuffer(LIMIT)
     found: list[bytes] = []
@@ -54,7 +54,7 @@ def test_any_bytes_give_frames_or_a_protocol_error(data: bytes) -> None:
             outcome = "refused"
         outcomes.append(outcome)
     whole, single = outcomes
-    # A bad length behind good frames is found at once when it comes with them.
+    # An invalid length also fails the valid frames that arrive in the same read.
     assert whole == single or whole == "refused"
 
 
@@ -80,8 +80,8 @@ def test_a_body_is_an_array_or_a_protocol_error(body: bytes) -> None:
         b"\x91\xdf\xff\xff\xff\xff",  # a map
         b"\x91\xc6\xff\xff\xff\xff",  # 4 GiB of binary
         b"\x91\xd4\x01\x00",  # an extension
-        b"\x91\xa1\xff",  # text that is no UTF-8
-        b"\x91\xc0\xc0",  # something behind it
+        b"\x91\xa1\xff",  # invalid UTF-8
+        b"\x91\xc0\xc0",  # trailing data
     ],
 )
 def test_hostile_bodies_are_refused(body: bytes) -> None:
@@ -90,6 +90,6 @@ def test_hostile_bodies_are_refused(body: bytes) -> None:
 
 
 @pytest.mark.parametrize("length", [0, LIMIT + 1, 2**31, 2**32 - 1])
-def test_a_length_out_of_bounds_is_refused_before_its_bytes_come(length: int) -> None:
+def test_an_invalid_length_is_refused_before_the_body_arrives(length: int) -> None:
     with pytest.raises(ProtocolError, match="limit"):
         framing.FrameBuffer(LIMIT).feed(length.to_bytes(4, "big"))

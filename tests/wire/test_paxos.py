@@ -1,4 +1,4 @@
-"""The leaderless engine's messages as bytes: what is sent arrives, and nothing else gets through."""
+"""Paxos messages round-trip, and invalid ones are rejected."""
 
 import contextlib
 import tracemalloc
@@ -127,7 +127,7 @@ any_message: st.SearchStrategy[Message] = st.one_of(
 
 
 @given(any_message)
-def test_a_message_arrives_as_it_was_sent(message: Message) -> None:
+def test_messages_round_trip(message: Message) -> None:
     arrived = paxos.CODEC.decode(paxos.CODEC.encode(message))
     assert arrived == message
 
@@ -159,7 +159,7 @@ def test_any_structure_is_a_message_or_a_protocol_error(tag: int, rest: list[obj
 
 TOMBSTONE = bytes(26)
 NO_REGISTERS = [b"\x01\xff" + bytes(24), TOMBSTONE + b"x", b"\x02" + bytes(25), b"\x01", "text"]
-# A message with a gap, what may stand there, and what may not.
+# A message template, a valid value for its field, and invalid values.
 GAPS: dict[str, tuple[Callable[[object], object], object, list[object]]] = {
     "ballots": (lambda x: (0, 1, [b"k"], x, [0], [], [], []), [1], [[], [0], [2**43], [True], [1.0]]),
     "known versions": (lambda x: (0, 1, [b"k"], [1], x, [], [], []), [0], [[], [-1], [2**63]]),
@@ -188,7 +188,7 @@ GAPS: dict[str, tuple[Callable[[object], object], object, list[object]]] = {
 
 
 @pytest.mark.parametrize("gap", GAPS)
-def test_what_an_engine_could_not_bear_is_refused(gap: str) -> None:
+def test_invalid_field_values_are_refused(gap: str) -> None:
     around, right, wrong = GAPS[gap]
     paxos.CODEC.decode(msgpack.packb(around(right)))
     for each in wrong:
@@ -196,7 +196,7 @@ def test_what_an_engine_could_not_bear_is_refused(gap: str) -> None:
             paxos.CODEC.decode(msgpack.packb(around(each)))
 
 
-def test_no_memory_is_taken_for_what_a_length_claims() -> None:
+def test_declared_lengths_allocate_no_memory() -> None:
     reads = b"\x93\x04\x01\xdd" + (10_000_000).to_bytes(4, "big")
     tracemalloc.start()
     try:

@@ -1,4 +1,4 @@
-"""The log engine's messages as bytes: what is sent arrives, and nothing else gets through."""
+"""Raft messages round-trip, and invalid ones are rejected."""
 
 import contextlib
 from typing import Any
@@ -95,7 +95,7 @@ def fields(value: Any) -> Any:
 
 @pytest.mark.interpreted
 @given(everything)
-def test_what_is_sent_arrives(message: Message) -> None:
+def test_messages_round_trip(message: Message) -> None:
     assert fields(raft.CODEC.decode(raft.CODEC.encode(message))) == fields(message)
 
 
@@ -149,18 +149,17 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("what", MALFORMED)
-def test_what_no_node_of_ours_sends_is_refused(what: str) -> None:
+def test_invalid_messages_are_refused(what: str) -> None:
     with pytest.raises(ProtocolError):
         raft.CODEC.decode(msgpack.packb(MALFORMED[what]))
 
 
-def test_what_is_nested_so_deep_that_no_repr_takes_it_is_refused() -> None:
-    """It ended the node."""
+def test_nesting_too_deep_for_repr_is_refused() -> None:
     with pytest.raises(ProtocolError):
         raft.CODEC.decode(b"\x92\x05" + b"\x91" * 1000 + b"\xc0")
 
 
-def test_the_examples_above_are_wrong_in_one_thing_each() -> None:
+def test_the_invalid_examples_derive_from_valid_messages() -> None:
     for body in ((1, 1, 1, 1), (0, 9, 1, 1, 0, 0, [ENTRY]), (6, 1, [BATCH]), (10, 1, 1, 1, 1, [b"k"], [bytes(9)])):
         raft.CODEC.decode(msgpack.packb(body))
 

@@ -1,0 +1,94 @@
+"""`paxoskv certs`: create a CA and node certificates."""
+
+import json
+from datetime import timedelta
+from pathlib import Path
+
+import click
+
+from paxoskv.cli import json_option
+from paxoskv.cli.params import UserPath
+from paxoskv.cli.streams import say
+from paxoskv.core.address import Address
+from paxoskv.security import tls
+from paxoskv.server import config
+
+
+def _parse_addresses(context: click.Context, parameter: click.Parameter, texts: tuple[str, ...]) -> list[Address]:
+    try:
+        return [Address.parse(text) for text in texts]
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+@click.command(short_help="Create a CA and TLS certificates for nodes.")
+@click.option(
+    "--config",
+    "config_path",
+    required=True,
+    envvar="PAXOSKV_CONFIG",
+    type=UserPath(dir_okay=False),
+    help="Path of the cluster's cluster.toml.",
+)
+@click.option(
+    "--dir",
+    "directory",
+    type=UserPath(file_okay=False),
+    metavar="DIR",
+    help="Directory for the CA and certificates.  [default: certs, next to cluster.toml]",
+)
+@click.option("--node", "ids", type=int, metavar="ID", multiple=True, help="Issue only for this node. May be repeated.")
+@click.option(
+    "--peer",
+    "peers",
+    metavar="HOST:PORT",
+    multiple=True,
+    callback=_parse_addresses,
+    help="Issue only for the node that joins with this peer address. May be repeated.",
+)
+@click.option(
+    "--host", "hosts", metavar="NAME", multiple=True, help="Another name or IP address for clients. May be repeated."
+)
+@click.option(
+    "--days", type=click.IntRange(1, 3650), metavar="N", default=365, show_default=True, help="Validity period."
+)
+@json_option("Print the paths as JSON.")
+def certs(
+    config_path: Path,
+    directory: Path | None,
+    ids: tuple[int, ...],
+    peers: list[Address],
+    hosts: tuple[str, ...],
+    days: int,
+    as_json: bool,
+) -> None:
+    """Write one certificate directory per node, for `paxoskv serve --tls-dir`.
+
+    The first run creates the CA. Later runs keep it and renew the certificates, which running nodes reload.
+
+    \b
+    Examples:
+        paxoskv certs --config cluster.toml
+        paxoskv certs --config cluster.toml --node 2 --host kv.example.com
+        paxoskv certs --config cluster.toml --peer 10.0.0.4:7501
+    """
+    from paxoskv.security.certificates import CA_KEY_FILE, Authority
+
+    cluster = config.load(config_path)
+    nodes = [cluster.node(number) for number in (ids if ids or peers else cluster.nodes)]
+    directory = directory or config_path.parent / "certs"
+    authority, lifetime = Authority(directory), timedelta(days=days)
+    issued: list[Path] = []
+    for node in nodes:
+        issued.append(directory / f"node-{node.id}")
+        authority.issue(issued[-1], cluster.cluster, node.id, node.peer, [node.client.host, *hosts], lifetime)
+    for peer in peers:
+        issued.append(directory / f"peer-{peer.host}-{peer.port}")
+        authority.issue(issued[-1], cluster.cluster, 0, peer, hosts, lifetime)
+    ca = directory / tls.CA_FILE
+    if as_json:
+        say(json.dumps({"ca": str(ca), "ca_created": authority.is_new, "issued": list(map(str, issued)), "days": days}))
+        return
+    say(f"created the CA {ca}; keep {directory / CA_KEY_FILE} secret" if authority.is_new else f"using the CA {ca}")
+    for path in issued:
+        say(f"issued {path}, valid for {days} days")

@@ -1,0 +1,57 @@
+"""What `paxoskv cluster --secure` adds to a local cluster: certificates, an admin and client.env."""
+
+import secrets
+import shlex
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from paxoskv.client.calls import call
+from paxoskv.client.client import connect
+from paxoskv.core.errors import AuthenticationFailed
+from paxoskv.security import tls
+from paxoskv.security.certificates import CA_LIFETIME, Authority, write_file
+from paxoskv.security.users import Rights
+from paxoskv.server.config import ClusterConfig
+from paxoskv.wire import users as wire
+
+_ADMIN: Final = "admin"
+_TIMEOUT_S: Final = 30.0
+
+
+class SecureSetup:
+    """Both steps keep what exists, so they can run at every start. They raise PaxosKVError."""
+
+    def __init__(self, config: ClusterConfig, environment_path: Path) -> None:
+        self._config = config
+        self._environment_path = environment_path
+        self._ca = config.path.parent.absolute() / "certs" / tls.CA_FILE
+        self._endpoints = ",".join([str(node.client) for node in config.nodes.values()])
+
+    def issue_certificates(self) -> None:
+        """Create the missing certificates, before the nodes start."""
+        if not self._environment_path.exists():
+            self._write_environment({})  # Marks the cluster as secure, in case this start is interrupted.
+        for node in self._config.nodes.values():
+            if node.tls_dir is not None and not (node.tls_dir / tls.CERTIFICATE_FILE).exists():
+                hosts = [node.client.host, "localhost"]
+                authority = Authority(self._ca.parent)
+                authority.issue(node.tls_dir, self._config.cluster, node.id, node.peer, hosts, CA_LIFETIME)
+
+    async def add_admin(self) -> None:
+        """Add an admin with a random password, unless the running cluster has users."""
+        try:
+            async with connect(self._endpoints, timeout=_TIMEOUT_S, tls=self._ca, user="") as kv:
+                if await call(kv, wire.LIST, None, dict[str, Rights]):
+                    return
+                password = secrets.token_hex(16)
+                # Saved first, so that a crash cannot leave an admin whose password is lost.
+                self._write_environment({"PAXOSKV_USER": _ADMIN, "PAXOSKV_PASSWORD": password})
+                await call(kv, wire.ADD, wire.UserChange(_ADMIN, password, Rights(admin=True)), type(None))
+        except AuthenticationFailed:
+            return
+
+    def _write_environment(self, credentials: Mapping[str, str]) -> None:
+        variables = {"PAXOSKV_ENDPOINTS": self._endpoints, "PAXOSKV_TLS_CA": str(self._ca), **credentials}
+        text = "".join([f"export {name}={shlex.quote(value)}\n" for name, value in variables.items()])
+        write_file(self._environment_path, text.encode(errors="surrogateescape"), 0o600)

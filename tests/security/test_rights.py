@@ -1,0 +1,257 @@
+"""Every native frame, operation and call is checked against the session's rights."""
+
+import contextlib
+import inspect
+import math
+import secrets
+import sys
+import textwrap
+import time
+
+import pytest
+import redis
+from harness.native import NativeConnection, node_in_thread, wait_until
+
+from paxoskv.core import errors, retry
+from paxoskv.core import operations as op
+from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
+from paxoskv.security import login
+from paxoskv.security.scan_filter import ScanFilter
+from paxoskv.security.session import Session
+from paxoskv.security.users import Rights
+from paxoskv.server import request_policy, user_store
+from paxoskv.server.calls import Access
+from paxoskv.server.config import VALUE_BYTES_FLOOR
+from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.server.request_policy import RequestPolicy
+from paxoskv.server.user_calls import UserCalls
+from paxoskv.watch.view import Poll
+from paxoskv.wire import client as wire
+from paxoskv.wire import users
+from paxoskv.wire.users import UserChange
+
+NO_LOGIN, DENIED = errors.AuthenticationFailed.status, errors.PermissionDenied.status
+USERS = {
+    "root": Rights(admin=True),
+    "reader": Rights(read=(b"a/", b"scan/b", b"scan/d")),
+    "writer": Rights(write=(b"a/",)),
+    "both": Rights(read=(b"a/",), write=(b"a/",)),
+}
+ARGUMENTS = {
+    **dict.fromkeys((op.GET, op.DELETE, op.TAKE), ()),
+    **dict.fromkeys((op.PUT, op.CAS, op.APPEND, op.SWAP, op.INCRFLOAT), (b"1",)),
+    **dict.fromkeys((op.EXPIRE, op.RENEW), (None, None, op.NEVER)),
+    op.INCR: (1,),
+    op.SETRANGE: (op.range_argument(0, b"1"),),
+}
+# A new call must be listed here or need the admin right.
+NON_ADMIN_CALLS = {"login", "map", "user.passwd", "member.list", "backup.source", "backup.versions", "watch"}
+
+
+@pytest.fixture(scope="module")
+def served(tmp_path_factory):
+    with pytest.MonkeyPatch.context() as patch, node_in_thread(tmp_path_factory.mktemp("node")) as (node, address):
+        patch.setattr(user_store, "POLL_S", 0.02)
+        with NativeConnection(address) as connection:
+            for name, rights in USERS.items():
+                connection.call(users.ADD, UserChange(name, "pw", rights))
+                connection.call(users.LOGIN, ("root", "pw"))
+        yield node, address
+
+
+@pytest.fixture
+def connect(served):
+    def open_as(name=None):
+        connection = stack.enter_context(NativeConnection(served[1]))
+        if name:
+            connection.call(users.LOGIN, (name, "pw"))
+        return connection
+
+    with contextlib.ExitStack() as stack:
+        yield open_as
+
+
+def test_every_operation_needs_its_rights(connect):
+    kinds = set(range(len(op.KIND_NAMES)))
+    expected = {None: set(), "reader": {op.GET}, "writer": {op.PUT, op.DELETE, op.EXPIRE}, "both": kinds}
+    for name, allowed in expected.items():
+        connection, refused = connect(name), DENIED if name else NO_LOGIN
+        for kind in kinds:
+            status = connection.run(kind, b"a/k", *ARGUMENTS[kind]).status
+            assert status < op.ERROR_STATUS_MIN if kind in allowed else status == refused, (name, kind)
+            assert connection.run(kind, b"b/k", *ARGUMENTS[kind]).status == refused
+    assert connect("writer").run(op.PUT, b"a/k", b"1", condition=0).status == DENIED
+    assert connect("root").run(op.GET, b"b/k").value is None
+
+
+def test_every_frame_that_reveals_or_changes_state_needs_a_login(connect):
+    anonymous = connect()
+    assert anonymous.ask(wire.SCAN, 1, b"", None, None, False, 1000, None)[2] == NO_LOGIN
+    assert anonymous.ask(wire.STATUS, 1)[:3] == (wire.REPLY, 1, NO_LOGIN)
+    for frame in ((wire.FAULT, 1, "disk-stall", False), (wire.COMMAND, 1, "raft-transfer", 1)):
+        assert "authentication required" in anonymous.ask(*frame)[2]
+        assert "admin right" in connect("both").ask(*frame)[2]
+    checked = {wire.SCAN, wire.STATUS, wire.FAULT, wire.COMMAND, wire.REQUESTS, wire.CALL}
+    for kind in set(range(32)) - checked - {wire.HELLO, wire.PING, wire.CANCEL}:
+        assert "unknown" in connect().ask(kind, 1)[1]
+
+
+def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served):
+    calls = served[0].dispatcher.calls.by_name
+    assert {name for name, call in calls.items() if call.access is not Access.ADMIN} == NON_ADMIN_CALLS
+    anonymous, user = connect(), connect("both")
+    for name in calls.keys() - {users.LOGIN}:
+        assert anonymous.try_call(name).status == NO_LOGIN, name
+    for name in calls.keys() - NON_ADMIN_CALLS:
+        assert user.try_call(name).status == DENIED, name
+    assert user.try_call("backup.source").status == user.try_call("backup.versions", b"").status == DENIED
+    assert user.try_call("watch", Poll(watch_id=bytes(16), key=b"a", is_prefix=True)).status == DENIED
+
+
+def test_not_even_an_admin_can_touch_or_see_system_keys(connect):
+    root = connect("root")
+    assert root.run(op.GET, USERS_KEY).status == DENIED
+    assert {root.run(kind, SYSTEM_PREFIX + b"x", *parts).status for kind, parts in ARGUMENTS.items()} == {DENIED}
+    root.run(op.PUT, b"\xff\xff\xff", b"1")
+    for limit in (1, None):
+        keys, cursors = root.scan(limit)
+        assert keys[-1] == b"\xff\xff\xff"
+        assert not any(SYSTEM_PREFIX in each for each in keys + cursors)
+
+
+def test_scans_and_cursors_show_only_readable_keys(connect):
+    root = connect("root")
+    for name in (b"a-hidden", b"b1", b"b2", b"c-hidden", b"d1", b"e-hidden"):
+        root.run(op.PUT, b"scan/" + name, b"1")
+    for limit in (1, 2, None):
+        keys, cursors = connect("reader").scan(limit)
+        assert [key for key in keys if not key.startswith(b"a/")] == [b"scan/b1", b"scan/b2", b"scan/d1"]
+        assert not any(b"hidden" in cursor for cursor in cursors)
+    assert connect("writer").scan() == ([], [])
+
+
+def test_a_reused_write_id_reveals_no_value_without_the_read_right(connect):
+    both, writer = connect("both"), connect("writer")
+    both.run(op.PUT, b"a/retry", b"secret")
+    first = retry.WriteIds(secrets.randbits(64)).issue(b"a/retry", time.time_ns() // 1_000_000)
+    original = both.run(op.SWAP, b"a/retry", b"new", retry=first)
+    resent = writer.run(op.PUT, b"a/retry", b"new", retry=first[:-1] + b"\x01")
+    assert (original.value, resent.value, resent.version) == (b"secret", None, original.version)
+    assert both.run(op.PUT, b"a/retry", b"", retry=b"short").status == errors.BadRequest.status
+
+
+def test_changes_apply_to_open_connections(connect):
+    root, name, rights = connect("root"), secrets.token_hex(4), Rights(read=(b"k",))
+    root.call(users.ADD, UserChange(name, "pw"))
+    user = connect(name)
+    for call, status in ((users.GRANT, op.OK), (users.REVOKE, DENIED), (users.SET_PASSWORD, NO_LOGIN)):
+        root.call(call, UserChange(name, "new", rights))
+        assert user.run(op.GET, b"k").status == status
+    user.call(users.LOGIN, (name, "new"))
+    root.call(users.REMOVE, UserChange(name))
+    assert user.run(op.GET, b"k").status == NO_LOGIN
+
+
+def test_a_resent_change_succeeds_and_is_not_applied_again(connect):
+    root, added, removed = connect("root"), UserChange("once", "pw"), UserChange("once")
+    for call, change in ((users.ADD, added), (users.REMOVE, removed), (users.REMOVE, removed), (users.ADD, added)):
+        root.call(call, change)
+    assert "once" not in root.call(users.LIST)
+
+
+def test_users_may_change_only_their_own_password(connect):
+    assert connect("both").try_call(users.SET_PASSWORD, UserChange("reader", "pw")).status == DENIED
+    assert connect("both").try_call(users.SET_PASSWORD, UserChange("both", "pw")).status == op.OK
+
+
+def test_an_unconfirmed_user_table_allows_status_but_no_data(connect, served):
+    root, access = connect("root"), served[0].dispatcher.access
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(user_store, "VALID_S", -math.inf)
+        wait_until(lambda: access.valid_until < 0)
+        statuses = {root.run(op.GET, b"k").status, root.try_call(users.LIST).status}
+        kind = root.ask(wire.STATUS, 1)[0]
+    wait_until(lambda: access.valid_until > 0)
+    assert (statuses, kind) == ({errors.Unavailable.status}, wire.STATUS)
+
+
+MUTANTS = [
+    (request_policy, "_check_rights", "not session.may_write(operation.key)", test_every_operation_needs_its_rights),
+    (request_policy, "_check_rights", "not is_blind", test_every_operation_needs_its_rights),
+    (
+        RequestPolicy,
+        "check_access",
+        "not session.is_authenticated",
+        test_every_frame_that_reveals_or_changes_state_needs_a_login,
+    ),
+    (
+        RequestPolicy,
+        "check_access",
+        "needed is Access.ADMIN",
+        test_every_frame_that_reveals_or_changes_state_needs_a_login,
+    ),
+    (
+        RequestPolicy,
+        "check_access",
+        "needed is not Access.STATUS",
+        test_an_unconfirmed_user_table_allows_status_but_no_data,
+    ),
+    (
+        RequestPolicy,
+        "check_operation",
+        "key.startswith(SYSTEM_PREFIX)",
+        test_not_even_an_admin_can_touch_or_see_system_keys,
+    ),
+    (Session, "may_read", "key.startswith(SYSTEM_PREFIX)", test_not_even_an_admin_can_touch_or_see_system_keys),
+    (ScanFilter, "finish", "is_system_key(resume)", test_not_even_an_admin_can_touch_or_see_system_keys),
+    (
+        Dispatcher,
+        "_redact",
+        "result.status < ERROR_STATUS_MIN",
+        test_a_reused_write_id_reveals_no_value_without_the_read_right,
+    ),
+    (Session, "find_user", "user.password != self._password", test_changes_apply_to_open_connections),
+    (UserCalls, "_change", "not user.rights.admin", test_users_may_change_only_their_own_password),
+]
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("owner", "name", "condition", "test"), MUTANTS)
+def test_disabling_a_check_fails_a_test(owner, name, condition, test, request, monkeypatch):
+    arguments = [request.getfixturevalue(fixture) for fixture in inspect.signature(test).parameters]
+    function, mutated = getattr(owner, name), {}
+    source = textwrap.dedent(inspect.getsource(function))
+    assert source.count(condition) == 1
+    exec(source.replace(condition, "False"), vars(sys.modules[function.__module__]), mutated)
+    monkeypatch.setattr(owner, name, mutated[name])
+    with pytest.raises(AssertionError):
+        test(*arguments)
+
+
+@pytest.mark.parametrize("start", [(1 << 20).to_bytes(4), b"*2\r\n$3\r\nGET\r\n$1000000\r\n"])
+def test_input_and_time_before_login_are_limited(connect, start, monkeypatch):
+    large, slow = connect(), connect()
+    large.socket.sendall(start.ljust(login.INPUT_BYTES_MAX + 1))
+    assert b"KiB of input without a login" in large.input.read()
+    monkeypatch.setattr(login, "LOGIN_S_MAX", 0.01)
+    slow.socket.sendall(start)
+    assert b"no login within" in slow.input.read()
+
+
+def test_a_large_redis_pipeline_may_follow_auth_at_once(connect):
+    connection = connect()
+    connection.socket.sendall(b"AUTH both pw\r\n*3\r\n$3\r\nSET\r\n$3\r\na/l\r\n$900000\r\n%s\r\n" % bytes(900_000))
+    assert connection.input.read(10) == b"+OK\r\n+OK\r\n"
+
+
+def test_system_keys_work_and_stay_hidden_under_the_smallest_limits(tmp_path):
+    limits = f"\n[limits]\nkey_bytes_max = 3\nvalue_bytes_max = {VALUE_BYTES_FLOOR}\n"
+    with node_in_thread(tmp_path, limits) as (_, address), NativeConnection(address) as root:
+        root.call(users.ADD, UserChange("root", "pw", Rights(True, tuple(b"%d" % number for number in range(999)))))
+        root.call(users.LOGIN, ("root", "pw"))
+        for key in (b"a", b"\xff\xff\xff"):
+            root.run(op.PUT, key, b"1")
+        assert root.scan(1)[0] == [b"a", b"\xff\xff\xff"]
+        with redis.Redis(*address, username="root", password="pw") as client:
+            assert (client.dbsize(), client.flushdb(), client.dbsize()) == (2, True, 0)
+        assert list(root.call(users.LIST)) == ["root"]

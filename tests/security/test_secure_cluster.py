@@ -1,0 +1,143 @@
+"""Secured clusters of real processes, used through the commands and clients."""
+
+import json
+import shlex
+import subprocess
+import sys
+
+import pytest
+import redis
+from click.testing import CliRunner
+from harness.native import NativeConnection, wait_until
+from harness.processes import running_cluster, started
+
+import paxoskv
+import paxoskv.sync
+from paxoskv.cli import main
+from paxoskv.core import errors, operations
+from paxoskv.core.address import Address
+from paxoskv.local import launcher
+from paxoskv.security.tls import client_context
+from paxoskv.security.users import Rights
+from paxoskv.server import config
+from paxoskv.wire import client as wire
+from paxoskv.wire import users
+
+ROOT = users.UserChange("root", "pw", Rights(admin=True))
+
+
+def run(line, stdin=None, **environment):
+    return CliRunner().invoke(main, shlex.split(line), input=stdin, env={"PAXOSKV_TIMEOUT": "30", **environment})
+
+
+@pytest.fixture(scope="module")
+def folder(tmp_path_factory):
+    path = tmp_path_factory.mktemp("secure")
+    command = [sys.executable, "-m", "paxoskv", "cluster", "--secure", "--dir", str(path), "--replicas", "3"]
+    with started([*command, "--base-port", str(launcher.free_base_port(4))], stdout=subprocess.PIPE) as process:
+        assert any("client.env" in line for line in process.stdout)
+        yield path
+        process.terminate()
+        assert process.wait(60) == 0
+
+
+@pytest.fixture
+def variables(folder, monkeypatch):
+    lines = (folder / "client.env").read_text().splitlines()
+    exported = dict(shlex.split(line)[1].split("=", 1) for line in lines)
+    for name, value in exported.items():
+        monkeypatch.setenv(name, value)
+    return exported
+
+
+async def test_all_clients_connect_with_client_env(folder, variables):
+    assert (folder / "client.env").stat().st_mode & 0o777 == 0o600
+    endpoints, value = variables["PAXOSKV_ENDPOINTS"].split(","), bytes(range(256)) * 4096
+    async with paxoskv.connect(endpoints, timeout=30) as kv:
+        await kv.put("large", value)
+    with paxoskv.sync.connect(endpoints, timeout=30) as kv:
+        assert kv.get("large").value == value
+    url = f"rediss://admin:{variables['PAXOSKV_PASSWORD']}@{endpoints[1]}"
+    for protocol in (2, 3):
+        with redis.from_url(url, ssl_ca_certs=variables["PAXOSKV_TLS_CA"], protocol=protocol) as client:
+            assert client.get("large") == value
+
+
+def test_user_commands_manage_rights_and_leak_no_password(folder, variables):
+    shop = {"PAXOSKV_USER": "shop", "PAXOSKV_PASSWORD": "first-secret"}
+    assert run("user add shop --read shop/", "first-secret\n").output == "added user shop\n"
+    assert "lacks the write right" in run("put shop/k v", **shop).output
+    assert run("user grant shop --write shop/").exit_code == 0
+    wait_until(lambda: run("put shop/k v", **shop).exit_code == 0)
+    assert run("user list").output == "admin  admin\nshop   read 'shop/', write 'shop/'\n"
+    assert run("user revoke shop --read shop/").exit_code == 0
+    assert json.loads(run("user list --json").stdout)["users"][1]["read"] == []
+    assert run("user passwd shop", "second-secret\n", **shop).exit_code == 0
+    wait_until(lambda: "wrong user name or password" in run("put shop/k v", **shop).output)
+    assert run("user remove shop").exit_code == 0
+    assert "last admin" in run("user remove admin").output
+    published = run("status --json").output + "".join(log.read_text() for log in folder.glob("*.log"))
+    assert "password changed" in published
+    assert "-secret" not in published
+    assert variables["PAXOSKV_PASSWORD"] not in published
+
+
+def test_connection_errors_name_their_cause(folder, variables, tmp_path):
+    anonymous = {"PAXOSKV_USER": None, "PAXOSKV_PASSWORD": None}
+    assert "authentication required" in run("get k", **anonymous).output
+    assert "authentication required" in run("status", **anonymous).output
+    assert "requires TLS" in run("get k --timeout 2", PAXOSKV_TLS_CA=None, **anonymous).output
+    other_ca = json.loads(run(f"certs --config {folder}/cluster.toml --dir {tmp_path} --json").stdout)["ca"]
+    assert "not signed by the trusted CA" in run("get k --timeout 2", PAXOSKV_TLS_CA=other_ca).output
+    with NativeConnection(config.load(folder / "cluster.toml").node(1).client) as plain:
+        plain.socket.sendall(b"PING\r\n")
+        assert plain.input.readline().startswith(b"-ERR this port requires TLS")
+
+
+@pytest.mark.slow
+def test_a_joining_node_needs_its_own_certificate_and_inherits_the_users(folder, variables):
+    first = config.load(folder / "cluster.toml").node(1)
+    client, peer = (Address(host, port + 3) for host, port in (first.client, first.peer))
+    command = [sys.executable, "-m", "paxoskv", "serve", "--join", str(first.client), "--data", str(folder / "node-4")]
+    command += ["--listen-client", str(client), "--listen-peer", str(peer), "--tls-dir"]
+    refused = subprocess.run([*command, first.tls_dir], capture_output=True, text=True, check=False, timeout=60)
+    assert "belongs to another cluster or node" in refused.stderr
+    [issued] = json.loads(run(f"certs --config {folder}/cluster.toml --peer {peer} --json").stdout)["issued"]
+    context = client_context(variables["PAXOSKV_TLS_CA"])
+    with started([*command, issued]) as node:
+        wait_until(lambda: run(f"put joined 1 --endpoints {client}").exit_code == 0)
+        with NativeConnection(client, context) as anonymous:
+            assert anonymous.run(operations.GET, b"joined").status == errors.AuthenticationFailed.status
+        with NativeConnection(client, context) as busy:
+            busy.socket.sendall(b"PING\r\n")
+            assert busy.input.readline().startswith(b"-NOAUTH")
+            node.terminate()
+            assert busy.input.read() == b""
+        assert node.wait(60) == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_no_node_stays_open_after_the_first_user_is_added(tmp_path, mode):
+    def connect(node):
+        return NativeConnection(cluster.config.node(node).client)
+
+    def restart(node):
+        cluster.start(node)
+        cluster.wait_ready(node)
+
+    with running_cluster(tmp_path, mode=mode) as cluster, connect(1) as first, connect(2) as open_before:
+        cluster.kill(3)
+        wait_until(lambda: b"node 3 is down" in first.try_call(users.ADD, ROOT).payload)
+        restart(3)
+        wait_until(lambda: first.try_call(users.ADD, ROOT).status != errors.Unavailable.status)
+        wait_until(lambda: open_before.run(operations.GET, b"k").status == errors.AuthenticationFailed.status)
+        cluster.stop_all()
+        restart(2)
+        with connect(2) as alone:
+            assert alone.ask(wire.STATUS, 1)[2] == errors.AuthenticationFailed.status
+            alone.call(users.LOGIN, ("root", "pw"))
+            assert alone.ask(wire.STATUS, 1)[0] == wire.STATUS
+            assert b"confirm users and rights" in alone.run(operations.GET, b"k").value
+            restart(3)
+            wait_until(lambda: alone.run(operations.PUT, b"k", b"v").status == operations.OK)

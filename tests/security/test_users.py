@@ -1,0 +1,115 @@
+"""The rules of the user table, password checks and the scan filter."""
+
+import asyncio
+import itertools
+import random
+import threading
+
+import pytest
+
+from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded
+from paxoskv.core.scan import Item, ScanOperation
+from paxoskv.security import passwords
+from paxoskv.security.login import FAILURES_MAX, Authenticator
+from paxoskv.security.passwords import NO_PASSWORD, PasswordHash
+from paxoskv.security.scan_filter import ScanFilter
+from paxoskv.security.session import AccessControl
+from paxoskv.security.users import Rights, UserTable
+
+ADMIN = Rights(admin=True)
+TABLE = UserTable().add("root", NO_PASSWORD, ADMIN).add("app", NO_PASSWORD, Rights(read=(b"a/",)))
+INVALID_CHANGES = [
+    ("must be an admin", lambda: UserTable().add("app", NO_PASSWORD, Rights())),
+    ("last admin", lambda: TABLE.remove("root")),
+    ("last admin", lambda: TABLE.revoke("root", ADMIN)),
+    ("already exists", lambda: TABLE.add("app", NO_PASSWORD, ADMIN)),
+    ("a user name has", lambda: TABLE.add("a\n", NO_PASSWORD, ADMIN)),
+    ("no user 'x'", lambda: TABLE.grant("x", ADMIN)),
+    ("exactly the prefix 'a/b'", lambda: TABLE.revoke("app", Rights(read=(b"a/b",)))),
+    ("would exceed", lambda: TABLE.grant("app", Rights(read=tuple(b"%1000d" % n for n in range(300))))),
+]
+
+
+@pytest.mark.parametrize(("message", "change"), INVALID_CHANGES)
+def test_invalid_changes_are_refused(message, change):
+    with pytest.raises(BadRequest, match=message):
+        change()
+
+
+def test_an_admin_can_be_removed_once_there_is_another():
+    assert list(UserTable.decode(TABLE.grant("app", ADMIN).remove("root").encode()).users) == ["app"]
+
+
+@pytest.fixture
+def hashed_on(monkeypatch):
+    """Replaces scrypt with a cheap function, and lists the threads that called it."""
+    threads = []
+
+    def scrypt(password, salt, cost):
+        threads.append(threading.current_thread())
+        return salt + password
+
+    monkeypatch.setattr(passwords, "_scrypt", scrypt)
+    return threads
+
+
+@pytest.fixture
+def access(hashed_on):
+    control = AccessControl()
+    control.install(TABLE.set_password("app", PasswordHash.of(b"pw")))
+    hashed_on.clear()
+    return control
+
+
+async def test_a_connection_pool_costs_one_hash_off_the_event_loop(access, hashed_on):
+    authenticator, sessions = Authenticator(access), [access.open_session("a") for _ in range(100)]
+    await asyncio.gather(*[authenticator.log_in(session, "app", b"pw") for session in sessions])
+    assert {session.user for session in sessions} == {"app"}
+    assert len(hashed_on) == 1
+    assert threading.current_thread() not in hashed_on
+
+
+async def test_an_unknown_user_looks_like_a_wrong_password(access, hashed_on):
+    for name in ("app", "nobody"):
+        with pytest.raises(AuthenticationFailed, match="wrong user name or password"):
+            await Authenticator(access).log_in(access.open_session("a"), name, b"")
+    assert len(hashed_on) == 2
+
+
+async def test_failed_logins_are_throttled_per_address_even_if_abandoned(access):
+    now = 0.0
+    authenticator, session = Authenticator(access, lambda: now), access.open_session("a")
+    for _ in range(FAILURES_MAX):
+        attempt = asyncio.create_task(authenticator.log_in(session, "app", b"wrong"))
+        await asyncio.sleep(0)
+        attempt.cancel()
+        await asyncio.gather(attempt, return_exceptions=True)
+    await authenticator.log_in(access.open_session("b"), "app", b"pw")
+    with pytest.raises(Overloaded, match="too many failed logins"):
+        await authenticator.log_in(session, "app", b"pw")
+    now += 3
+    await authenticator.log_in(session, "app", b"pw")
+    assert session.user == "app"
+
+
+def test_a_filtered_scan_returns_exactly_the_readable_keys():
+    rng = random.Random(1)
+    keys = sorted(bytes(key) for size in (1, 2, 3) for key in itertools.product(b"\0ab\xff", repeat=size))
+    for _ in range(500):
+        prefixes = tuple(key[: rng.randrange(4) or 1] for key in rng.sample([b"", *keys], rng.randrange(5)))
+        control = AccessControl()
+        control.install(TABLE.add("user", NO_PASSWORD, Rights(read=prefixes)))
+        session = control.open_session("")
+        session.log_in("user", NO_PASSWORD)
+        start, end, limit = rng.choice(keys), rng.choice([None, rng.choice(keys)]), rng.randint(1, 9)
+        expected = [key for key in keys if key.startswith(prefixes) and start <= key < (end or b"\xff" * 4)]
+        found = []
+        while start is not None and (scan_filter := ScanFilter(page := ScanOperation(start, end), session)).narrow():
+            stored = [key for key in keys if page.key <= key < (page.end or b"\xff" * 4)]
+            page.items = [Item(key, None, 1, 0) for key in stored[:limit]]
+            page.following = stored[limit] if len(stored) > limit else None
+            scan_filter.finish()
+            found += [item.key for item in page.items]
+            start = page.following
+            assert start is None or start.startswith(prefixes)
+        assert found == expected
