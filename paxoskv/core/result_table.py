@@ -23,6 +23,11 @@ FUTURE_MS: Final = 1000
 
 _WATERMARK_BYTES: Final = 2 * TIMESTAMP_BYTES
 _ZERO: Final = bytes(TIMESTAMP_BYTES)
+# The msgpack bytes before the id in a table with one entry.
+_ONE_ENTRY: Final = b"\x92\x81\xc4\x10"
+_ID_START: Final = _WATERMARK_BYTES + len(_ONE_ENTRY)
+_ID_END: Final = _ID_START + ID_BYTES
+_NO_WATERMARKS: Final = bytes(_WATERMARK_BYTES)
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, Result], list[bytes]]).decode
 
@@ -30,6 +35,39 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[dict[bytes, Result], list[bytes]]
 def starting_at(time_floor: int) -> bytes:
     """Return the encoded table of a key that starts from absent (R10)."""
     return time_floor.to_bytes(TIMESTAMP_BYTES, "big") * 2 if time_floor else b""
+
+
+class SoleResult:
+    """Updates an encoded table without decoding it, when a write leaves its own result as the only entry.
+
+    That is the usual case on an uncontended key. The bytes equal those from `ResultTable` at the same time.
+    """
+
+    __slots__ = ("_expired", "_latest")
+
+    def __init__(self, now_ms: int, retention: Retention) -> None:
+        self._expired = max(now_ms - retention.age_ms, 0).to_bytes(TIMESTAMP_BYTES, "big")
+        self._latest = (now_ms + FUTURE_MS).to_bytes(TIMESTAMP_BYTES, "big") if retention.entries else _ZERO
+
+    def record(self, encoded: bytes, retry: bytes, result: Result) -> bytes | None:
+        """Return the table after executing this copy, or None if `ResultTable` has to decide."""
+        timestamp = retry[:TIMESTAMP_BYTES]
+        if not self._expired < timestamp <= self._latest or retry[ID_BYTES] or type(result.value) is bytes:
+            return None
+        watermarks = encoded[:_WATERMARK_BYTES] or _NO_WATERMARKS
+        evicted_resent = watermarks[TIMESTAMP_BYTES:]
+        if timestamp <= evicted_resent:
+            return None
+        if len(encoded) > _WATERMARK_BYTES:
+            previous = encoded[_ID_START:_ID_END]
+            # The id of an entry that a resend created is repeated at the end.
+            if encoded[_WATERMARK_BYTES:_ID_START] != _ONE_ENTRY or encoded[-ID_BYTES:] == previous:
+                return None
+            if retry[HEADER_BYTES:] != previous:
+                if len(retry) > HEADER_BYTES or previous[:TIMESTAMP_BYTES] > self._expired:
+                    return None
+                watermarks = max(watermarks, previous[:TIMESTAMP_BYTES] + evicted_resent)
+        return watermarks + _encode(({retry[:ID_BYTES]: result}, ()))
 
 
 class ResultTable:

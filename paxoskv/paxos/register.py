@@ -129,9 +129,9 @@ def successor(
     wall_ms: int,
     table: bytes = b"",
 ) -> bytes | None:
-    """Apply an unconditional put directly to an encoded register. `table` replaces its result table.
+    """Write a new value directly into an encoded register. `table` replaces its result table.
 
-    The put must have been first sent above the horizon, and its value must not be expired. Returns None if it is a
+    The write must have been first sent above the horizon, and its value must not be expired. Returns None if it is a
     duplicate or the old value has expired.
     """
     if encoded[0] & KIND_MASK == EXPIRING and expiry(encoded) <= wall_ms:

@@ -146,7 +146,7 @@ class Configuration:
     in_flight: int
     """Maximum concurrent operations per node."""
     crowd: int
-    """Has no effect. Still drawn and accepted, so that recorded seeds and `--set` options keep their meaning."""
+    """Has no effect. Still drawn and accepted, so that recorded seeds and `--change` options keep their meaning."""
     answer_bytes: int
     """Limit on value bytes returned in one engine iteration. Further reads are rejected."""
     backlog_bytes: int

@@ -115,7 +115,7 @@ class Simulations:
         drawn = replace(drawn, watchers=random.Random(f"{seed} watchers").choice((0, 0, 0, 0, 1, 3)))
         if self.moves or self.replicas:
             drawn = add_moves(drawn, self.nodes, self.replicas)
-        if self.mode == "paxos" and random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
+        if random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
             drawn = add_retries(drawn)
         return change(drawn, self.changes)
 

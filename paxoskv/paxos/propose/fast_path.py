@@ -12,8 +12,8 @@ from collections.abc import Iterable
 from typing import Final, Protocol
 
 from paxoskv.cluster.placement import ReplicaSet
-from paxoskv.core.operations import OK, PUT, Operation
-from paxoskv.core.result_table import ResultTable
+from paxoskv.core.operations import OK, PUT, Operation, evaluate
+from paxoskv.core.result_table import ResultTable, SoleResult
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
@@ -200,6 +200,7 @@ class FastPath:
         node = context.node
         placement = context.placement
         wall_ms = context.wall_ms
+        sole: SoleResult | None = None
         count = 0
         outbox: Outbox | None = None
         for record in records:
@@ -227,16 +228,24 @@ class FastPath:
             version = before + 1
             register: bytes | None = None
             expires_at = operation.expiry or 0
-            if operation.kind == PUT and operation.condition is None and (not expires_at or expires_at > wall_ms):
-                # The most common operation skips decoding the register.
-                argument = operation.argument
-                assert type(argument) is bytes
+            value = operation.argument
+            if operation.kind == PUT and operation.condition is None and expires_at >= 0:
                 result = Result(OK, None, version, expires_at)
+            else:
+                value, modified, expires_at = registers.user_view(base)
+                evaluation = evaluate(operation, value, modified, expires_at, context.value_bytes_max)
+                value, expires_at = evaluation.value if evaluation.effect else None, evaluation.expires_at
+                result = Result(evaluation.status, evaluation.result, version, expires_at)
+            if type(value) is bytes and (not expires_at or expires_at > wall_ms):
+                # A write that leaves a live value skips decoding the register.
                 old = registers.table_of(base)
-                table = _table_after(context, old, operation, result) if old or operation.retry else old
+                table: bytes | None = old
+                if old or operation.retry:
+                    sole = sole or SoleResult(wall_ms, context.capacity.retention)
+                    table = sole.record(old, operation.retry, result) or _table_after(context, old, operation, result)
                 if table is not None:
                     register = registers.successor(
-                        base, node, operation.number, version, argument, expires_at, wall_ms, table
+                        base, node, operation.number, version, value, expires_at, wall_ms, table
                     )
             if register is None:
                 version, register, result = _evaluate(KeyState(key, group, record), before, base, operation, context)
@@ -354,7 +363,7 @@ def _hand_over_step(fast: FastAccepts, record: Record, state: KeyState) -> None:
 
 
 def _table_after(context: Context, encoded: bytes, operation: Operation, result: Result) -> bytes | None:
-    """Return the result table after a put with this result, or None if the put must not execute."""
+    """Return the result table after a write with this result, or None if the write must not execute."""
     table = ResultTable(encoded)
     if operation.retry:
         if table.check(operation.retry, context.wall_ms) is not None:

@@ -1,0 +1,84 @@
+"""What operation ids cost the Paxos engine: CPU per write on three nodes, and bytes per idle key.
+
+Sockets, disks and clients are left out, so a real cluster loses a smaller share of its throughput.
+"""
+
+import statistics
+import time
+from typing import Final
+
+from bench import measuring
+from bench.engine import VALUE_BYTES, Cluster
+from bench.measuring import Figures
+from paxoskv.core.operations import INCR, PUT, Operation
+from paxoskv.core.retry import WriteIds
+
+BATCH: Final = 64
+WALL_MS: Final = 1_800_000_000_000
+WORKLOADS: Final = {"put": (PUT, BATCH), "incr": (INCR, BATCH), "incr, one hot key": (INCR, 1)}
+
+
+class Writes:
+    """One workload on a cluster of its own. A call returns the microseconds of CPU per write."""
+
+    def __init__(self, kind: int, keys: int, has_ids: bool, batches: int) -> None:
+        self.kind = kind
+        self.keys = [b"key%d" % (number % keys) for number in range(BATCH)]
+        self.ids = WriteIds(0) if has_ids else None
+        self.batches = batches
+        self.cluster = Cluster(packed=True, cold=False)
+        for node in self.cluster.nodes.values():
+            node.engine.wall(WALL_MS)
+
+    def __call__(self) -> float:
+        argument = bytes(VALUE_BYTES) if self.kind == PUT else 1
+        seconds = 0.0
+        for _ in range(self.batches):
+            writes = [Operation(self.kind, key, argument) for key in self.keys]
+            if self.ids is not None:
+                for write in writes:
+                    write.retry = self.ids.issue(write.key, WALL_MS)
+            began = time.process_time()
+            self.cluster.submit(1, writes)
+            self.cluster.settle()
+            seconds += time.process_time() - began
+            assert all(write.done for write in writes)
+            if self.ids is not None:
+                for write in writes:
+                    self.ids.acknowledge(write.key, write.retry)
+        return seconds * 1e6 / self.batches / BATCH
+
+    def register_bytes(self) -> int:
+        """Return the size of one key's register."""
+        return len(self.cluster.nodes[1].engine.records.resident[self.keys[0]].register)
+
+
+def run(quick: bool) -> Figures:
+    """Measure each workload with and without ids, interleaved."""
+    batches, rounds = (2, 1) if quick else (40, 9)
+    figures: Figures = {}
+    for name, (kind, keys) in WORKLOADS.items():
+        variants = {"no ids": Writes(kind, keys, False, batches), "ids": Writes(kind, keys, True, batches)}
+        samples = measuring.in_turns(dict(variants), rounds)
+        figures[name] = {
+            label: {
+                "us": statistics.median(samples[label]),
+                "ratio": measuring.median_ratio(samples[label], samples["no ids"]),
+                "bytes": writes.register_bytes(),
+            }
+            for label, writes in variants.items()
+        }
+    return figures
+
+
+def show(figures: Figures) -> None:
+    """Print the tables."""
+    measuring.show(figures, "Engine CPU per write on all nodes, in microseconds", "us")
+    measuring.show(figures, "Relative to writes without ids", "ratio", 2)
+    measuring.show(figures, "Register size after the last write, in bytes", "bytes", 0)
+
+
+main = measuring.command(__doc__, run, show)
+
+if __name__ == "__main__":
+    main()
