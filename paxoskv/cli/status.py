@@ -123,7 +123,7 @@ async def survey(endpoints: str, timeout: float) -> tuple[list[Status], list[Sta
     """Return the status of each endpoint, and of each other member. Takes at most two timeouts."""
 
     async def ask(addresses: str) -> list[Status]:
-        client = connect(addresses, timeout=timeout)
+        client = connect(addresses, timeout=timeout, discover=False)
         try:
             return await client.status()
         finally:

@@ -184,10 +184,8 @@ UNREADABLE = {
     CALL.replace('"start"', '"value_base64": "Yg==", "start"'): 'line 1: "value" is given both as text and as "value_b',
     CALL.replace('"start"', '"key_base64": "Yg==", "start"'): 'line 1: "key" is given both as text and as "key_base64"',
     CALL + '\n{"key": "x", "key_base64": "eA==", "initial": "a"}': 'line 2: "key" is given both as text and as',
-    CALL + "\n" + '{"key": "x", "initial": "a"}\n{"key": "x", "initial": "b"}': "line 3: another line says",
-    CALL
-    + "\n"
-    + '{"key": "x", "initial": "a", "version": 0}': 'line 2: "version" must not be 0 where the key is there',
+    CALL + "\n" + '{"key": "x", "initial": "a"}\n{"key": "x", "initial": "b"}': "line 3: another line gives",
+    CALL + "\n" + '{"key": "x", "initial": "a", "version": 0}': 'line 2: "version" must not be 0 for an existing key',
     CALL + "\n" + '{"key": "x", "initial": null, "version": -1}': 'line 2: "version" must not be -1',
     # Which of two refusals it is depends on how deep this Python can go.
     CALL + "\n" + 5000 * '{"x":' + "1" + 5000 * "}": "line 2: expected ",

@@ -1,4 +1,4 @@
-"""`paxoskv check`: what it says and what it exits with."""
+"""`paxoskv check`: output and exit codes."""
 
 import json
 from pathlib import Path
@@ -32,7 +32,7 @@ def test_a_search_out_of_its_budget_is_unknown() -> None:
     assert CliRunner().invoke(main, ["check", "-"], input=twice).exit_code == 0
     result = CliRunner().invoke(main, ["check", "--budget", "1", "-"], input=twice)
     assert result.exit_code == 3
-    assert "budget of 1 states was used up" in result.output
+    assert "budget of 1 states was exhausted" in result.output
 
 
 def test_a_history_without_responses_proves_nothing(tmp_path: Path) -> None:

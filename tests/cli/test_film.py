@@ -55,7 +55,7 @@ def test_a_simulated_trace_becomes_a_film(tmp_path: Path) -> None:
     assert len(films) == 2
     assert 0 < films[0]["events"] < 500
     short = call("film", trace, "--html", html, "--events-max", "50")
-    assert "are not in it" in short.stderr
+    assert "are omitted" in short.stderr
 
 
 @pytest.mark.parametrize(
@@ -68,8 +68,8 @@ def test_a_simulated_trace_becomes_a_film(tmp_path: Path) -> None:
         (("foreign.txt",), "foreign.txt, line 1: expected one JSON object, found Dear Sir"),
         (("torn.jsonl",), "torn.jsonl, line 2: expected one JSON object, found {"),
         (("other.jsonl",), "unsupported trace version 9; this paxoskv reads version 1"),
-        (("trace.jsonl", "--mode", "raft"), "--mode says which engine plays a --scenario"),
-        (("--scenario", "duel", "--events-max", "9"), "--events-max bounds what is kept of traces"),
+        (("trace.jsonl", "--mode", "raft"), "--mode applies only to --scenario"),
+        (("--scenario", "duel", "--events-max", "9"), "--events-max applies only to traces"),
         (("trace.jsonl", "--from", "5", "--to", "4"), "--from 5 is not before --to 4"),
         (("trace.jsonl", "--from", "100"), "no event is within --from 100"),
         (("--scenario", "duel", "--from", "1e9"), "nothing of duel is left to show: no event is within --from 1e+09"),

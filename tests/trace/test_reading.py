@@ -62,7 +62,7 @@ def test_truncated_final_line_is_ignored() -> None:
 
 
 def test_missing_files_and_directories_are_rejected(tmp_path: Path) -> None:
-    for path, words in ((tmp_path / "none.jsonl", "there is no file"), (tmp_path, "is a folder")):
+    for path, words in ((tmp_path / "none.jsonl", "there is no file"), (tmp_path, "is a directory")):
         with pytest.raises(NotATrace, match=words):
             list(reading.read(path))
 
