@@ -1,7 +1,7 @@
 """Builds journal rows and tracks which are durable.
 
 The journal is the persistent Raft log. Each iteration writes at most one row: the term and vote if they changed,
-followed by the Append, Chunk and Install messages that had an effect.
+followed by the Append, Chunk, Install and ChosenMap messages that had an effect.
 
 (D1) Entries and votes are acknowledged only once durable. This includes a node's own contribution to a quorum: the
 leader's disk counts like any follower's.

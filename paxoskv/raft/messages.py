@@ -1,7 +1,7 @@
 """Peer messages and journal records. Section numbers refer to the dissertation.
 
-Every message carries its sender's term. The journal holds Append, HardState, Chunk and Install. Messages without a tag
-have a custom encoding in `wire.raft`.
+Every message carries its sender's term. The journal holds Append, HardState, Chunk, Install and ChosenMap. Messages
+without a tag have a custom encoding in `wire.raft`.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""The command line beside a cluster in raft mode: who leads, how far the others are, handing over."""
+"""The CLI in Raft mode: status, replication progress and leadership transfer."""
 
 import json
 import signal
@@ -23,7 +23,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 
 def leads(paxoskv: Call, number: int) -> None:
-    """Until that node does, and all know."""
+    """Wait until all nodes follow this leader."""
     end = time.monotonic() + 60
     while time.monotonic() < end:
         nodes = json.loads(paxoskv("status", "--json").stdout)
@@ -32,7 +32,7 @@ def leads(paxoskv: Call, number: int) -> None:
     pytest.fail("nobody says so")
 
 
-def test_transfer_has_the_node_lead_and_says_in_which_term(paxoskv: Call) -> None:
+def test_transfer_reports_the_new_leader_and_term(paxoskv: Call) -> None:
     for number in (1, 2, 3, 3):
         result = paxoskv("raft", "transfer", "--to", str(number), "--timeout", "30", "--json")
         assert result.exit_code == 0, result.stderr
@@ -45,7 +45,7 @@ def test_transfer_has_the_node_lead_and_says_in_which_term(paxoskv: Call) -> Non
     assert result.stdout.startswith("node 2 leads, in term ")
 
 
-def test_a_node_that_there_is_not_is_bad_usage_at_once(paxoskv: Call) -> None:
+def test_unknown_target_is_a_usage_error(paxoskv: Call) -> None:
     result = paxoskv("raft", "transfer", "--to", "9", "--timeout", "60")
     assert result.exit_code == 2
     assert "there is no node 9; node " in result.stderr
@@ -59,7 +59,7 @@ def test_a_leader_outside_the_endpoints_is_reported_at_once(paxoskv: Call, clust
     assert "node 2 leads, and is not among the endpoints; give its address, too" in result.stderr
 
 
-def test_a_node_that_is_down_cannot_lead_and_the_leader_goes_on(paxoskv: Call, cluster: LocalCluster) -> None:
+def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalCluster) -> None:
     assert paxoskv("raft", "transfer", "--to", "1", "--timeout", "30").exit_code == 0
     leads(paxoskv, 1)
     cluster.kill(3)
@@ -74,7 +74,7 @@ def test_a_node_that_is_down_cannot_lead_and_the_leader_goes_on(paxoskv: Call, c
         cluster.wait_ready(3)
 
 
-def test_a_node_that_hangs_holds_up_no_handover(paxoskv: Call, cluster: LocalCluster) -> None:
+def test_hung_node_does_not_delay_a_transfer(paxoskv: Call, cluster: LocalCluster) -> None:
     assert paxoskv("raft", "transfer", "--to", "1", "--timeout", "30").exit_code == 0
     leads(paxoskv, 1)
     cluster.signal(3, signal.SIGSTOP)
@@ -90,7 +90,7 @@ def test_status_shows_role_term_leader_and_progress(paxoskv: Call) -> None:
     assert paxoskv("raft", "transfer", "--to", "2", "--timeout", "30").exit_code == 0
     leads(paxoskv, 2)
     assert paxoskv("put", "k", "v").exit_code == 0
-    # How far the others are is known to the leader when they have said so.
+    # The leader learns the followers' progress from their acknowledgements.
     end = time.monotonic() + 60
     while True:
         nodes = json.loads(paxoskv("status", "--json").stdout)
@@ -150,7 +150,7 @@ def test_paxos_mode_has_no_leader(tmp_path: Path) -> None:
     assert "runs in paxos mode, which has no leader" in call.stderr
 
 
-def test_no_node_that_answers_is_a_definite_error() -> None:
+def test_unreachable_cluster_is_a_definite_error() -> None:
     call = CliRunner().invoke(main, ["raft", "transfer", "--to", "1", "--endpoints", "127.0.0.1:1", "--timeout", "0.3"])
     assert call.exit_code == 3
     assert "no node answers: 127.0.0.1:1: Connection refused" in call.stderr

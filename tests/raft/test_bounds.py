@@ -19,7 +19,7 @@ def puts(count: int) -> list[Operation]:
     return [Operation(operations.PUT, b"%d" % number, b"v" * MEGABYTE, deadline=1e9) for number in range(count)]
 
 
-def test_a_turn_proposes_only_so_much_and_the_rest_follows() -> None:
+def test_proposals_per_iteration_are_bounded() -> None:
     """An iteration writes one journal row, and SQLite rejects rows of a gigabyte."""
     cluster = Cluster(1)
     cluster.settle(2.0)
@@ -30,7 +30,7 @@ def test_a_turn_proposes_only_so_much_and_the_rest_follows() -> None:
     assert all(cluster.result(put) is not None for put in asked)
 
 
-def test_a_follower_forwards_only_so_much_and_the_rest_follows() -> None:
+def test_forwarded_bytes_are_bounded() -> None:
     cluster = Cluster(3)
     cluster.elect(1)
     asked = puts(24)
@@ -66,7 +66,7 @@ def test_a_follower_whose_disk_hangs_sends_its_clients_to_other_nodes() -> None:
     assert cluster.run(3, Operation(operations.PUT, b"k", b"v")).status == operations.OK
 
 
-def test_a_read_that_the_own_disk_does_not_serve_blames_no_leader() -> None:
+def test_slow_local_read_is_reported_as_a_disk_problem() -> None:
     cluster = Cluster(3, cache_bytes=1)
     cluster.elect(1)
     cluster.run(1, Operation(operations.PUT, b"k", b"v"))
@@ -104,7 +104,7 @@ def test_a_term_far_ahead_of_all_is_not_followed() -> None:
     assert cluster.run(2, Operation(operations.PUT, b"k", b"w")).status == operations.OK
 
 
-def test_nobody_is_left_behind_when_the_others_have_followed_a_lie() -> None:
+def test_far_ahead_term_is_adopted_once_two_peers_confirm_it() -> None:
     """The false term is just below the bound, and the next election takes the other nodes past it."""
     cluster = Cluster(3)
     cluster.elect(1)
@@ -118,7 +118,7 @@ def test_nobody_is_left_behind_when_the_others_have_followed_a_lie() -> None:
     assert cluster.run(cluster.leader(), Operation(operations.PUT, b"k", b"w")).status == operations.OK
 
 
-def test_a_follower_that_takes_nothing_is_not_sent_the_same_window_with_every_heartbeat() -> None:
+def test_heartbeats_do_not_resend_the_window_to_a_stalled_follower() -> None:
 
     def build(*arguments: Any, **options: Any) -> RaftEngine:
         return RaftEngine(*arguments, **options | {"capacity": Capacity(backlog_bytes=MEGABYTE)})
@@ -157,7 +157,7 @@ def test_a_follower_that_takes_nothing_is_not_sent_the_same_window_with_every_he
 
 
 @pytest.mark.parametrize("gap_s", [0.15, 0.25, 0.5])
-def test_a_leader_that_hardly_ever_runs_steps_down_where_it_hears_of_nobody(gap_s: float) -> None:
+def test_starved_leader_steps_down_without_a_quorum(gap_s: float) -> None:
     """Every iteration looks like the end of a process pause, which must not defer the quorum check forever."""
     cluster = Cluster(3, seed=1)
     cluster.elect(1)
@@ -169,7 +169,7 @@ def test_a_leader_that_hardly_ever_runs_steps_down_where_it_hears_of_nobody(gap_
     assert cluster.engine(1).leader is None
 
 
-def test_nodes_that_hardly_ever_run_elect_a_leader() -> None:
+def test_starved_nodes_elect_a_leader() -> None:
     cluster = Cluster(3, seed=1)
     for _ in range(100):
         cluster.tick(0.3)
@@ -186,7 +186,7 @@ def test_nodes_that_hardly_ever_run_elect_a_leader() -> None:
     raise AssertionError("nobody was elected")
 
 
-def test_disks_that_are_behind_and_work_do_not_make_leadership_wander() -> None:
+def test_slow_disks_do_not_cause_repeated_transfers() -> None:
     """The oldest row is over a second old, but the disks make progress and are equally slow."""
     cluster = Cluster(3, seed=1)
     cluster.elect(1)

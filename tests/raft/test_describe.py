@@ -5,6 +5,7 @@ from typing import get_args
 
 import pytest
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
 from paxoskv.raft import describe, messages
 from paxoskv.raft.entry import Batch, Entry
@@ -33,6 +34,8 @@ ALL = [
     messages.ReadRequest(3, 5),
     messages.ReadIndex(3, 5, 6),
     messages.Chunk(3, 1, 2, 6, (b"a",), (b"record",)),
+    messages.ProposeMap(3, ClusterMap.of([1]).encode()),
+    messages.ChosenMap(3, ClusterMap.of([1]).encode()),
     messages.Install(3, 1, 3, 2, Base(6, 3, ())),
     messages.Stored(3, 1, 2),
     messages.Checkpointed(3, 6),
@@ -47,11 +50,11 @@ def test_a_message_names_itself_and_its_term(message: messages.Message) -> None:
     assert json.loads(json.dumps(said)) == said
 
 
-def test_no_message_is_without_words() -> None:
+def test_every_message_type_has_an_example() -> None:
     assert {type(message) for message in ALL} == set(get_args(messages.Message))
 
 
-def test_entries_say_what_they_do_and_where_they_are() -> None:
+def test_entry_descriptions_show_operations_and_indexes() -> None:
     (said,) = describe.message(ALL[0])
     assert [(entry["index"], entry["operations"]) for entry in said["entries"]] == [
         (5, []),
@@ -61,14 +64,14 @@ def test_entries_say_what_they_do_and_where_they_are() -> None:
     assert list(describe.entries(ALL[0])) == [(5, set()), (6, {b"a", b"b", b"\xff"})]
 
 
-def test_an_entry_whose_batches_were_given_up_is_read_from_its_bytes() -> None:
+def test_applied_entry_is_described_from_its_encoding() -> None:
     entry = Entry(3, 100, 0, (BATCH,))
     entry.batches = ()
     (said,) = describe.message(messages.Append(3, 4, 2, 4, 9, (entry,)))
     assert len(said["entries"][0]["operations"]) == 3
 
 
-def test_keys_are_those_that_a_message_is_about() -> None:
+def test_message_keys_are_listed() -> None:
     found = {type(message).__name__: set(describe.keys(message)) for message in ALL}
     everything = {b"a", b"b", b"\xff"}
     assert {name: keys for name, keys in found.items() if keys} == {

@@ -36,7 +36,7 @@ def test_nobody_leads_before_its_own_vote_is_on_its_disk() -> None:
     assert cluster.engine(1).election.role == LEADER
 
 
-def test_a_vote_that_waits_for_the_disk_is_not_for_the_candidates_next_incarnation() -> None:
+def test_pending_vote_is_dropped_when_the_candidate_restarts() -> None:
     """B9: the new incarnation may campaign in the same term with a shorter log, and win without a committed entry."""
     cluster = Cluster(5)
     election = cluster.engine(1).election
@@ -56,7 +56,7 @@ def test_a_vote_that_waits_for_the_disk_is_not_for_the_candidates_next_incarnati
     assert not cluster.of(3, 1, messages.Vote)
 
 
-def test_a_term_has_one_log_though_its_leader_forgot_that_it_was_elected() -> None:
+def test_crashed_candidate_cannot_lead_the_same_term_twice() -> None:
     """Node 5 transfers leadership to node 1, which crashes before its vote is durable and then wins the same term
     again. Had it led the first time, one index and term could have two entries (S1, S3)."""
     cluster = Cluster(nodes=5)
@@ -104,7 +104,7 @@ def granted(said: list[messages.Message]) -> list[bool]:
     return [message.granted for message in said if isinstance(message, messages.Vote)]
 
 
-def test_a_vote_survives_a_crash_and_one_that_is_not_on_the_disk_was_given_to_nobody() -> None:
+def test_only_durable_votes_are_sent_and_they_survive_a_crash() -> None:
     cluster = Cluster()
     cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False))
     cluster.crash(3)
@@ -117,7 +117,7 @@ def test_a_vote_survives_a_crash_and_one_that_is_not_on_the_disk_was_given_to_no
     assert granted(cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False))) == [False]
 
 
-def test_who_lacks_entries_gets_no_vote() -> None:
+def test_candidate_with_a_stale_log_gets_no_vote() -> None:
     """Section 3.6.1: the later last term, and in the same term the longer log."""
     cluster = Cluster()
     cluster.elect(1)
@@ -143,7 +143,7 @@ def test_who_lacks_entries_gets_no_vote() -> None:
         cluster.packets.clear()
 
 
-def test_time_outs_are_drawn_anew_each_time_from_one_to_two_election_times() -> None:
+def test_election_timeouts_are_randomized() -> None:
     """Section 3.4: randomization prevents repeated split votes."""
     cluster = Cluster()
     cluster.elect(1)
@@ -171,7 +171,7 @@ def test_split_votes_end() -> None:
         cluster.settle(10.0, until=lambda cluster=cluster: bool(cluster.leader()))  # type: ignore[misc]
 
 
-def test_a_leader_that_hears_of_no_majority_leads_no_more_and_one_that_does_leads_on() -> None:
+def test_leader_steps_down_only_without_a_quorum() -> None:
     """Section 6.2, CheckQuorum: otherwise clients would keep waiting on a deposed leader."""
     cluster = Cluster(nodes=5)
     cluster.elect(1)
@@ -185,7 +185,7 @@ def test_a_leader_that_hears_of_no_majority_leads_no_more_and_one_that_does_lead
     assert cluster.engine(1).election.role != LEADER
 
 
-def test_who_has_slept_asks_for_no_votes_before_it_has_heard_what_was_said_meanwhile() -> None:
+def test_resumed_node_waits_before_it_campaigns() -> None:
     cluster = Cluster()
     cluster.elect(1)
     trials = cluster.engine(3).election.counters["trials"]
@@ -199,7 +199,7 @@ def test_who_has_slept_asks_for_no_votes_before_it_has_heard_what_was_said_meanw
     assert cluster.leader() == 1
 
 
-def test_a_node_that_stops_hands_over_and_stands_no_more() -> None:
+def test_retiring_node_transfers_leadership_and_does_not_campaign() -> None:
     """Section 3.10: a leader that is stopped costs its clients a round trip or two, not an election time-out."""
     cluster = Cluster()
     cluster.elect(1)
@@ -214,7 +214,7 @@ def test_a_node_that_stops_hands_over_and_stands_no_more() -> None:
     assert cluster.engine(1).election.role == "follower"
 
 
-def test_a_handover_that_comes_to_nothing_is_given_up_and_the_leader_goes_on() -> None:
+def test_leader_resumes_after_a_transfer_times_out() -> None:
     cluster = Cluster()
     cluster.elect(1)
     assert cluster.engine(1).command("raft-transfer", 3, cluster.now) == ""
@@ -228,7 +228,7 @@ def test_a_handover_that_comes_to_nothing_is_given_up_and_the_leader_goes_on() -
     assert cluster.result(waits) is not None
 
 
-def test_what_cannot_be_handed_over_is_said() -> None:
+def test_invalid_transfer_is_refused_with_a_reason() -> None:
     cluster = Cluster()
     cluster.elect(1)
     now = cluster.now

@@ -29,7 +29,7 @@ def led_by(number: int) -> Cluster:
     return cluster
 
 
-def test_a_value_is_there_until_its_time_and_not_from_then_on() -> None:
+def test_value_is_readable_until_it_expires() -> None:
     cluster = led_by(1)
     set_clocks(cluster, 1_000)
     written = cluster.run(2, put(b"v", 2_000))
@@ -54,7 +54,7 @@ def test_the_leaders_clock_decides_and_all_replicas_agree() -> None:
         assert cluster.run(number, get()).value is None
 
 
-def test_an_operation_finds_what_has_expired_absent() -> None:
+def test_operations_treat_an_expired_key_as_absent() -> None:
     cluster = led_by(1)
     cluster.run(1, put(b"7", 2_000))
     set_clocks(cluster, 2_000)
@@ -62,14 +62,14 @@ def test_an_operation_finds_what_has_expired_absent() -> None:
     assert cluster.run(1, Operation(operations.INCR, KEY, 1)).value == 1
 
 
-def test_what_is_put_with_an_expiry_in_the_past_is_gone_for_every_clock() -> None:
+def test_past_expiry_deletes_the_key_whatever_the_local_clock() -> None:
     cluster = led_by(1)
     set_clocks(cluster, 5_000, 1)
     assert cluster.run(2, put(b"v", 4_000)).status == operations.OK
     assert cluster.run(3, get()) == Result(operations.OK, None, 0, 0)
 
 
-def test_a_failed_condition_that_found_a_value_expired_leaves_its_trace() -> None:
+def test_failed_condition_persists_an_expiry() -> None:
     """Otherwise replaying the log over a newer record would produce a different state (M1)."""
     cluster = led_by(1)
     set_clocks(cluster, 1_000)
@@ -103,7 +103,7 @@ def test_the_expiry_survives_a_restart_and_a_checkpoint() -> None:
     assert cluster.run(3, get()).value is None
 
 
-def test_the_leader_sweeps_what_nobody_reads_in_memory_and_on_disk() -> None:
+def test_leader_expires_unread_keys_in_memory_and_on_disk() -> None:
     cluster = led_by(1)
     engine = cluster.engine(1)
     engine.cleanup.sweep = Sweep(engine.pages, engine.cleanup._check_page)

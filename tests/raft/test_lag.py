@@ -31,9 +31,7 @@ def without_loads(cluster: Cluster, seconds: float) -> None:
 
 
 @pytest.mark.parametrize(("seconds", "status", "value"), [(1.5, OK, b"v"), (2.5, BEHIND.status, None)])
-def test_a_write_is_kept_back_until_it_is_clear_whether_the_node_keeps_up(
-    seconds: float, status: int, value: bytes | None
-) -> None:
+def test_write_waits_until_follower_lag_is_known(seconds: float, status: int, value: bytes | None) -> None:
     cluster = returned()
     cluster.submit(3, write := Operation(PUT, b"k", b"v", deadline=cluster.now + 5))
     without_loads(cluster, seconds)
@@ -45,7 +43,7 @@ def test_a_write_is_kept_back_until_it_is_clear_whether_the_node_keeps_up(
 
 
 @pytest.mark.parametrize("steps", [1, 3])
-def test_who_is_always_a_little_behind_forwards_at_once(steps: int) -> None:
+def test_slightly_lagging_follower_forwards_immediately(steps: int) -> None:
     """Delaying the writes would use up their deadlines."""
     cluster = Cluster()
     cluster.elect(1)
@@ -68,7 +66,7 @@ def test_who_is_always_a_little_behind_forwards_at_once(steps: int) -> None:
         assert engine.machine.applied < engine.log.committed
 
 
-def test_who_cannot_reach_the_leader_that_the_others_follow_sends_its_clients_away() -> None:
+def test_follower_cut_off_from_the_leader_refuses_requests() -> None:
     """Otherwise every request would wait until its deadline."""
     cluster = Cluster()
     cluster.elect(1)
@@ -93,7 +91,7 @@ def test_who_cannot_reach_the_leader_that_the_others_follow_sends_its_clients_aw
     assert cluster.run(3, Operation(PUT, b"k", b"v", deadline=1e9)).status == OK
 
 
-def test_who_is_late_stays_so_until_something_is_applied_in_time() -> None:
+def test_follower_stays_late_until_an_entry_is_applied_in_time() -> None:
     """Otherwise each applied sample would admit requests only to reject them two seconds later."""
     lag = Lag(2.0)
     lag.observe(committed=10, applied=0, now=0.0)
@@ -105,14 +103,14 @@ def test_who_is_late_stays_so_until_something_is_applied_in_time() -> None:
     assert lag.keeps_up(9.0)
 
 
-def test_a_pause_of_its_own_makes_nobody_late() -> None:
+def test_process_pause_does_not_count_as_lag() -> None:
     lag = Lag(2.0)
     lag.observe(committed=10, applied=10, now=0.0)
     lag.observe(committed=30, applied=10, now=4.0)
     assert not lag.is_late
 
 
-def test_who_reaches_the_leader_needs_nobody_else() -> None:
+def test_follower_needs_to_reach_only_the_leader() -> None:
     """A follower that reaches the leader serves clients even if it cannot reach a majority."""
     cluster = Cluster(5)
     cluster.elect(1)

@@ -28,7 +28,7 @@ def appends(cluster: Cluster, target: int) -> list[Append]:
     return [packet.message for packet in cluster.of(1, target) if isinstance(packet.message, Append)]
 
 
-def test_a_term_begins_with_an_entry_that_does_nothing() -> None:
+def test_term_begins_with_a_no_op() -> None:
     """Section 6.4: with it the leader learns what is committed."""
     cluster, leader, term = led()
     log = cluster.engine(1).log
@@ -58,7 +58,7 @@ def test_an_entry_is_committed_when_a_majority_of_disks_has_it() -> None:
     assert cluster.result(operation) is not None
 
 
-def test_the_leaders_own_disk_is_one_among_the_others() -> None:
+def test_leader_disk_counts_as_one_replica() -> None:
     """Section 10.2.1: the leader writes in parallel, and a majority of followers can commit without it."""
     cluster, _, _ = led()
     cluster.submit(1, put(b"x"))
@@ -86,7 +86,7 @@ def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
     assert engine.log.committed < index
 
 
-def test_appends_follow_each_other_without_waiting_for_answers() -> None:
+def test_appends_are_pipelined() -> None:
     """Section 10.2.1, pipelining."""
     cluster, leader, term = led()
     before = leader.followers[2].next
@@ -98,7 +98,7 @@ def test_appends_follow_each_other_without_waiting_for_answers() -> None:
     assert (leader.followers[2].match, leader.followers[2].next) == (before + 4, before + 10)
 
 
-def test_what_is_on_its_way_is_bounded_for_each_follower() -> None:
+def test_messages_in_flight_are_bounded_per_follower() -> None:
     cluster, leader, _ = led()
     for number in range(3 * Flow().window_messages):
         cluster.submit(1, put(b"%d" % number))
@@ -120,7 +120,7 @@ def test_all_followers_and_the_journal_get_the_same_bytes() -> None:
     assert id(row[0]) in sent
 
 
-def test_one_entry_for_all_that_came_in_a_turn() -> None:
+def test_one_iteration_produces_one_entry() -> None:
     cluster, _, _ = led()
     log = cluster.engine(1).log
     before = log.last_index
@@ -128,7 +128,7 @@ def test_one_entry_for_all_that_came_in_a_turn() -> None:
     assert log.last_index == before + 1
 
 
-def test_a_follower_that_lost_a_message_gets_it_again_by_itself() -> None:
+def test_lost_append_is_retransmitted() -> None:
     cluster, leader, _ = led()
     cluster.submit(1, put(b"lost"))
     cluster.packets.clear()
@@ -136,13 +136,13 @@ def test_a_follower_that_lost_a_message_gets_it_again_by_itself() -> None:
     cluster.settle(until=lambda: leader.followers[2].match == cluster.engine(1).log.last_index)
 
 
-def test_an_acknowledgement_of_what_the_leader_does_not_have_is_ignored() -> None:
+def test_acknowledgement_beyond_the_log_is_ignored() -> None:
     cluster, leader, term = led()
     cluster.say(2, 1, Appended(term, cluster.engine(1).log.last_index + 5, 0))
     assert leader.followers[2].match <= cluster.engine(1).log.last_index
 
 
-def test_late_and_impossible_rejections_take_nothing_back() -> None:
+def test_stale_and_invalid_rejections_do_not_rewind_progress() -> None:
     cluster, leader, term = led()
     follower = leader.followers[2]
     match = follower.match
@@ -153,7 +153,7 @@ def test_late_and_impossible_rejections_take_nothing_back() -> None:
     assert follower.next <= last + 1
 
 
-def test_a_leader_whose_disk_takes_nothing_hands_over() -> None:
+def test_leader_with_a_hung_disk_transfers_leadership() -> None:
     """Until the transfer, entries commit on the followers' disks."""
     cluster, _, _ = led()
     operation = put(b"x")
@@ -172,7 +172,7 @@ def test_a_leader_whose_disk_takes_nothing_hands_over() -> None:
     assert not cluster.engine(1).election.may_campaign
 
 
-def test_what_is_on_its_way_is_bounded_in_bytes_as_well() -> None:
+def test_bytes_in_flight_are_bounded_per_follower() -> None:
     cluster, leader, _ = led()
     for _ in range(12):
         cluster.submit(1, put(bytes(1 << 20)))
@@ -185,7 +185,7 @@ def test_what_is_on_its_way_is_bounded_in_bytes_as_well() -> None:
     assert leader.followers[2].match == cluster.engine(1).log.last_index
 
 
-def test_a_node_that_does_not_keep_up_with_applying_takes_no_more_than_memory_allows() -> None:
+def test_apply_backlog_is_bounded() -> None:
     """For example, because slow disk reads delay its record loads."""
     cluster = Cluster(cache_bytes=1)
     cluster.elect(1)

@@ -29,7 +29,7 @@ def terms_of(log: Log) -> list[int | None]:
 # The Log class: AppendEntries receiver rules 2 to 4.
 
 
-def test_it_goes_on_from_an_entry_that_is_there_and_from_no_other() -> None:
+def test_consistency_check_requires_the_previous_entry() -> None:
     """Rule 2: reply false if log does not contain an entry at prevLogIndex whose term matches prevLogTerm."""
     log = log_of(1, 1, 2)
     assert log.fits(3, 2, [])
@@ -49,7 +49,7 @@ def test_it_goes_on_from_an_entry_that_is_there_and_from_no_other() -> None:
     ],
     ids=["at the end", "a conflict", "known already", "a conflict behind what is known", "nothing new"],
 )
-def test_new_entries_take_the_place_of_those_that_conflict_and_of_nothing_else(
+def test_merge_replaces_only_conflicting_entries(
     there: Sequence[int], previous: int, new: Sequence[int], after: list[int]
 ) -> None:
     """Rules 3 and 4. Entries after a matching prefix are kept, because the message may be delayed."""
@@ -78,7 +78,7 @@ def test_terms_never_decrease_along_the_log() -> None:
         log_of(2, 1)
 
 
-def test_entries_before_the_base_are_in_the_records_and_those_after_it_are_taken() -> None:
+def test_merge_skips_entries_before_the_base() -> None:
     log = log_of(1, 1, 2, 2)
     log.committed = 3
     log.compact(0, 3)
@@ -89,7 +89,7 @@ def test_entries_before_the_base_are_in_the_records_and_those_after_it_are_taken
     assert terms_of(log) == [2, 3]
 
 
-def test_a_snapshot_keeps_what_follows_its_last_entry_and_drops_what_does_not() -> None:
+def test_snapshot_keeps_only_a_matching_log_suffix() -> None:
     """Figure 13 of the paper, rules 6 and 7."""
     log = log_of(1, 1, 2)
     assert log.rebase(2, 1)
@@ -99,7 +99,7 @@ def test_a_snapshot_keeps_what_follows_its_last_entry_and_drops_what_does_not() 
     assert (log.base_index, terms_of(log), log.committed) == (2, [], 2)
 
 
-def test_compaction_forgets_the_oldest_down_to_its_bound_and_nothing_that_is_needed() -> None:
+def test_compaction_respects_its_size_and_index_limits() -> None:
     log = log_of(*[1] * 10)
     size = len(entry(1).encoded) + ENTRY_BYTES
     assert log.bytes == 10 * size
@@ -109,7 +109,7 @@ def test_compaction_forgets_the_oldest_down_to_its_bound_and_nothing_that_is_nee
     assert (log.base_index, log.bytes) == (8, 2 * size)
 
 
-def test_sizes_are_those_of_what_is_there_whatever_happens() -> None:
+def test_size_accounting_matches_the_entries() -> None:
     rng = random.Random(1)
     log = Log()
     applied = 0
@@ -217,7 +217,7 @@ def test_nothing_is_acknowledged_before_it_is_on_the_disk() -> None:
     assert packet.message.match == last + 1
 
 
-def test_a_follower_commits_at_most_what_it_was_sent() -> None:
+def test_follower_commits_only_verified_entries() -> None:
     """Rule 5: commitIndex = min(leaderCommit, index of last new entry). Later entries may be a former leader's."""
     cluster, term, last = follower()
     cluster.say(1, 2, messages.Append(term, last, term, 0, 0, [entry(term), entry(term)]))
@@ -225,7 +225,7 @@ def test_a_follower_commits_at_most_what_it_was_sent() -> None:
     assert cluster.engine(2).log.committed == last + 1
 
 
-def test_a_later_term_makes_a_follower_of_whoever_hears_of_it() -> None:
+def test_higher_term_makes_any_node_a_follower() -> None:
     """Rules for all servers: if term > currentTerm, set currentTerm, convert to follower."""
     cluster, term, last = follower()
     cluster.say(3, 1, messages.Append(term + 1, last, term, 0, 0, []))

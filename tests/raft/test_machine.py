@@ -21,7 +21,7 @@ def deletes(number: int, origin: int = 1) -> Batch:
     return Batch(origin, 1, number, bytes([operations.DELETE]) * 3, KEYS, (None,) * 3, (), ())
 
 
-def test_an_entry_goes_on_where_a_record_was_lacking() -> None:
+def test_entry_resumes_after_a_missing_record_loads() -> None:
     """Otherwise one entry that deletes many large values would exhaust memory on every node, and again on replay."""
     made = machine()
     entry = Entry(1, 1000, 0, (deletes(1), deletes(1, origin=2)))
@@ -40,7 +40,7 @@ def test_an_entry_goes_on_where_a_record_was_lacking() -> None:
     assert [made.records.resident[key].version for key in KEYS] == [1 << POSITION_BITS | at for at in (1, 2, 3)]
 
 
-def test_what_was_applied_of_an_entry_before_a_snapshot_is_passed_over() -> None:
+def test_partly_applied_operations_are_skipped_after_a_snapshot() -> None:
     made = machine()
     entry = Entry(1, 1000, 0, (deletes(1),))
     made.records.add(Record(b"a", b"value", 1))

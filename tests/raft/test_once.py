@@ -32,7 +32,7 @@ def test_a_forwarded_batch_that_arrives_twice_is_appended_once() -> None:
     assert value(cluster) == b"1"
 
 
-def test_a_batch_that_comes_too_early_is_left_out_and_what_lacks_is_asked_for() -> None:
+def test_out_of_order_batch_triggers_a_resend() -> None:
     cluster = led()
     first, second = incr(), incr()
     cluster.submit(2, first)
@@ -48,7 +48,7 @@ def test_a_batch_that_comes_too_early_is_left_out_and_what_lacks_is_asked_for() 
     assert value(cluster) == b"2"
 
 
-def test_what_the_old_leader_had_committed_is_not_appended_again_by_the_new_one() -> None:
+def test_new_leader_does_not_repeat_a_committed_batch() -> None:
     """Node 2 resends a committed batch, and the new leader recognizes its number."""
     cluster = led()
     operation = incr()
@@ -66,7 +66,7 @@ def test_what_the_old_leader_had_committed_is_not_appended_again_by_the_new_one(
     assert value(cluster) == b"1"
 
 
-def test_what_the_old_leader_alone_had_is_appended_by_the_new_one() -> None:
+def test_new_leader_appends_a_lost_batch() -> None:
     cluster = led()
     operation = incr()
     cluster.submit(2, operation)
@@ -80,7 +80,7 @@ def test_what_the_old_leader_alone_had_is_appended_by_the_new_one() -> None:
     assert value(cluster) == b"1"
 
 
-def test_the_numbers_come_with_a_snapshot() -> None:
+def test_snapshot_carries_the_sessions() -> None:
     """Without the session table, an already applied batch would be accepted again."""
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
@@ -104,7 +104,7 @@ def test_the_numbers_come_with_a_snapshot() -> None:
     assert {cluster.engine(number).records.resident[b"k"].value for number in cluster.up} == {b"1"}
 
 
-def test_a_batch_of_a_former_incarnation_comes_too_late() -> None:
+def test_batch_of_an_old_incarnation_is_dropped() -> None:
     cluster = led()
     cluster.submit(2, incr())
     [old] = cluster.of(2, 1, messages.Forward)
@@ -119,7 +119,7 @@ def test_a_batch_of_a_former_incarnation_comes_too_late() -> None:
     assert value(cluster) == b"1"
 
 
-def test_another_nodes_batches_are_not_taken_from_whom_they_are_not() -> None:
+def test_batch_is_accepted_only_from_its_origin() -> None:
     cluster = led()
     cluster.submit(2, incr())
     [packet] = cluster.of(2, 1, messages.Forward)
@@ -128,7 +128,7 @@ def test_another_nodes_batches_are_not_taken_from_whom_they_are_not() -> None:
     assert cluster.engine(1).log.last_index == last
 
 
-def test_without_a_leader_an_operation_waits_and_certainly_did_not_happen_when_its_time_is_up() -> None:
+def test_write_without_a_leader_fails_definitely_at_its_deadline() -> None:
     cluster = Cluster()
     cluster.crash(2)
     cluster.crash(3)
@@ -142,7 +142,7 @@ def test_without_a_leader_an_operation_waits_and_certainly_did_not_happen_when_i
     assert result.status == 18, "unavailable: definite"
 
 
-def test_an_operation_that_waits_is_done_as_soon_as_somebody_leads() -> None:
+def test_waiting_write_runs_once_a_leader_is_elected() -> None:
     cluster = Cluster()
     operation = incr()
     cluster.submit(2, operation)
@@ -152,7 +152,7 @@ def test_an_operation_that_waits_is_done_as_soon_as_somebody_leads() -> None:
     assert result.status == operations.OK
 
 
-def test_what_may_have_been_appended_is_never_called_a_failure() -> None:
+def test_batched_write_never_fails_definitely() -> None:
     cluster = led()
     operation = incr(cluster.now + 0.3)
     cluster.submit(2, operation)
@@ -167,7 +167,7 @@ def test_what_may_have_been_appended_is_never_called_a_failure() -> None:
     assert result.status == 32, "outcome unknown"
 
 
-def test_of_two_that_both_must_find_the_key_absent_one_fails() -> None:
+def test_only_one_of_two_concurrent_creates_succeeds() -> None:
     """Conditions are evaluated once, in log order."""
     cluster = led()
     one = Operation(operations.CAS, b"k", b"1", None, deadline=1e9)

@@ -28,7 +28,7 @@ def stored(keys: list[bytes] = KEYS) -> Cluster:
     return cluster
 
 
-def test_a_node_starts_though_storage_brings_first_what_the_entry_needs_last() -> None:
+def test_recovery_tolerates_loads_in_any_order() -> None:
     """Evicting those records would make recovery request them again forever."""
     cluster = stored()
     # One entry, in reverse key order. Every version condition fails.
@@ -52,7 +52,7 @@ def test_a_node_starts_though_storage_brings_first_what_the_entry_needs_last() -
 
 
 @pytest.mark.parametrize("late", [0, 1])
-def test_records_leave_memory_though_each_entry_waits_for_some(late: int) -> None:
+def test_eviction_continues_while_entries_wait_for_loads(late: int) -> None:
     """When reads are slightly slower than commits, some entry is always stalled."""
     cluster = stored()
     engine, node = cluster.engine(1), cluster.nodes[1]
@@ -84,7 +84,7 @@ def test_an_entry_whose_values_do_not_fit_into_memory_is_applied_within_the_cach
         assert engine.records.bytes < 16 * VALUE
 
 
-def test_a_late_part_of_a_snapshot_takes_back_nothing_of_an_entry_that_is_half_applied() -> None:
+def test_late_chunk_does_not_roll_back_a_partly_applied_entry() -> None:
     cluster = Cluster(3, cache_bytes=150, log_bytes=0)
     cluster.elect(1)
 
@@ -131,7 +131,7 @@ def test_a_late_part_of_a_snapshot_takes_back_nothing_of_an_entry_that_is_half_a
         assert cluster.run(number, Operation(operations.GET, b"a", deadline=1e9)).value == b"4"
 
 
-def test_a_start_with_a_snapshot_in_the_journal_needs_not_all_that_this_replaces() -> None:
+def test_snapshot_replay_does_not_load_all_replaced_records() -> None:
     cluster = Cluster(3, cache_bytes=8 * VALUE, log_bytes=0)
     cluster.scan_records = 256  # The page size of real storage.
     cluster.elect(1)
@@ -163,7 +163,7 @@ def test_a_start_with_a_snapshot_in_the_journal_needs_not_all_that_this_replaces
     assert most < 16 * VALUE
 
 
-def test_values_that_failed_conditions_answer_are_bounded_as_those_of_gets_are() -> None:
+def test_values_of_failed_conditions_count_against_the_output_limit() -> None:
     cluster = Cluster(1, build=partial(RaftEngine, capacity=Capacity(answer_bytes=4 * VALUE)))
     cluster.settle(until=lambda: bool(cluster.leader()))
     for key in KEYS:
@@ -175,7 +175,7 @@ def test_values_that_failed_conditions_answer_are_bounded_as_those_of_gets_are()
     assert sum(len(answer.value or b"") for answer in answers if answer is not None) < 16 * VALUE  # type: ignore[arg-type]
 
 
-def test_a_turn_copies_no_more_than_so_much() -> None:
+def test_bytes_copied_per_iteration_are_bounded() -> None:
     """Thousands of appends to a large value must not delay heartbeats."""
     cluster = stored(KEYS[:1])
     engine = cluster.engine(1)
@@ -214,7 +214,7 @@ def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: boo
     assert cluster.run(1, Operation(operations.GET, KEYS[-1])).value == bytes(VALUE) + b"v"
 
 
-def test_no_more_is_read_ahead_than_memory_keeps() -> None:
+def test_prefetch_is_bounded_by_the_cache() -> None:
     cluster = stored()
     cluster.submit(1, *[Operation(operations.APPEND, key, b"w", deadline=1e9) for key in KEYS])
     assert 0 < len(cluster.nodes[1].loads) <= 8
@@ -224,7 +224,7 @@ def patient(kind: int, key: bytes, value: bytes | None = None) -> Operation:
     return Operation(kind, key, value, deadline=1e9)
 
 
-def test_a_replayed_chunk_does_not_take_back_half_an_entry() -> None:
+def test_replayed_chunk_does_not_roll_back_a_partly_applied_entry() -> None:
     cluster = Cluster(
         3, cache_bytes=4000, build=partial(RaftEngine, capacity=Capacity(backlog_bytes=20_000, excess_bytes=40_000))
     )

@@ -30,7 +30,7 @@ def test_a_rejected_probe_leads_to_an_earlier_one_also_when_it_carried_entries()
     assert earlier.message.previous_index == 2
 
 
-def test_a_probe_whose_place_in_the_log_was_compacted_away_still_leads_somewhere() -> None:
+def test_probing_continues_after_its_index_is_compacted() -> None:
     """A busy follower ignores the probe and the log is compacted. Its next rejection must still count as a reply."""
     cluster = Cluster()
     cluster.elect(1)

@@ -73,7 +73,7 @@ def without(rule: str, scenario: Callable[[], None]) -> None:
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 5])
 @pytest.mark.parametrize("timer_wheel_bytes", [0, 300, 1 << 20])
-def test_an_idle_cluster_forgets_what_was_deleted(nodes: int, timer_wheel_bytes: int) -> None:
+def test_idle_cluster_purges_tombstones(nodes: int, timer_wheel_bytes: int) -> None:
     cluster = purging(nodes, timer_wheel_bytes=timer_wheel_bytes)
     for number in range(10):
         cluster.run(1, put(b"v", key=b"%d" % number))
@@ -86,7 +86,7 @@ def test_an_idle_cluster_forgets_what_was_deleted(nodes: int, timer_wheel_bytes:
         assert not cluster.engine(number).wants_checkpoint, "there is nothing more to do"
 
 
-def test_it_goes_on_while_clients_write_all_the_time() -> None:
+def test_purging_continues_under_writes() -> None:
     cluster = purging()
     most = 0
     for number in range(150):
@@ -98,7 +98,7 @@ def test_it_goes_on_while_clients_write_all_the_time() -> None:
     assert most <= 50
 
 
-def test_what_has_expired_is_forgotten_too() -> None:
+def test_expired_keys_are_purged() -> None:
     cluster = purging()
     cluster.run(1, Operation(operations.PUT, KEY, b"v", expiry=2_000))
     for number in cluster.nodes:
@@ -107,7 +107,7 @@ def test_what_has_expired_is_forgotten_too() -> None:
     assert [stored(cluster, number) for number in cluster.nodes] == [set()] * 3
 
 
-def test_a_forgotten_key_is_to_every_operation_one_that_never_was() -> None:
+def test_purged_key_behaves_as_never_written() -> None:
     cluster = purging()
     cluster.run(1, put(b"v"))
     cluster.run(1, delete())
@@ -124,7 +124,7 @@ def test_a_forgotten_key_is_to_every_operation_one_that_never_was() -> None:
     assert cluster.run(3, get()).value == b"w"
 
 
-def test_nothing_is_forgotten_while_a_node_is_away_which_would_bring_it_back() -> None:
+def test_down_node_blocks_purging() -> None:
     """Node 3 still has the key, and its incremental snapshot must include the deletion."""
 
     def scenario() -> None:
@@ -145,7 +145,7 @@ def test_nothing_is_forgotten_while_a_node_is_away_which_would_bring_it_back() -
     without("tombstones go without regard to the others", scenario)
 
 
-def test_a_node_has_to_have_stored_the_deletion_not_only_applied_it() -> None:
+def test_purging_waits_for_peer_checkpoints() -> None:
     """Node 3 applies a deletion that is durable only on other nodes, then restarts without it."""
 
     def scenario() -> None:
@@ -179,7 +179,7 @@ def test_a_node_has_to_have_stored_the_deletion_not_only_applied_it() -> None:
 @pytest.mark.parametrize(
     "rule", ["tombstones go before the own base is past them", "a base counts before it is stored"]
 )
-def test_the_own_base_has_to_be_stored_before_the_tombstone_goes(rule: str) -> None:
+def test_purging_waits_for_the_local_checkpoint(rule: str) -> None:
     """Otherwise a crash during a checkpoint leaves an old base without the key's record, and replayed conditions have
     different results."""
 
@@ -211,7 +211,7 @@ def test_the_own_base_has_to_be_stored_before_the_tombstone_goes(rule: str) -> N
     without(rule, scenario)
 
 
-def test_tombstones_that_a_node_had_before_their_entries_go_too() -> None:
+def test_tombstones_skipped_by_replay_are_purged() -> None:
     """A crash during a checkpoint leaves new tombstones with the old base. Replay skips the deletions but must still
     request a checkpoint, or purging stops on every node."""
     cluster = purging(log_bytes=1 << 25)
@@ -232,7 +232,7 @@ def test_tombstones_that_a_node_had_before_their_entries_go_too() -> None:
     assert [stored(cluster, number) for number in cluster.nodes] == [set()] * 3
 
 
-def test_a_page_of_storage_may_be_older_than_the_key() -> None:
+def test_stale_storage_page_does_not_purge_a_rewritten_key() -> None:
     """The page was read before the key was rewritten, flushed and evicted."""
 
     def scenario() -> None:
@@ -264,7 +264,7 @@ def test_a_page_of_storage_may_be_older_than_the_key() -> None:
     without("a page of storage is believed after its keys have changed", scenario)
 
 
-def test_a_part_of_a_snapshot_that_the_base_is_past_is_not_taken_again() -> None:
+def test_replay_skips_chunks_older_than_the_base() -> None:
     """The chunk stays in the journal until it is trimmed, by which time the tombstone may be purged."""
 
     def scenario() -> None:
@@ -282,7 +282,7 @@ def test_a_part_of_a_snapshot_that_the_base_is_past_is_not_taken_again() -> None
     without("parts of a snapshot that the base is past are taken again", scenario)
 
 
-def test_what_a_node_has_stored_deposes_no_leader() -> None:
+def test_checkpoint_report_does_not_depose_the_leader() -> None:
     cluster = purging()
     term = cluster.engine(1).election.term
     cluster.say(2, 1, messages.Checkpointed(term + 1, 1))
@@ -311,7 +311,7 @@ def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch, timer
     assert engine.purge.counters["forgotten_tombstones"] > purged
 
 
-def test_storage_is_not_searched_for_what_a_node_has_deleted_itself() -> None:
+def test_new_tombstones_need_no_storage_scan() -> None:
     """Occasional deletions must not trigger full storage scans."""
     cluster = purging()
     tend(cluster)
@@ -326,7 +326,7 @@ def test_storage_is_not_searched_for_what_a_node_has_deleted_itself() -> None:
     assert not stored(cluster, 2)
 
 
-def test_what_was_stored_before_a_start_is_searched() -> None:
+def test_tombstones_from_before_startup_are_found_by_a_scan() -> None:
     cluster = purging()
     cluster.run(1, put(b"v"))
     cluster.run(1, delete())
@@ -338,7 +338,7 @@ def test_what_was_stored_before_a_start_is_searched() -> None:
     assert not stored(cluster, 3)
 
 
-def test_writers_cannot_outrun_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_purging_keeps_up_with_writers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("paxoskv.raft.purge._BATCH_KEYS", 1)
     cluster = purging(1)
     for wave in range(20):

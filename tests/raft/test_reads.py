@@ -72,7 +72,7 @@ def test_an_answer_to_an_earlier_round_proves_nothing() -> None:
     assert cluster.result(later) is None
 
 
-def test_where_three_vote_a_followers_request_is_proof_enough() -> None:
+def test_follower_request_confirms_a_read_with_three_voters() -> None:
     """Follower and leader form a majority, and both were in this term after the read arrived."""
     cluster, leader = led()
     rounds = leader.counters["read_rounds"]
@@ -84,7 +84,7 @@ def test_where_three_vote_a_followers_request_is_proof_enough() -> None:
     assert leader.counters["read_rounds"] == rounds
 
 
-def test_where_five_vote_it_is_not() -> None:
+def test_follower_request_needs_a_round_with_five_voters() -> None:
     cluster, _ = led(5)
     read = get()
     cluster.submit(3, read)
@@ -95,7 +95,7 @@ def test_where_five_vote_it_is_not() -> None:
     assert cluster.result(read) is not None
 
 
-def test_a_deposed_leader_keeps_no_follower_from_answering_the_present_one() -> None:
+def test_deposed_leader_does_not_suppress_replies_to_the_current_one() -> None:
     """Both leaders' messages arrive in one iteration. Reads must not wait for the next heartbeat."""
     cluster = Cluster()
     cluster.elect(2)
@@ -112,7 +112,7 @@ def test_a_deposed_leader_keeps_no_follower_from_answering_the_present_one() -> 
     assert cluster.of(3, 2, messages.Rejected)
 
 
-def test_a_follower_waits_until_it_has_applied_what_the_leader_had_committed() -> None:
+def test_follower_read_waits_for_its_read_index() -> None:
     cluster, _ = led()
     cluster.submit(1, put(b"y"))
     cluster.exchange(1, 3)
@@ -151,7 +151,7 @@ def test_a_new_leader_answers_no_read_before_an_entry_of_its_term_is_committed()
     assert result.value == b"y"
 
 
-def test_a_read_goes_again_to_whoever_leads_next() -> None:
+def test_read_is_resent_to_the_next_leader() -> None:
     cluster, _ = led()
     read = get()
     cluster.submit(1, read)
@@ -167,7 +167,7 @@ def test_a_read_goes_again_to_whoever_leads_next() -> None:
     assert result.status == operations.OK
 
 
-def test_without_a_leader_a_read_waits_for_as_long_as_it_may_and_certainly_did_nothing() -> None:
+def test_read_without_a_leader_fails_at_its_deadline() -> None:
     cluster, _ = led()
     cluster.crash(2)
     cluster.crash(3)
@@ -184,7 +184,7 @@ def test_without_a_leader_a_read_waits_for_as_long_as_it_may_and_certainly_did_n
 # Leases, 6.4.1.
 
 
-def test_a_lease_answers_by_itself_until_it_ends() -> None:
+def test_lease_serves_reads_locally_until_it_expires() -> None:
     cluster, leader = led(lease_reads=True)
     beat(cluster, 1, 2)
     rounds = leader.counters["leases_used"]
@@ -209,7 +209,7 @@ def test_without_the_option_there_are_no_leases() -> None:
     assert leader.counters["leases_used"] == 0
 
 
-def test_who_promised_not_to_vote_keeps_to_it_though_the_connection_breaks_or_it_restarts() -> None:
+def test_lease_promise_survives_disconnection_and_restart() -> None:
     """A lease assumes that no leader is elected for one election timeout after a majority replies."""
     cluster, _ = led(lease_reads=True)
     beat(cluster, 1, 2)
@@ -242,7 +242,7 @@ def test_a_handover_ends_the_lease() -> None:
     assert cluster.result(read) is None
 
 
-def test_an_answer_to_a_former_incarnation_is_no_answer_to_the_new_one() -> None:
+def test_read_index_for_an_old_incarnation_is_ignored() -> None:
     """If incarnations reused request numbers, a delayed reply could cause a stale read."""
     cluster = Cluster(3)
     cluster.elect(2)

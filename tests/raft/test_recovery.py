@@ -27,7 +27,7 @@ def held(cluster: Cluster, number: int, key: bytes = b"k") -> bytes | None:
     return cluster.run(number, Operation(operations.GET, key, deadline=1e9)).value  # type: ignore[return-value]
 
 
-def test_term_vote_and_log_are_there_again() -> None:
+def test_term_vote_and_log_are_recovered() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.run(1, put(b"k", b"v"))
@@ -40,7 +40,7 @@ def test_term_vote_and_log_are_there_again() -> None:
     assert (after.log.last_index, after.log.last_term) == (before.log.last_index, before.log.last_term)
 
 
-def test_what_a_snapshot_builds_on_is_applied_before_it_is_taken_over() -> None:
+def test_recovery_applies_the_log_before_an_incremental_snapshot() -> None:
     """The snapshot holds only changes after entry 2, whose commit was announced by a heartbeat and never journaled."""
     engine = RaftEngine(2, 2, ClusterMap.of((1, 2, 3)), random.Random(1), stored=0)
     batch = Batch(1, 1, 1, bytes([operations.INCR]), [b"k"], [5], (), ())
@@ -58,7 +58,7 @@ def test_what_a_snapshot_builds_on_is_applied_before_it_is_taken_over() -> None:
     assert engine.records.resident[b"k"].value == b"5"
 
 
-def test_what_is_known_to_be_committed_is_applied_at_once_and_the_rest_waits_for_a_leader() -> None:
+def test_recovery_applies_only_committed_entries() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.run(1, put(b"k", b"v"))
@@ -75,7 +75,7 @@ def test_what_is_known_to_be_committed_is_applied_at_once_and_the_rest_waits_for
 
 
 @pytest.mark.parametrize("rows", range(6))
-def test_any_number_of_rows_may_be_on_the_disk(rows: int) -> None:
+def test_any_journal_prefix_is_recoverable(rows: int) -> None:
     """Rows reach the disk in order, so a crash leaves a prefix."""
     cluster = Cluster()
     cluster.elect(1)
@@ -92,7 +92,7 @@ def test_any_number_of_rows_may_be_on_the_disk(rows: int) -> None:
     assert held(cluster, 2) == b"4"
 
 
-def test_a_row_that_took_entries_back_does_so_again() -> None:
+def test_replay_repeats_a_truncation() -> None:
     cluster = Cluster()
     cluster.elect(1)
     term = cluster.engine(2).election.term
@@ -130,7 +130,7 @@ def test_a_crash_in_the_middle_of_a_checkpoint_loses_nothing(steps: int) -> None
     assert held(cluster, 1, b"n") == b"%d" % (1 + steps)
 
 
-def test_the_base_tells_term_and_vote_and_what_is_not_applied_though_the_rows_are_gone() -> None:
+def test_base_preserves_term_vote_and_tail_after_trimming() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.run(1, put(b"k", b"v"))
@@ -151,7 +151,7 @@ def test_the_base_tells_term_and_vote_and_what_is_not_applied_though_the_rows_ar
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_every_node_may_be_killed_at_once_and_again_and_what_was_acknowledged_is_there(seed: int) -> None:
+def test_acknowledged_writes_survive_repeated_full_crashes(seed: int) -> None:
     rng = random.Random(seed)
     cluster = Cluster(seed=seed, log_bytes=rng.choice((0, 1 << 25)))
     acknowledged = 0

@@ -44,7 +44,7 @@ def test_a_scan_finds_every_key_with_its_prefix_in_order(checkpointed: bool) -> 
         assert [item.key for item in scan(cluster, number, keys_only=True)] == sorted(names)
 
 
-def test_keys_alone_are_found_by_the_beginnings_of_their_records() -> None:
+def test_keys_only_scan_reads_record_headers() -> None:
     """Only record headers are read, because values may be large."""
     cluster = Cluster(cache_bytes=1)
     for name in (b"a", b"b", b"c", b"d", b"e"):
@@ -62,7 +62,7 @@ def test_keys_alone_are_found_by_the_beginnings_of_their_records() -> None:
 
 
 @pytest.mark.parametrize("checkpointed", [False, True])
-def test_a_limited_page_is_no_longer_and_goes_on_from_there(checkpointed: bool) -> None:
+def test_page_respects_its_limit_and_resumes(checkpointed: bool) -> None:
     cluster = Cluster()
     names = [b"%02d" % number for number in range(20)]
     for index, name in enumerate(names):
@@ -120,7 +120,7 @@ def test_a_scan_whose_disk_hangs_fails_definitely_and_on_time() -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_keys_that_are_there_all_the_while_are_in_every_scan(seed: int) -> None:
+def test_stable_keys_appear_in_every_scan(seed: int) -> None:
     """Other keys are concurrently written, deleted, flushed and evicted."""
     rng = random.Random(seed)
     cluster = Cluster(seed=seed, cache_bytes=4_000)

@@ -33,7 +33,7 @@ SEEDS = {
 
 @pytest.mark.parametrize("part", range(6))
 @pytest.mark.slow
-def test_whatever_happens_nothing_is_lost_or_done_twice_and_everything_ends(part: int) -> None:
+def test_random_schedules_are_safe_and_live(part: int) -> None:
     done = 0
     for seed in range(part * 40, part * 40 + 40):
         done += Schedule(seed).run().total()
@@ -42,7 +42,7 @@ def test_whatever_happens_nothing_is_lost_or_done_twice_and_everything_ends(part
 
 @pytest.mark.parametrize("name", SEEDS)
 @pytest.mark.slow
-def test_an_engine_that_is_broken_is_noticed(name: str) -> None:
+def test_random_schedules_catch_a_broken_engine(name: str) -> None:
     for seed in reversed(range(SEEDS[name])):
         try:
             Schedule(seed, build=SABOTAGE[name]).run()

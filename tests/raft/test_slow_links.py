@@ -34,7 +34,7 @@ def write_without_node_3(cluster: Cluster, count: int) -> None:
     cluster.restart(3)
 
 
-def test_what_a_follower_forwards_does_not_go_again_and_again() -> None:
+def test_slow_link_does_not_cause_repeated_forwards() -> None:
     """Duplicates would crowd out new batches."""
     cluster = Cluster()
     cluster.elect(1)
@@ -49,7 +49,7 @@ def test_what_a_follower_forwards_does_not_go_again_and_again() -> None:
     assert 30 * SIZE < forwarded_bytes(cluster.packets) < 2.1 * 30 * SIZE
 
 
-def test_nor_do_parts_of_a_snapshot() -> None:
+def test_slow_link_does_not_cause_repeated_chunks() -> None:
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
     write_without_node_3(cluster, 30)
@@ -99,7 +99,7 @@ def through_a_slow_link(
     raise AssertionError(f"not done after {values} values")
 
 
-def test_a_snapshot_goes_once_however_long_each_part_takes() -> None:
+def test_slow_snapshot_is_sent_once() -> None:
     """Otherwise new chunks would queue behind a growing number of duplicates."""
     cluster = Cluster(log_bytes=0, build=partial(RaftEngine, flow=Flow(chunk_bytes=SIZE)))
     cluster.elect(1)
@@ -108,7 +108,7 @@ def test_a_snapshot_goes_once_however_long_each_part_takes() -> None:
     assert through_a_slow_link(cluster, 1, 3, lambda: cluster.engine(3).machine.applied >= applied) == 6
 
 
-def test_so_does_a_forwarded_batch() -> None:
+def test_slow_batch_is_sent_once() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.submit(3, write := put(0))
@@ -117,7 +117,7 @@ def test_so_does_a_forwarded_batch() -> None:
 
 
 @pytest.mark.parametrize("was_lost", [False, True])
-def test_and_one_whose_acknowledgement_waits_behind_later_ones(was_lost: bool) -> None:
+def test_batch_with_a_delayed_acknowledgement_is_sent_once(was_lost: bool) -> None:
     """With node 2 down, the first batch is delivered but cannot commit without that acknowledgement."""
     cluster = Cluster()
     cluster.elect(1)
@@ -133,7 +133,7 @@ def test_and_one_whose_acknowledgement_waits_behind_later_ones(was_lost: bool) -
     assert not forwarded_bytes(cluster.packets)
 
 
-def test_a_lost_batch_goes_again_though_new_ones_keep_following_it() -> None:
+def test_lost_batch_is_resent_under_continuous_writes() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.submit(3, first := put(0, 1))
@@ -151,7 +151,7 @@ def test_a_lost_batch_goes_again_though_new_ones_keep_following_it() -> None:
     assert first.done
 
 
-def test_a_batch_goes_again_at_last_though_no_question_is_answered() -> None:
+def test_batch_is_eventually_resent_without_probe_replies() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.submit(3, put(0))
@@ -166,7 +166,7 @@ def test_a_batch_goes_again_at_last_though_no_question_is_answered() -> None:
 
 @pytest.mark.parametrize("burst_steps", [1, 30])
 @pytest.mark.parametrize("kind", [messages.Forward, messages.Chunk])
-def test_what_is_lost_goes_again_though_answers_come_in_bursts(kind: type, burst_steps: int) -> None:
+def test_lost_data_is_resent_despite_bursty_replies(kind: type, burst_steps: int) -> None:
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
     if kind is messages.Chunk:
@@ -189,7 +189,7 @@ def test_what_is_lost_goes_again_though_answers_come_in_bursts(kind: type, burst
     assert copies >= 2
 
 
-def test_an_answer_to_what_was_asked_before_a_batch_says_nothing_of_it() -> None:
+def test_reply_to_an_earlier_probe_does_not_confirm_a_batch() -> None:
     """Everything takes three seconds from node 3 to the leader."""
     cluster = Cluster()
     cluster.elect(1)
@@ -207,7 +207,7 @@ def test_an_answer_to_what_was_asked_before_a_batch_says_nothing_of_it() -> None
     assert forwarded_bytes(list(due)) // SIZE == len(writes)
 
 
-def test_one_gap_sends_what_follows_it_again_once() -> None:
+def test_gap_causes_one_retransmission() -> None:
     """With 100 ms links, the leader reports the same gap for a whole round trip. Only the first report may rewind."""
     cluster = Cluster()
     cluster.elect(1)
@@ -233,7 +233,7 @@ def test_one_gap_sends_what_follows_it_again_once() -> None:
     assert sent < 2.5 * 30 * SIZE
 
 
-def test_who_fell_behind_unheard_gets_what_it_lacks_and_no_more() -> None:
+def test_silent_lagging_follower_gets_only_missing_records() -> None:
     """A snapshot starts at the follower's current applied index, not the one in an old rejection."""
     cluster = Cluster(log_bytes=4000)
     cluster.elect(1)

@@ -49,7 +49,7 @@ def chunks(packets: list[Packet]) -> list[int]:
     return [packet.message.number for packet in packets if isinstance(packet.message, messages.Chunk)]
 
 
-def test_who_is_behind_the_log_gets_the_records() -> None:
+def test_follower_behind_the_log_gets_a_snapshot() -> None:
     cluster = behind()
     cluster.restart(3)
     cluster.settle(until=lambda: same(cluster))
@@ -57,7 +57,7 @@ def test_who_is_behind_the_log_gets_the_records() -> None:
     assert cluster.engine(1).status()["engine"]["snapshots_sent"] == 1
 
 
-def test_it_is_sent_in_parts_of_which_few_are_on_their_way(small_chunks: None) -> None:
+def test_chunks_in_flight_are_bounded(small_chunks: None) -> None:
     cluster = behind()
     cluster.restart(3)
     while not chunks(cluster.packets):
@@ -70,7 +70,7 @@ def test_it_is_sent_in_parts_of_which_few_are_on_their_way(small_chunks: None) -
     assert cluster.engine(1).status()["engine"]["chunks_sent"] > 5
 
 
-def test_it_goes_on_where_it_was_when_the_follower_crashes_and_comes_back(small_chunks: None) -> None:
+def test_snapshot_resumes_after_a_follower_crash(small_chunks: None) -> None:
     cluster = behind()
     cluster.restart(3)
     cluster.settle(until=lambda: cluster.engine(3).status()["engine"]["chunks_taken"] == 5)
@@ -84,7 +84,7 @@ def test_it_goes_on_where_it_was_when_the_follower_crashes_and_comes_back(small_
 
 
 @pytest.mark.parametrize("lost", [1, 2, 4, 5])
-def test_a_part_that_is_torn_or_lost_is_sent_again(small_chunks: None, lost: int) -> None:
+def test_torn_or_lost_chunk_is_resent(small_chunks: None, lost: int) -> None:
     """The follower crashes before a chunk is durable, or the chunk is dropped."""
     cluster = behind(10)
     cluster.restart(3)
@@ -105,7 +105,7 @@ def test_a_part_that_is_torn_or_lost_is_sent_again(small_chunks: None, lost: int
     pytest.fail("there are fewer parts")
 
 
-def test_another_leader_sends_it_anew_when_the_first_is_gone(small_chunks: None) -> None:
+def test_new_leader_restarts_the_snapshot(small_chunks: None) -> None:
     cluster = behind(nodes=5)
     cluster.restart(3)
     cluster.settle(until=lambda: cluster.engine(3).status()["engine"]["chunks_taken"] == 3)
@@ -116,7 +116,7 @@ def test_another_leader_sends_it_anew_when_the_first_is_gone(small_chunks: None)
     assert cluster.engine(3).records.resident[b"000000"].value == b"new"
 
 
-def test_a_follower_that_dies_in_the_middle_keeps_no_snapshot_from_the_others(small_chunks: None) -> None:
+def test_dead_follower_does_not_block_other_snapshots(small_chunks: None) -> None:
     cluster = Cluster(nodes=5, log_bytes=0)
     cluster.elect(1)
     cluster.crash(3)
@@ -133,7 +133,7 @@ def test_a_follower_that_dies_in_the_middle_keeps_no_snapshot_from_the_others(sm
     cluster.settle(until=lambda: same(cluster))
 
 
-def test_only_what_has_changed_since_is_sent() -> None:
+def test_snapshot_is_incremental() -> None:
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
     for key in range(50):
@@ -150,7 +150,7 @@ def test_only_what_has_changed_since_is_sent() -> None:
     assert dirty == 50, "the others it has in its own journal"
 
 
-def test_who_is_far_behind_sends_its_clients_to_the_others_at_once(small_chunks: None) -> None:
+def test_far_behind_follower_refuses_requests_immediately(small_chunks: None) -> None:
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
     cluster.crash(3)
@@ -170,7 +170,7 @@ def test_who_is_far_behind_sends_its_clients_to_the_others_at_once(small_chunks:
     assert cluster.run(3, put(2, b"w")).status == operations.OK
 
 
-def test_no_record_is_sent_twice_though_a_checkpoint_writes_what_was_sent_before(small_chunks: None) -> None:
+def test_checkpoint_during_a_snapshot_causes_no_duplicate_records(small_chunks: None) -> None:
     cluster = behind(20)
     cluster.step_checkpoint(1)
     cluster.step_checkpoint(1)
@@ -206,7 +206,7 @@ def test_deleted_keys_are_gone_for_the_follower_too() -> None:
     assert cluster.run(3, Operation(operations.GET, b"000001", deadline=1e9)).value is None
 
 
-def test_what_expires_is_known_to_whoever_got_it_in_a_snapshot() -> None:
+def test_snapshot_preserves_expiry() -> None:
     """Otherwise a leader that never applied the entry would not sweep the key."""
     cluster = behind()
     cluster.submit(1, Operation(operations.PUT, b"expires", b"v", deadline=1e9, expiry=10**15))
@@ -221,7 +221,7 @@ def test_what_expires_is_known_to_whoever_got_it_in_a_snapshot() -> None:
     assert cluster.engine(3).machine.expiry_seen
 
 
-def test_the_cluster_works_all_the_while_and_the_follower_needs_no_second_snapshot(small_chunks: None) -> None:
+def test_one_snapshot_suffices_under_load(small_chunks: None) -> None:
     """Entries after the snapshot's base are retained beyond the usual log size limit."""
     cluster = behind(100, log_bytes=4_000)
     cluster.restart(3)
@@ -238,7 +238,7 @@ def test_the_cluster_works_all_the_while_and_the_follower_needs_no_second_snapsh
     assert cluster.engine(1).status()["engine"]["snapshots_sent"] == 1
 
 
-def test_what_follows_the_snapshot_is_kept_until_the_follower_has_it(small_chunks: None) -> None:
+def test_entries_after_a_snapshot_are_retained_for_the_follower(small_chunks: None) -> None:
     cluster = behind(60, log_bytes=8_000)
     cluster.restart(3)
     # Drop the follower's entries while writes continue.
@@ -260,7 +260,7 @@ def test_what_follows_the_snapshot_is_kept_until_the_follower_has_it(small_chunk
     assert cluster.engine(1).status()["engine"]["snapshots_sent"] == 1
 
 
-def test_a_follower_that_never_gets_on_keeps_the_log_from_being_compacted_only_so_far(small_chunks: None) -> None:
+def test_stalled_follower_delays_compaction_only_up_to_a_limit(small_chunks: None) -> None:
     cluster = behind(40, log_bytes=4_000)
     cluster.restart(3)
     cluster.settle(until=lambda: cluster.engine(3).status()["engine"]["chunks_taken"] == 2)
@@ -275,7 +275,7 @@ def test_a_follower_that_never_gets_on_keeps_the_log_from_being_compacted_only_s
     cluster.settle(20.0, until=lambda: same(cluster))
 
 
-def test_parts_as_of_an_index_that_the_follower_is_past_are_left_out() -> None:
+def test_chunks_older_than_the_applied_index_are_ignored() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.run(1, put(1, b"new"))
@@ -311,7 +311,7 @@ def test_storage_is_asked_for_one_snapshot_at_a_time() -> None:
     assert [sender.scanning for sender in senders].count(True) == 1
 
 
-def test_a_record_that_leaves_memory_before_its_turn_comes_from_storage() -> None:
+def test_evicted_record_is_sent_from_storage() -> None:
     cluster = behind(4)
     engine = cluster.engine(1)
     assert engine.leader is not None
@@ -327,7 +327,7 @@ def test_a_record_that_leaves_memory_before_its_turn_comes_from_storage() -> Non
     assert [key in message.keys for message in sent].count(True) == 1
 
 
-def test_what_a_disk_read_before_a_snapshot_came_does_not_replace_it() -> None:
+def test_stale_load_does_not_overwrite_a_snapshot_record() -> None:
     """(S5): the snapshot's record is received, flushed and evicted while the load is in flight."""
     cluster = Cluster(3, log_bytes=0)
     cluster.elect(1)
@@ -388,7 +388,7 @@ def test_what_a_disk_read_before_a_snapshot_came_does_not_replace_it() -> None:
     assert values == dict.fromkeys(cluster.nodes, b"152")
 
 
-def test_an_end_that_comes_twice_in_one_turn_is_acknowledged_when_it_is_on_disk() -> None:
+def test_duplicate_install_is_acknowledged_only_once_durable() -> None:
     """The duplicate Install finds the snapshot installed but not yet durable."""
     cluster = Cluster(3)
     cluster.elect(1)
@@ -408,7 +408,7 @@ def test_an_end_that_comes_twice_in_one_turn_is_acknowledged_when_it_is_on_disk(
     assert len(stored) == 2
 
 
-def test_a_follower_whose_disk_hangs_keeps_no_snapshot_from_the_others() -> None:
+def test_hung_follower_does_not_block_other_snapshots() -> None:
     """The follower still answers heartbeats, which need no disk write."""
     cluster = Cluster(5, log_bytes=0)
     cluster.elect(1)
@@ -431,7 +431,7 @@ def test_a_follower_whose_disk_hangs_keeps_no_snapshot_from_the_others() -> None
     assert cluster.engine(5).machine.applied == cluster.engine(1).machine.applied
 
 
-def test_a_part_of_a_former_snapshot_that_comes_late_is_left_out() -> None:
+def test_late_chunk_of_an_old_snapshot_is_ignored() -> None:
     """A chunk at exactly the follower's applied index must not overwrite a newer snapshot's records."""
     cluster = Cluster(3)
     cluster.elect(1)

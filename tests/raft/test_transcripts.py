@@ -26,7 +26,7 @@ def options(path: Path) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_the_transcript_causes_what_it_says(path: Path) -> None:
+def test_transcript_matches_its_recorded_output(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
     now = runner.play(text, lambda nodes: Transcript(nodes, **options(path)))
     if os.environ.get("REWRITE"):
@@ -38,7 +38,7 @@ def test_the_transcript_causes_what_it_says(path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "rule"), [("figure-3-7", "by counting"), ("a-tombstone", "tombstones go without regard to the others")]
 )
-def test_the_transcript_is_there_for_an_engine_without_the_rule(name: str, rule: str) -> None:
+def test_transcript_catches_its_mutant(name: str, rule: str) -> None:
     mutant = next(mutant for mutant in RAFT + RAFT_RARE if rule in mutant.name)
     (path,) = [path for path in FILES if path.stem.startswith(name)]
     text = path.read_text(encoding="utf-8")

@@ -178,7 +178,7 @@ async def test_a_stopped_leader_hands_over_by_itself(cluster: LocalCluster) -> N
             assert account["raft"]["leader"] in others, "it was so before the process ended"
             assert account["raft"]["term"] == before[number]["raft"]["term"] + 1, "and took one election"
             if account["raft"]["leader"] == number:
-                # Trials of its own time, such as the cluster's first election, are none of this one.
+                # Exclude unrelated pre-votes, such as those of the first election.
                 assert account["engine"]["trials"] == before[number]["engine"]["trials"], "without asking whether to"
     finally:
         cluster.kill(leader)
@@ -186,7 +186,7 @@ async def test_a_stopped_leader_hands_over_by_itself(cluster: LocalCluster) -> N
         cluster.wait_ready(leader)
 
 
-async def test_a_folder_of_one_mode_is_refused_by_the_other(tmp_path: Path) -> None:
+async def test_data_directory_of_the_other_mode_is_refused(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 1, mode="raft") as cluster:
         cluster.stop_all()
         path = cluster.config.path
@@ -199,7 +199,7 @@ async def test_a_folder_of_one_mode_is_refused_by_the_other(tmp_path: Path) -> N
 
 
 async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) -> None:
-    """It would vote twice in a term, and have nothing of what it has acknowledged."""
+    """It would vote twice in a term, and lack entries that it acknowledged."""
     with running_cluster(tmp_path, 3, mode="raft") as cluster:
         async with only(cluster, 1) as kv:
             await kv.put("k", "v")
@@ -222,7 +222,7 @@ async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-async def test_a_follower_that_was_away_for_longer_than_the_log_catches_up_while_clients_write(tmp_path: Path) -> None:
+async def test_follower_catches_up_by_snapshot_under_writes(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--journal-bytes", "8m", mode="raft") as cluster:
         leader = await leader_of(cluster)
         away = leader % 3 + 1
@@ -246,7 +246,7 @@ async def test_a_follower_that_was_away_for_longer_than_the_log_catches_up_while
             writing = asyncio.create_task(write())
 
             async def caught_up() -> bool:
-                # A machine that pauses has leaders change, and only who has caught up becomes one.
+                # A pause can change the leader, but only to a node that has caught up.
                 leads = await leader_of(cluster)
                 ours, theirs = await raft_of(cluster, leads), await raft_of(cluster, away)
                 if not (ours and theirs and theirs["raft"]["applied_index"] + 100 > ours["raft"]["commit_index"]):
