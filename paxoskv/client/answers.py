@@ -55,6 +55,8 @@ def error_of(status: int, value: Argument, version: int, address: str) -> PaxosK
     kind = errors.BY_STATUS.get(status)
     if kind is None or type(version) is not int:
         return OutcomeUnknown(f"{address} answered with status {status}, which this client does not know")
+    if kind is errors.ValueUnavailable:
+        return kind(f"the write took effect once, at version {version}, but the value that it returned was not kept")
     if issubclass(kind, errors.ConditionFailed):
         current = value if type(value) is bytes else None
         now = f"has version {version}" if version else "is absent"

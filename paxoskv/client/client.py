@@ -18,8 +18,8 @@ from paxoskv.client.coordination.store import Event
 from paxoskv.client.coordination.update import Update
 from paxoskv.client.coordination.watch import watch_events
 from paxoskv.client.credentials import Credentials, Tls
-from paxoskv.client.link import HedgedRead
-from paxoskv.client.requests import Get, Request, ScanPage, Write
+from paxoskv.client.hedging import READ, WRITE
+from paxoskv.client.requests import KeyRequest, Request, ScanPage
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.client.retry import Call
 from paxoskv.client.routing import Router
@@ -27,7 +27,6 @@ from paxoskv.core import operations
 from paxoskv.core.errors import (
     BadRequest,
     ClientClosed,
-    OutcomeUnknown,
     PaxosKVError,
 )
 from paxoskv.core.operations import Argument, Expiry
@@ -43,8 +42,8 @@ class Client:
     """A client of one cluster. Any number of tasks on one event loop may share it; a forked child may not.
 
     Errors are subclasses of `PaxosKVError`. If `error.definite` is true, the operation had no effect. The client
-    retries reads, and writes that definitely failed. Cancelling a call does not withdraw its request. Concurrent calls
-    take effect in any order.
+    resends calls through other nodes, and a write takes effect at most once. Cancelling a call does not withdraw its
+    request. Concurrent calls take effect in any order.
 
     The client stays with the first cluster that it reaches. If that cluster is rebuilt, calls raise BadRequest.
     """
@@ -62,7 +61,9 @@ class Client:
         user: str | None = None,
         password: str | None = None,
     ) -> None:
-        self._router = Router(endpoints, prefer, linger, discover, Credentials.resolve(tls, user, password))
+        self._router = Router(
+            endpoints, prefer, linger, discover, Credentials.resolve(tls, user, password), retry_writes
+        )
         self._timeout = seconds_of(timeout)
         # The event loop and process that own the connections, set on first use.
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -352,7 +353,7 @@ class Client:
         self._start()
         return await self._router.status(self._timeout if timeout is None else seconds_of(timeout))
 
-    async def _call(
+    def _call(
         self,
         kind: int,
         key: Data,
@@ -361,26 +362,15 @@ class Client:
         timeout: float | None,
         expiry: Expiry = None,
         lifetime_ms: int | None = None,
-    ) -> Answered:
+    ) -> Awaitable[Answered]:
         key = bytes_of(key, "key")
         if kind not in _WELL_FORMED and not operations.is_well_formed(
             kind, argument, condition, expiry if lifetime_ms is None else operations.EXPIRY_MAX
         ):
             # The node would close the connection, failing other calls too.
             raise BadRequest(answers.MALFORMED[kind])
-        hedge = HedgedRead() if kind == operations.GET else None
-        request = Write(kind, key, argument, condition, expiry, lifetime_ms) if hedge is None else Get(key, hedge)
-        try:
-            answer: Answered = await self._send(request, timeout)
-        except PaxosKVError as error:
-            # The inner frames refer to the error. Dropping them avoids a cycle that keeps the caller's locals alive.
-            raise error.with_traceback(None) from error.__cause__
-        finally:
-            if hedge is not None:
-                hedge.end()
-        if type(answer[1]) not in answers.TYPES[kind]:
-            raise OutcomeUnknown(f"a node answered the {operations.KIND_NAMES[kind]} with a value of the wrong type")
-        return answer
+        request_class = READ if kind == operations.GET else WRITE
+        return self._send(KeyRequest(request_class, kind, key, argument, condition, expiry, lifetime_ms), timeout)
 
     def _send(self, request: Request, timeout: float | None) -> Awaitable[tuple[Any, ...]]:
         seconds = self._timeout if timeout is None else seconds_of(timeout)

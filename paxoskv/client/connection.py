@@ -18,6 +18,7 @@ import msgspec
 
 from paxoskv.client.answers import error_of
 from paxoskv.client.credentials import Credentials
+from paxoskv.core import features
 from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, ProtocolError
 from paxoskv.core.operations import GET, Argument, Expiry
 from paxoskv.net.sockets import discard_unsent, keep_alive
@@ -35,7 +36,7 @@ UNSENT: Final = -2
 # Flush at this size, so that a frame stays within the node's limit even after adding the largest request.
 _FRAME_BYTES: Final = 256 * 1024
 # Maximum encoded size of a request, excluding its key and values.
-_REQUEST_BYTES: Final = 66
+_REQUEST_BYTES: Final = 69
 _BUFFER_BYTES: Final = 1024 * 1024
 _PAUSE_S: Final = 0.01
 _URGENT_MS: Final = 100
@@ -104,7 +105,7 @@ class Connection(asyncio.Protocol):
         self.loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._last_id = 0
-        self._heard_at = 0.0
+        self.heard_at = 0.0
         self._requests: list[wire.Request] = []
         self._requests_bytes = 0
         self._flushing = False
@@ -115,6 +116,9 @@ class Connection(asyncio.Protocol):
         self._asked: dict[int, asyncio.Future[Any]] = {}
         self._movable: set[asyncio.Future[Any]] = set()
         """The calls among `_asked` that another node can serve."""
+        self.takes_ids = False
+        """Whether the node supports retryable writes."""
+        self.clock_read_at = 0.0
         self.clock_offset_ms = 0.0
         """The node's wall clock minus loop time, as of its last report."""
         self._scans: dict[int, PageCallback] = {}
@@ -209,6 +213,7 @@ class Connection(asyncio.Protocol):
         callback: Callback,
         expiry: Expiry = None,
         lifetime_ms: int | None = None,
+        retry: bytes = b"",
     ) -> int:
         """Queue an operation for this loop iteration's batch. Returns its id, for `forget`.
 
@@ -218,8 +223,10 @@ class Connection(asyncio.Protocol):
         # Ids wrap after 2^32 operations, which takes longer than the maximum timeout of one hour.
         identifier = self._last_id = (self._last_id + 1) & wire.ID_MAX
         self.in_flight[identifier] = callback
-        self._requests.append(wire.Request(identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms))
-        size = self._requests_bytes + len(key) + _REQUEST_BYTES
+        self._requests.append(
+            wire.Request(identifier, kind, key, argument, condition, timeout_ms, expiry, lifetime_ms, retry)
+        )
+        size = self._requests_bytes + len(key) + len(retry) + _REQUEST_BYTES
         if type(argument) is bytes:
             size += len(argument)
         if type(condition) is bytes:
@@ -232,7 +239,7 @@ class Connection(asyncio.Protocol):
             now = self.loop.time()
             if len(self._requests) == 1:
                 self._waiting_since = now
-            if len(self.in_flight) == 1 and now - self._heard_at > _PAUSE_S:
+            if len(self.in_flight) == 1 and now - self.heard_at > _PAUSE_S:
                 # After an idle period, poll the socket once before writing. If the connection has closed meanwhile, the
                 # request fails definitely instead of having an unknown outcome.
                 self.loop.call_soon(self.loop.call_soon, self.flush)
@@ -404,7 +411,7 @@ class Connection(asyncio.Protocol):
             if self.on_heard is not None:
                 self.on_heard()
         self.heard = True
-        self._heard_at = self.loop.time()
+        self.heard_at = self.loop.time()
         try:
             for body in self._frames.feed(data):
                 if body[:2] == wire.ANSWERS_BEGIN:
@@ -435,7 +442,8 @@ class Connection(asyncio.Protocol):
         kind = body[0]
         if kind == wire.HELLO:
             self.hello = wire.parse_node_hello(body)
-            self.clock_offset_ms = self.hello.wall_ms - 1000 * self._heard_at
+            self.takes_ids = features.RETRYABLE_WRITES in self.hello.capabilities
+            self._read_clock(self.hello.wall_ms)
             if not self._handshake.done():
                 self._handshake.set_result(None)
             if self.hello.cluster_id != "":
@@ -449,7 +457,7 @@ class Connection(asyncio.Protocol):
         elif kind == wire.REPLY:
             self._on_reply(wire.parse_reply(body))
         elif kind == wire.PING and len(body) == 3 and type(body[2]) is int:
-            self.clock_offset_ms = body[2] - 1000 * self._heard_at
+            self._read_clock(body[2])
         elif kind == wire.PAGE:
             identifier, status, reason, items, cursor = wire.parse_page(body)
             take = self._scans.pop(identifier, None)
@@ -467,6 +475,9 @@ class Connection(asyncio.Protocol):
             raise ProtocolError(f"the node closed the connection: {body[1]}")
         else:
             raise ProtocolError("the node sent an unknown frame type")
+
+    def _read_clock(self, wall_ms: int) -> None:
+        self.clock_offset_ms, self.clock_read_at = max(wall_ms, 1) - 1000 * self.heard_at, self.heard_at
 
     def _on_reply(self, reply: wire.CallReply) -> None:
         future = self._asked.pop(reply.id, None)

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-_SHARED_S_MIN: Final = 0.5
+_SHARED_S_MIN: Final = 0.025
 _LATE_S_MAX: Final = 0.01
 """Maximum extra delay of a shared timer. Timeouts below _SHARED_S_MIN are exact."""
 

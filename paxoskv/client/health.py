@@ -18,6 +18,10 @@ _SLOW_TIMES: Final = 3.0
 _SLOW_S: Final = 0.005
 # Interval between trial calls to a slow node.
 _RETRY_S: Final = 1.0
+# A node that a hedge has overtaken gets its first trial call this soon. The interval doubles up to _RETRY_S.
+_TRIAL_S_MIN: Final = 0.05
+# How often a connection in use asks for the node's time.
+_CLOCK_S: Final = 10.0
 
 
 class Health:
@@ -40,6 +44,9 @@ class Health:
         self._best = [float("inf"), float("inf")]
         self._slow = [0, 0]
         self._retry_at = 0.0
+        self._trial_s = [0.0, 0.0]
+        """The interval between trial calls while the node is overtaken, else 0."""
+        self._trial_at = [0.0, 0.0]
         group.append(self)
 
     def watch(self, connection: Connection) -> None:
@@ -54,6 +61,8 @@ class Health:
         if self.watched is not connection:
             return
         self.samples = True
+        if connection.takes_ids and connection.heard and connection.heard_at > connection.clock_read_at + _CLOCK_S:
+            connection.probe()
         if connection.closed or not connection.has_pending:
             self.watched = None
             return
@@ -89,8 +98,32 @@ class Health:
         else:
             self._slow[is_read] = 0
 
+    def record_overtaken(self, is_read: bool) -> None:
+        """Record that another node answered a request first, although this one had a head start."""
+        if not self._trial_s[is_read]:
+            self._trial_s[is_read] = _TRIAL_S_MIN
+            self._trial_at[is_read] = asyncio.get_running_loop().time() + _TRIAL_S_MIN
+
+    def record_recovered(self, is_read: bool) -> None:
+        """Record that the node has answered a request before any hedge did."""
+        self._trial_s[is_read] = 0.0
+
+    def is_overtaken(self, is_read: bool) -> bool:
+        """Whether hedges keep winning, as when the node is cut off from its peers. Lets a trial call through."""
+        if not self._trial_s[is_read]:
+            return False
+        now = asyncio.get_running_loop().time()
+        if now < self._trial_at[is_read]:
+            return True
+        self._trial_s[is_read] = min(2 * self._trial_s[is_read], _RETRY_S)
+        self._trial_at[is_read] = now + self._trial_s[is_read]
+        self.samples = True
+        return False
+
     def should_avoid(self, is_read: bool) -> bool:
         """Whether to route around this node. Lets an occasional trial call through."""
+        if self._trial_s[is_read]:
+            return self.is_overtaken(is_read)
         if self._slow[is_read] < _SLOW_ANSWERS:
             return False
         now = asyncio.get_running_loop().time()

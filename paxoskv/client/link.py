@@ -1,6 +1,5 @@
-"""The client's link to one node: reconnection, flow control and request timeouts."""
+"""The client's link to one node: reconnection, flow control and suspicion."""
 
-# Avoids evaluating the annotations of nested functions on every request.
 from __future__ import annotations
 
 import asyncio
@@ -12,13 +11,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from paxoskv.client.answers import Answered
-from paxoskv.client.connection import LOST, Connection, explain
+from paxoskv.client.connection import Connection, explain
 from paxoskv.client.credentials import Credentials
-from paxoskv.client.deadlines import Deadlines, after
+from paxoskv.client.deadlines import after
 from paxoskv.client.health import Health
 from paxoskv.client.identity import ClusterPin
-from paxoskv.core import operations
 from paxoskv.core.address import Address
 from paxoskv.core.errors import (
     AuthenticationFailed,
@@ -29,12 +26,10 @@ from paxoskv.core.errors import (
     PermissionDenied,
     Unavailable,
 )
-from paxoskv.core.operations import Argument, Expiry
+from paxoskv.core.operations import Argument
 from paxoskv.net.names import Name
 
 T = TypeVar("T")
-Page = tuple[int, Any, tuple[Any, ...], bytes | None]
-"""A scan reply: status, error message, items and next cursor."""
 
 CONNECT_S: Final = 2.0
 _BACKOFF_S_MIN: Final = 0.05
@@ -48,7 +43,6 @@ _LOGIN_RETRY_S: Final = 5.0
 _PROBE_S: Final = 0.1
 # Maximum operations in flight per connection. Further callers wait.
 _IN_FLIGHT_MAX: Final = 8192
-_SMALL_BYTES: Final = 4096
 # The node times out this much earlier than the caller, so that its more precise error arrives in time.
 _MARGIN_S: Final = 0.05
 
@@ -70,68 +64,6 @@ class Hooks:
 _log: Final = logging.getLogger("paxoskv")
 # Stay quiet unless the application configures logging.
 _log.addHandler(logging.NullHandler())
-
-
-class HedgedRead:
-    """A get that may be pending on several nodes. The first successful reply wins."""
-
-    __slots__ = ("_answer", "_asked", "_is_last", "_waiting", "answered_by")
-
-    def __init__(self) -> None:
-        self._asked: list[tuple[Connection, int]] = []
-        self._waiting: asyncio.Future[Answered] | None = None
-        self._answer: Answered | None = None
-        """A reply from an attempt that had already timed out."""
-        self._is_last = False
-        """Whether there are no more nodes to try."""
-        self.answered_by = ""
-
-    def deliver_to(self, future: asyncio.Future[Answered]) -> None:
-        """Resolve `future` with any late reply."""
-        self._waiting = future
-        if self._answer is not None:
-            future.set_result(self._answer)
-
-    def record_attempt(self, connection: Connection, identifier: int) -> None:
-        """Track a request that was sent."""
-        self._asked.append((connection, identifier))
-
-    def record_late_reply(self, answer: Answered, address: str) -> None:
-        """Accept a reply to a timed-out attempt. An error counts only if no other reply can come."""
-        if 0 <= answer[0] < operations.CONDITION_FAILED or (self._is_last and not self.is_pending):
-            self.answered_by = address
-            self._answer = answer
-            if self._waiting is not None:
-                _resolve(self._waiting, answer)
-
-    @property
-    def is_pending(self) -> bool:
-        """Whether any attempt awaits a reply."""
-        return any([identifier in connection.in_flight for connection, identifier in self._asked])
-
-    def is_pending_on(self, connection: Connection | None) -> bool:
-        """Whether an attempt awaits a reply on this connection."""
-        return any([asked is connection and identifier in asked.in_flight for asked, identifier in self._asked])
-
-    async def wait(self, seconds: float) -> Answered:
-        """Wait up to `seconds` for a reply to any attempt."""
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[Answered] = loop.create_future()
-        self._is_last = True
-        self.deliver_to(future)
-        timer = after(seconds, _resolve, future, (LOST, b"no answer within %.3g s" % seconds, 0))
-        try:
-            return await future
-        finally:
-            timer.cancel()
-            self._is_last = False
-            if self._answer is not None and self._answer[0] < 0:
-                self._answer = None
-
-    def end(self) -> None:
-        """Abandon all pending attempts."""
-        for connection, identifier in self._asked:
-            connection.forget(identifier)
 
 
 class WaitQueue:
@@ -207,22 +139,18 @@ class Link:
         self.was_verified = False
         """Whether this address has ever served the pinned cluster."""
         self._pin = pin
-        self.health = Health(group, self._on_unresponsive)
+        self.health = Health(group, self.suspect)
         self._group = group
         self._hooks = hooks
         self._rng = random.Random()
         self._task: asyncio.Task[None] | None = None
         self._lost = asyncio.Event()
         self._attempted = asyncio.Event()
-        self._waiting: collections.deque[asyncio.Future[bool]] = collections.deque()
+        self.waiting: collections.deque[asyncio.Future[bool]] = collections.deque()
+        """Calls that wait for capacity."""
         self._suspected_at = 0.0
         self._probe_at = 0.0
         self._silence_timer: asyncio.TimerHandle | None = None
-        self._write_deadlines = Deadlines()
-        self._read_deadlines = Deadlines()
-        self._reads: set[asyncio.Future[Answered]] = set()
-        """Gets that wait for this node."""
-        self._scans: set[asyncio.Future[Page]] = set()
 
     @property
     def usable(self) -> bool:
@@ -240,6 +168,14 @@ class Link:
         connection = self.connection
         assert connection is not None
         return connection.writable and not connection.leaving and len(connection.in_flight) < _IN_FLIGHT_MAX
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the node is not suspected and has room."""
+        connection = self.connection
+        if connection is None or connection.suspect:
+            return False
+        return connection.writable and len(connection.in_flight) < _IN_FLIGHT_MAX
 
     def start(self) -> None:
         """Connect, now and whenever the connection is lost."""
@@ -296,7 +232,7 @@ class Link:
                     if self._warned:
                         self._warned = False
                         _log.info("%s: connected", self.address)
-                    connection.on_room = self._wake
+                    connection.on_room = self.wake_next
                     connection.on_leaving = self.wake_all
                     connection.on_heard = self._hooks.heard
                     connection.on_route = self._hooks.route
@@ -389,7 +325,7 @@ class Link:
         loop = asyncio.get_running_loop()
         connection = self.connection
         future: asyncio.Future[bool] = loop.create_future()
-        self._waiting.append(future)
+        self.waiting.append(future)
         timer = loop.call_later(seconds, _resolve, future, False)
         try:
             woken = await future
@@ -411,14 +347,14 @@ class Link:
 
     def wake_all(self) -> None:
         """Wake all calls that wait for capacity, so that they are routed again."""
-        waiting, self._waiting = self._waiting, collections.deque()
+        waiting, self.waiting = self.waiting, collections.deque()
         for future in waiting:
             _resolve(future, True)
 
-    def _wake(self) -> None:
+    def wake_next(self) -> None:
         """Wake the oldest call that waits for capacity."""
-        while self._waiting:
-            future = self._waiting.popleft()
+        while self.waiting:
+            future = self.waiting.popleft()
             if not future.done():
                 future.set_result(True)
                 return
@@ -427,156 +363,28 @@ class Link:
         """Wake the next waiter if capacity allows, since the previous one may be routed elsewhere."""
         connection = self.connection
         if connection is not None and self.has_room and len(connection.in_flight) + 1 < _IN_FLIGHT_MAX:
-            self._wake()
-
-    async def write(
-        self,
-        kind: int,
-        key: bytes,
-        argument: Argument,
-        condition: Argument,
-        seconds: float,
-        timeout: float,
-        expiry: Expiry,
-        lifetime_ms: int | None,
-    ) -> Answered:
-        """Send a write and wait for the `seconds` left of the call's `timeout`. Returns LOST without a reply."""
-        connection = self.connection
-        assert connection is not None
-        loop = connection.loop
-        future: asyncio.Future[Answered] = loop.create_future()
-
-        def answered(status: int, value: Argument, version: int, *expiry: int) -> None:
-            if future.done():
-                return
-            if expiry:
-                future.set_result((status, value, version, expiry[0], expiry[1]))
-            else:
-                future.set_result((status, value, version))
-
-        def expired() -> None:
-            if not future.done():
-                self.suspect(connection)
-                future.set_result((LOST, b"the call's %g s ended with no answer" % timeout, 0))
-
-        timeout_ms = node_timeout_ms(seconds)
-        identifier = connection.submit(kind, key, argument, condition, timeout_ms, answered, expiry, lifetime_ms)
-        began = loop.time()
-        deadline = self._write_deadlines.add(began, seconds, expired)
-        is_timed = self._begin()
-        try:
-            answer = await future
-        finally:
-            deadline.cancel(expired)
-            connection.forget(identifier)
-            if self._waiting:
-                self._wake()
-        # Large values are slow on every node, so they are not sampled.
-        if is_timed and answer[0] >= 0 and (type(argument) is not bytes or len(argument) <= _SMALL_BYTES):
-            self.health.record_latency(False, loop.time() - began)
-        return answer
-
-    async def read(self, key: bytes, attempt_s: float, seconds: float, read: HedgedRead) -> Answered:
-        """Send a get. Returns LOST after `attempt_s`, but `read` accepts a late reply for up to `seconds`."""
-        connection = self.connection
-        assert connection is not None
-        loop = connection.loop
-        future: asyncio.Future[Answered] = loop.create_future()
-        read.deliver_to(future)
-
-        def answered(status: int, value: Argument, version: int, *expiry: int) -> None:
-            answer: Answered = (status, value, version, expiry[0], expiry[1]) if expiry else (status, value, version)
-            if future.done():
-                read.record_late_reply(answer, self.address)
-            else:
-                future.set_result(answer)
-
-        def expired() -> None:
-            if not future.done():
-                self.suspect(connection)
-                future.set_result((LOST, b"no answer within %.3g s" % attempt_s, 0))
-
-        identifier = connection.submit(operations.GET, key, None, None, node_timeout_ms(seconds), answered)
-        read.record_attempt(connection, identifier)
-        began = loop.time()
-        deadline = self._read_deadlines.add(began, attempt_s, expired)
-        is_timed = self._begin()
-        self._reads.add(future)
-        try:
-            answer = await future
-        finally:
-            deadline.cancel(expired)
-            self._reads.discard(future)
-            if self._waiting:
-                self._wake()
-        if is_timed and answer[0] >= 0 and not read.answered_by:
-            self.health.record_latency(True, loop.time() - began)
-        return answer
-
-    async def scan(
-        self,
-        start: bytes,
-        end: bytes | None,
-        cursor: bytes | None,
-        keys_only: bool,
-        limit: int | None,
-        attempt_s: float,
-    ) -> Page:
-        """Request a page of at most `limit` keys. Returns LOST after `attempt_s` without a reply."""
-        connection = self.connection
-        assert connection is not None
-        loop = asyncio.get_running_loop()
-        future: asyncio.Future[Page] = loop.create_future()
-
-        def answered(status: int, reason: Any, items: tuple[Any, ...], following: bytes | None) -> None:
-            _resolve(future, (status, reason, items, following))
-
-        def expired() -> None:
-            if not future.done():
-                self.suspect(connection)
-                future.set_result((LOST, b"no answer within %.3g s" % attempt_s, (), None))
-
-        timeout_ms = node_timeout_ms(attempt_s)
-        identifier = connection.submit_scan(start, end, cursor, keys_only, timeout_ms, limit, answered)
-        timer = after(attempt_s, expired)
-        self._begin()
-        self._scans.add(future)
-        try:
-            return await future
-        finally:
-            timer.cancel()
-            self._scans.discard(future)
-            connection.forget(identifier)
+            self.wake_next()
 
     async def call(self, name: str, request: object, result_type: type[T], fails_over: bool) -> T:
         """Run a named call. With `fails_over`, raise NotReached if the node becomes unresponsive."""
         connection = self.connection
         if connection is None or not connection.verified or connection.leaving:
             raise NotReached(self.reason or f"{self.address}: the node is not serving")
-        self._begin()
+        if self.health.watched is not connection:
+            self.health.watch(connection)
         if connection.suspect:
             after(_ABANDON_S, self._abandon_calls, connection)
         return await connection.call(name, request, result_type, fails_over)
 
     def _abandon_calls(self, connection: Connection) -> None:
         # With no other node to go to, waiting is better than starting over.
-        if connection.suspect and len(self._group) > 1:
+        is_silent = connection.suspect and connection.loop.time() - connection.heard_at > _ABANDON_S / 2
+        if is_silent and len(self._group) > 1:
             connection.abandon_calls()
 
-    def _begin(self) -> bool:
-        """Start health checks for a new request. Returns whether to sample its latency."""
-        health = self.health
-        if health.watched is not self.connection and self.connection is not None:
-            health.watch(self.connection)
-        return health.samples
-
-    def _on_unresponsive(self, connection: Connection) -> None:
-        """Suspect the node, and fail its pending reads over to other nodes."""
-        self.suspect(connection)
-        for future in self._reads:
-            _resolve(future, (LOST, b"the node is unresponsive", 0))
-        for page in self._scans:
-            _resolve(page, (LOST, b"the node is unresponsive", (), None))
+    def has_stopped(self, now: float) -> bool:
+        """Whether the node has left a probe unanswered for a while."""
+        return self.is_unresponsive and now - self._suspected_at >= _PROBE_S
 
     def suspect(self, connection: Connection) -> None:
         """Probe the node, and route around it until it responds."""

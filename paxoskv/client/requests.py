@@ -1,23 +1,21 @@
-"""The three kinds of request, in the form that the retry policy sends them."""
+"""The two kinds of request, in the form that the retry policy sends them."""
 
-from collections.abc import Awaitable
-from dataclasses import dataclass
+from collections.abc import Callable
 from typing import ClassVar
 
-from paxoskv.client.answers import Answered
-from paxoskv.client.link import HedgedRead, Link, Page
-from paxoskv.core.operations import Argument, Expiry
+from msgspec import Struct
+
+from paxoskv.client.connection import Connection
+from paxoskv.client.hedging import SCAN
+from paxoskv.client.link import Link
+from paxoskv.core.operations import GET, Argument, Expiry
 
 
-def attempt_timeout(left: float) -> float:
-    """Return the share of the remaining time that one node gets when another can be tried after it."""
-    return left / 3 if left > 0.75 else min(left, 0.25)
+class KeyRequest(Struct, gc=False):
+    """An operation on one key."""
 
-
-@dataclass(slots=True)
-class Write:
-    """An operation that changes a key. It cannot be repeated once sent, so one attempt gets all the remaining time."""
-
+    name: ClassVar[str] = "this read"
+    request_class: int
     kind: int
     key: bytes
     argument: Argument
@@ -28,32 +26,27 @@ class Write:
     def check_limits(self, link: Link) -> None:
         link.check(self.key, self.argument, self.condition)
 
-    def send(self, link: Link, left: float, timeout: float) -> Awaitable[Answered]:
-        return link.write(
-            self.kind, self.key, self.argument, self.condition, left, timeout, self.expiry, self.lifetime_ms
+    def submit(self, connection: Connection, timeout_ms: int, callback: Callable[..., None], retry: bytes) -> int:
+        return connection.submit(
+            self.kind,
+            self.key,
+            self.argument,
+            self.condition,
+            timeout_ms,
+            callback,
+            self.expiry,
+            self.lifetime_ms,
+            retry,
         )
 
 
-@dataclass(slots=True)
-class Get:
-    """A read of one key. Earlier attempts stay open, and the first reply wins."""
-
-    name: ClassVar[str] = "this read"
-    key: bytes
-    hedge: HedgedRead
-
-    def check_limits(self, link: Link) -> None:
-        link.check(self.key, None, None)
-
-    def send(self, link: Link, left: float, timeout: float) -> Awaitable[Answered]:
-        return link.read(self.key, attempt_timeout(left), left, self.hedge)
-
-
-@dataclass(slots=True)
-class ScanPage:
+class ScanPage(Struct, gc=False):
     """One page of a scan."""
 
     name: ClassVar[str] = "the scan"
+    request_class: ClassVar[int] = SCAN
+    kind: ClassVar[int] = GET
+    argument: ClassVar[Argument] = None
     start: bytes
     end: bytes | None
     cursor: bytes | None
@@ -68,8 +61,10 @@ class ScanPage:
     def check_limits(self, link: Link) -> None:
         link.check_bounds(self.start, self.end)
 
-    def send(self, link: Link, left: float, timeout: float) -> Awaitable[Page]:
-        return link.scan(self.start, self.end, self.cursor, self.keys_only, self.limit, attempt_timeout(left))
+    def submit(self, connection: Connection, timeout_ms: int, callback: Callable[..., None], retry: bytes) -> int:
+        return connection.submit_scan(
+            self.start, self.end, self.cursor, self.keys_only, timeout_ms, self.limit, callback
+        )
 
 
-Request = Write | Get | ScanPage
+Request = KeyRequest | ScanPage

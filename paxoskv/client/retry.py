@@ -1,123 +1,333 @@
-"""The retry policy for every request. A write is sent again only if it definitely had no effect.
+"""The retry policy for every request.
 
-    Result of an attempt        Read or scan     Write
-    never left this process     next node        next node
-    retryable refusal           next node        next node
-    no reply, outcome unknown   next node        raise OutcomeUnknown
-    any other error             raise            raise
+    An attempt                  Read or scan   Write with an operation id     Write without one
+    is slow                     hedge          hedge                          wait
+    definitely had no effect    next node      next node                      next node
+    has an unknown outcome      next node      resend under the same id       raise OutcomeUnknown
+    fails in any other way      raise          raise, once all copies have    raise
 
-When every node has been tried, the call backs off exponentially and starts over, until its deadline.
+`core.retry` decides what the copies of a write prove. When every node has been tried, the call backs off exponentially
+and starts over, until its deadline.
 """
 
 import asyncio
 from typing import Any, Final
 
 from paxoskv.client import answers
-from paxoskv.client.answers import Answered
-from paxoskv.client.connection import LOST, UNSENT
-from paxoskv.client.link import HedgedRead, Link
-from paxoskv.client.requests import Get, Request, ScanPage, Write, attempt_timeout
+from paxoskv.client.connection import LOST, UNSENT, Connection
+from paxoskv.client.hedging import SCAN, WRITE
+from paxoskv.client.link import Link, node_timeout_ms
+from paxoskv.client.requests import Request
 from paxoskv.client.routing import Router
-from paxoskv.core import operations
-from paxoskv.core.errors import PaxosKVError, Unavailable
+from paxoskv.core import operations, retry
+from paxoskv.core.errors import OutcomeUnknown, PaxosKVError, Unavailable, ValueUnavailable
+from paxoskv.core.operations import CONDITION_FAILED, ERROR_STATUS_MIN
+from paxoskv.core.results import Result
+from paxoskv.core.retry import Verdict, WriteCopies
+
+Reply = tuple[Any, ...]
 
 _BACKOFF_S_MIN: Final = 0.02
 _BACKOFF_S_MAX: Final = 0.5
 # A refused write is not retried with less time than this left.
 _ATTEMPT_S_MIN: Final = 0.2
+_ATTEMPTS_IN_FLIGHT_MAX: Final = 3
+# Larger values are slow on every node. They are not sampled, and get extra time for each byte before a hedge.
+_SMALL_BYTES: Final = 4096
+_BYTE_S: Final = 2e-7
+_SAMPLE_EVERY: Final = 8
+# How long to wait for the copy that executed a write, when another reports only that it did.
+_VALUE_S: Final = 1.0
+
+
+class _Attempt:
+    """One copy of a request on one connection."""
+
+    __slots__ = ("call", "connection", "identifier", "link", "reply", "sent_at")
+
+    def __init__(self, call: "Call", link: Link, connection: Connection, now: float) -> None:
+        self.call = call
+        self.link = link
+        self.connection = connection
+        self.sent_at = now
+        self.identifier = 0
+        self.reply: Reply = ()
+
+    def on_reply(self, *reply: Any) -> None:
+        self.reply = reply
+        self.call.wake()
 
 
 class Call:
     """The attempts of one request."""
 
-    __slots__ = ("_backoff", "_deadline", "_error", "_loop", "_request", "_router", "_stall", "_timeout", "_tried")
+    # Most calls never change these.
+    _backoff = _BACKOFF_S_MIN
+    _tried: frozenset[Link] = frozenset()
+    _error: PaxosKVError | None = None
+    """The latest definite failure, raised if time runs out."""
+    _stall: PaxosKVError | None = None
+    """Set if a write was held back from an unresponsive node. Raised only if there is no `_error`."""
+    _doubt: PaxosKVError | None = None
+    """Set once a copy of the write may have executed. No definite error may be raised after that."""
+    _copies: WriteCopies | None = None
+    _timestamp = 0
+    """The timestamp that a refusal has asked for."""
 
     def __init__(self, router: Router, loop: asyncio.AbstractEventLoop, request: Request, timeout: float) -> None:
         self._router = router
         self._loop = loop
         self._request = request
         self._timeout = timeout
-        self._deadline = loop.time() + timeout
-        self._backoff = _BACKOFF_S_MIN
-        self._tried: set[Link] = set()
-        self._error: PaxosKVError | None = None
-        """The latest definite failure, raised if time runs out."""
-        self._stall: PaxosKVError | None = None
-        """Set if a write was held back from an unresponsive node. Raised only if there is no `_error`."""
+        self._deadline = 0.0
+        self._is_read = request.request_class != WRITE
+        self._first = b""
+        """The first copy's operation id, if the write has one."""
+        self._attempts: list[_Attempt] = []
+        self._waiter: asyncio.Future[None] = loop.create_future()
 
-    async def run(self) -> tuple[Any, ...]:
+    def wake(self) -> None:
+        """Resume `run` after a reply or a timeout."""
+        if not self._waiter.done():
+            self._waiter.set_result(None)
+
+    async def run(self) -> Reply:
         """Return the first successful reply, or raise the error that ends the call."""
-        router, request = self._router, self._request
-        is_read = type(request) is not Write
-        while True:
-            router.check_open()
-            link = router.pick(request.key, self._tried, is_read)
-            if link is None:
-                if (late := await self._wait_for_node()) is not None:
-                    return late
-                continue
-            request.check_limits(link)
-            left = self._deadline - self._loop.time()
-            error = self._error or self._stall
-            if left <= 0:
-                raise error or Unavailable(f"not sent within {self._timeout:g} s, so it did not happen")
-            if not is_read and link.is_unresponsive:
-                await self._hold_write(link, left)
-            elif not link.has_room:
-                await self._wait_for_room(link, left)
-            elif error is not None and not is_read and left < min(_ATTEMPT_S_MIN, self._timeout / 4):
-                # A last-moment attempt would turn a definite failure into an unknown outcome.
-                raise error
-            else:
-                router.has_sent = True
-                reply = await request.send(link, left, self._timeout)
-                if 0 <= reply[0] < operations.CONDITION_FAILED:
-                    return reply
-                self._error = self._classify(reply, link.address)
-                if not self._error.retryable:
-                    raise self._error
-                self._tried.add(link)
+        router, loop, attempts = self._router, self._loop, self._attempts
+        now = loop.time()
+        self._deadline = now + self._timeout
+        try:
+            link = router.pick_ready(self._request.key, self._is_read)
+            while True:
+                if not attempts:
+                    if link is None:
+                        link = await self._wait_for_link()
+                        now = loop.time()
+                    self._send(link, now)
+                    link = None
+                wake = self.wake
+                timer = router.timers[self._request.request_class].add(now, self._wait_s(now), wake)
+                try:
+                    await self._waiter
+                finally:
+                    timer.cancel(wake)
+                for attempt in attempts:
+                    if attempt.reply and 0 <= attempt.reply[0] < ERROR_STATUS_MIN:
+                        return self._finish(attempt)
+                self._waiter, now = loop.create_future(), loop.time()
+                self._continue(now)
+        except PaxosKVError as error:
+            # The inner frames refer to the error. Dropping them avoids a cycle that keeps the caller's locals alive.
+            final = self._doubt or error
+            self._doubt = self._error = self._stall = None
+            try:
+                raise final.with_traceback(None) from final.__cause__
+            finally:
+                del final
+        finally:
+            self._abandon_attempts()
 
-    def _classify(self, reply: tuple[Any, ...], address: str) -> PaxosKVError:
+    def _send(self, link: Link, now: float) -> None:
+        router, request, connection = self._router, self._request, link.connection
+        assert connection is not None
+        request.check_limits(link)
+        copy = b""
+        if self._first:
+            copy = self._write_copies().resend()
+        elif not self._is_read and connection.takes_ids and router.write_ids is not None:
+            timestamp = self._timestamp or int(1000 * now + connection.clock_offset_ms)
+            copy = self._first = router.write_ids.issue(request.key, timestamp)
+        router.has_sent = True
+        attempt = _Attempt(self, link, connection, now)
+        self._attempts.append(attempt)
+        attempt.identifier = request.submit(connection, node_timeout_ms(self._deadline - now), attempt.on_reply, copy)
+        if link.health.watched is not connection:
+            link.health.watch(connection)
+
+    def _write_copies(self) -> WriteCopies:
+        if self._copies is None:
+            self._copies = WriteCopies(self._first)
+        return self._copies
+
+    def _abandon_attempts(self) -> None:
+        for attempt in self._attempts:
+            if not attempt.reply:
+                attempt.connection.forget(attempt.identifier)
+            if attempt.link.waiting:
+                attempt.link.wake_next()
+        self._attempts.clear()
+
+    # Replies.
+
+    def _finish(self, attempt: _Attempt) -> Reply:
+        """Return or raise the result of the attempt that was executed."""
+        router, request, reply = self._router, self._request, attempt.reply
+        self._doubt = None
+        if self._first and router.write_ids is not None and (self._copies is None or self._copies.may_acknowledge):
+            router.write_ids.acknowledge(request.key, self._first)
+        if attempt is not self._attempts[0]:
+            self._attempts[0].link.health.record_overtaken(self._is_read)
+        router.hedging.replies += 1
+        if attempt.link.health.samples or not router.hedging.replies % _SAMPLE_EVERY or request.request_class == SCAN:
+            self._record_latency(attempt)
+        if reply[0] >= CONDITION_FAILED:
+            raise self._error_of(reply, attempt.link.address)
+        if request.request_class != SCAN and type(reply[1]) not in answers.TYPES[request.kind]:
+            name = operations.KIND_NAMES[request.kind]
+            raise OutcomeUnknown(f"a node answered the {name} with a value of the wrong type")
+        return reply
+
+    def _record_latency(self, attempt: _Attempt) -> None:
+        request, health = self._request, attempt.link.health
+        if type(request.argument) is not bytes or len(request.argument) <= _SMALL_BYTES:
+            seconds = self._loop.time() - attempt.sent_at
+            self._router.hedging.record_latency(request.request_class, seconds)
+            if health.samples and request.request_class != SCAN:
+                health.record_latency(self._is_read, seconds)
+        if attempt is self._attempts[0]:
+            health.record_recovered(self._is_read)
+
+    def _continue(self, now: float) -> None:
+        """Handle the attempts that have failed, then hedge or time out those that remain."""
+        attempts = self._attempts
+        while failed := next((attempt for attempt in attempts if attempt.reply), None):
+            attempts.remove(failed)
+            failed.link.wake_next()
+            self._on_failure(failed, now)
+        if not attempts:
+            return
+        if now < self._deadline:
+            self._hedge(now)
+            return
+        for attempt in attempts:
+            attempt.link.suspect(attempt.connection)
+        reason = b"the call's %g s ended with no answer" % self._timeout
+        raise self._error_of((LOST, reason, 0), attempts[-1].link.address)
+
+    def _on_failure(self, attempt: _Attempt, now: float) -> None:
+        error = self._error_of(attempt.reply, attempt.link.address)
+        self._tried |= {attempt.link}
+        if isinstance(error, Unavailable) and attempt.reply[0] >= 0 and not self._router.is_sharded:
+            attempt.link.health.record_overtaken(self._is_read)  # The node is cut off, not just one replica set.
+        if self._first and not self._has_write_failed(attempt, error, now):
+            return
+        if isinstance(error, ValueUnavailable):
+            error = Unavailable(f"{attempt.link.address}: the write changed nothing, and its result was not kept")
+        if not error.retryable:
+            raise error
+        self._error = error
+
+    def _has_write_failed(self, attempt: _Attempt, error: PaxosKVError, now: float) -> bool:
+        """Record the end of one copy. If the write can no longer take effect, drop its id and return True."""
+        copies, status = self._write_copies(), attempt.reply[0]
+        result = Result(Unavailable.status if status == UNSENT else status, *attempt.reply[1:4])
+        verdict = copies.on_lost() if status == LOST else copies.on_result(result)
+        if status == retry.REFUSED:
+            attempt.connection.probe()  # The reply corrects this client's idea of the time.
+        if verdict is Verdict.FAILED:
+            self._abandon_attempts()
+            self._first, self._copies, self._doubt, self._timestamp = b"", None, None, copies.reissue_timestamp
+            return True
+        if verdict is Verdict.DONE:
+            self._doubt, self._deadline = error, min(self._deadline, now + _VALUE_S)
+        elif not error.definite and self._doubt is None:
+            self._doubt = error
+        is_evicted = status == retry.REFUSED and result.version >= retry.timestamp_of(self._first)
+        is_final = is_evicted or isinstance(self._doubt, ValueUnavailable) or (error.definite and not error.retryable)
+        if is_final and not self._attempts:
+            assert self._doubt is not None
+            raise self._doubt
+        return False
+
+    def _error_of(self, reply: Reply, address: str) -> PaxosKVError:
         request = self._request
         status, value = reply[:2]
         if status == UNSENT:
             return Unavailable(f"{address}: {answers.text_of(value)}; it was not sent")
         if status == LOST:
             reason = answers.text_of(value)
-            if isinstance(request, Write):
+            if not self._is_read:
                 return answers.unknown_outcome(request.kind, address, reason)
             return Unavailable(
                 f"no node answered {request.name} within {self._timeout:g} s; last tried {address}: {reason}"
             )
-        error = answers.error_of(status, value, 0 if isinstance(request, ScanPage) else reply[2], address)
-        return error if error.definite or isinstance(request, Write) else Unavailable(str(error))
+        error = answers.error_of(status, value, 0 if request.request_class == SCAN else reply[2], address)
+        return error if error.definite or not self._is_read else Unavailable(str(error))
 
-    async def _wait_for_node(self) -> Answered | None:
-        """Wait until another attempt is worthwhile. Returns a late reply to a get if one arrives first."""
+    # Hedging.
+
+    def _wait_s(self, now: float) -> float:
+        """Return how long to wait for a reply before the next hedge, or else until the deadline."""
+        left = self._deadline - now
+        if not (self._first or self._is_read):
+            return left
+        argument = self._request.argument
+        delay_s = self._router.hedging.delays_s[self._request.request_class]
+        if type(argument) is bytes and len(argument) > _SMALL_BYTES:
+            delay_s += _BYTE_S * len(argument)
+        if waited_s := now - self._attempts[0].sent_at:
+            delay_s = max(delay_s, min(waited_s, _BACKOFF_S_MAX))
+        return delay_s if 3 * delay_s < left else min(delay_s, _share_of(left))
+
+    def _hedge(self, now: float) -> None:
+        """Send another copy if a responsive node is free and the budget allows it."""
+        router, attempts = self._router, self._attempts
+        if not (self._first or self._is_read) or router.closed or len(router.links) == 1:
+            return
+        for attempt in attempts:
+            if now - attempt.connection.heard_at > (now - attempt.sent_at) / 2:
+                attempt.link.suspect(attempt.connection)
+        link = router.pick(self._request.key, self._tried | {attempt.link for attempt in attempts}, self._is_read)
+        if link is None or not (link.usable and link.has_room and self._can_carry(link)):
+            self._tried = frozenset()
+        # Leaving a node that has stopped adds no load, so it needs no budget.
+        elif all([attempt.link.has_stopped(now) for attempt in attempts]) or (
+            len(attempts) < _ATTEMPTS_IN_FLIGHT_MAX and router.hedging.take_token(now)
+        ):
+            self._send(link, now)
+
+    def _can_carry(self, link: Link) -> bool:
+        """Whether the node would recognize a copy. During an upgrade, some enable operation ids before others."""
+        return not self._first or (link.connection is not None and link.connection.takes_ids)
+
+    # Waiting for a node, while no attempt is in flight.
+
+    async def _wait_for_link(self) -> Link:
+        router, request = self._router, self._request
+        while True:
+            router.check_open()
+            link = router.pick(request.key, self._tried, self._is_read)
+            if link is None:
+                await self._wait_for_node()
+                continue
+            request.check_limits(link)
+            left = self._deadline - self._loop.time()
+            error = self._error or self._stall
+            if left <= 0:
+                raise error or Unavailable(f"not sent within {self._timeout:g} s, so it did not happen")
+            if not self._can_carry(link):
+                self._tried |= {link}
+            elif not self._is_read and link.is_unresponsive:
+                await self._hold_write(link, left)
+            elif not link.has_room:
+                await self._wait_for_room(link, left)
+            elif error and not (self._is_read or self._first) and left < min(_ATTEMPT_S_MIN, self._timeout / 4):
+                # A last-moment attempt would turn a definite failure into an unknown outcome.
+                raise error
+            else:
+                return link
+
+    async def _wait_for_node(self) -> None:
+        """Wait until another attempt is worthwhile."""
         if not self._tried:
             if not await self._router.wait_for_handshake(self._deadline):
                 raise self._error or self._router.unreachable(self._timeout)
-            return None
-        assert self._error is not None
-        request, left, backoff = self._request, self._deadline - self._loop.time(), self._next_backoff()
-        pending: set[Link] = set()
-        if isinstance(request, Get):
-            # Asking a node that is still working on this read would only add to its load.
-            pending = {link for link in self._tried if request.hedge.is_pending_on(link.connection)}
-            if pending == self._tried and left > 0:
-                return await self._wait_for_late_reply(request.hedge, min(left, backoff))
-        if backoff >= left:
-            raise self._error
-        self._tried = pending
+            return
+        backoff = self._next_backoff()
+        if backoff >= self._deadline - self._loop.time():
+            raise self._error or self._router.unreachable(self._timeout)
+        self._tried = frozenset()
         await self._router.back_off(backoff)
-        return None
-
-    async def _wait_for_late_reply(self, hedge: HedgedRead, seconds: float) -> Answered | None:
-        reply = await hedge.wait(seconds)
-        if reply[0] >= operations.CONDITION_FAILED:
-            raise self._classify(reply, hedge.answered_by)
-        return reply if reply[0] >= 0 else None
 
     async def _hold_write(self, link: Link, left: float) -> None:
         """Keep a write back from an unresponsive node, so that a timeout remains a definite failure."""
@@ -126,16 +336,21 @@ class Call:
         )
         backoff = self._next_backoff()
         await self._router.wait_for_response(min(left, backoff) if self._tried else left)
-        self._tried.clear()
+        self._tried = frozenset()
 
     async def _wait_for_room(self, link: Link, left: float) -> None:
         try:
-            await link.wait_for_room(attempt_timeout(left))
+            await link.wait_for_room(_share_of(left))
         except Unavailable as error:
             self._error = error
-            self._tried.add(link)
+            self._tried |= {link}
 
     def _next_backoff(self) -> float:
         backoff = self._backoff
         self._backoff = min(2 * backoff, _BACKOFF_S_MAX)
         return backoff
+
+
+def _share_of(left: float) -> float:
+    """Return the share of the remaining time that one node gets when another can be tried after it."""
+    return left / 3 if left > 0.75 else min(left, 0.25)

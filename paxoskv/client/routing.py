@@ -8,19 +8,23 @@ needs one round trip instead of two. Unresponsive and slow nodes come last.
 import asyncio
 import contextlib
 import random
-from collections.abc import Iterable
+import secrets
+from collections.abc import Container, Iterable
 from typing import Any, Final
 
 from paxoskv.client.connection import Connection, find_leader
 from paxoskv.client.credentials import Credentials
+from paxoskv.client.deadlines import Deadlines
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.health import Health
+from paxoskv.client.hedging import Hedging
 from paxoskv.client.identity import ClusterPin, explain_unverified
 from paxoskv.client.linger import Linger
 from paxoskv.client.link import Hooks, Link, WaitQueue
 from paxoskv.client.topology import Topology
 from paxoskv.core.address import Address
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
+from paxoskv.core.retry import SEED_BITS, WriteIds
 
 CLOSED: Final = "the client is closed; create a new one with connect()"
 
@@ -40,7 +44,12 @@ class Router:
         linger: bool = False,
         discover: bool = False,
         credentials: Credentials | None = None,
+        retry_writes: bool = False,
     ) -> None:
+        self.write_ids = WriteIds(secrets.randbits(SEED_BITS)) if retry_writes else None
+        self.hedging = Hedging()
+        self.timers = [Deadlines() for _ in self.hedging.delays_s]
+        """By request class, since only similar timeouts can share a timer."""
         self.closed = False
         self.has_sent = False
         """Whether any request was sent, which commits the client to the pinned cluster."""
@@ -141,12 +150,27 @@ class Router:
         self._check_login()
         return statuses
 
-    def pick(self, key: bytes, avoid: set[Link], is_read: bool) -> Link | None:
+    @property
+    def is_sharded(self) -> bool:
+        """Whether keys are known to have different replicas."""
+        return self._topology.is_sharded
+
+    def pick_ready(self, key: bytes, is_read: bool) -> Link | None:
+        """Return the best link for a new request if it can take one right now."""
+        link = None if self.closed or self._conflict else self.pick(key, (), is_read)
+        return link if link is not None and link.is_ready else None
+
+    def pick(self, key: bytes, avoid: Container[Link], is_read: bool) -> Link | None:
         """Return the best verified link outside `avoid`, if there is one."""
         preferred = self._preferred
         if preferred is None and not is_read:
             preferred = self._leader
-        if preferred is not None and preferred.usable and preferred not in avoid:
+        if (
+            preferred is not None
+            and preferred.usable
+            and preferred not in avoid
+            and not preferred.health.is_overtaken(is_read)
+        ):
             return preferred
         fallback = None
         for link in self._topology.order(key):

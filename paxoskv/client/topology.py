@@ -31,6 +31,11 @@ class Topology:
         self._ring = _rotations(sorted(endpoints, key=lambda link: (link.host, link.port)))
         self._orders: dict[ReplicaSet, list[list[Link]]] = {}
 
+    @property
+    def is_sharded(self) -> bool:
+        """Whether the map has several replica sets."""
+        return len(self._orders) > 1
+
     def order(self, key: bytes) -> list[Link]:
         """Return the key's home, then its other replicas, then all other nodes."""
         orders = self._ring if self._placement is None else self._orders[self._placement.replicas(key)]

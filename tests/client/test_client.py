@@ -1306,8 +1306,10 @@ async def test_reconnect_backoff_resets_only_after_a_stable_connection(
 
     monkeypatch.setattr(asyncio, "sleep", note)
     connected = asyncio.Event()
-    hooks = link_module.Hooks(handshake=lambda *_: connected.set(), heard=lambda: None, route=lambda: None)
-    link = link_module.Link(Address("127.0.0.1", node.port), hooks, [], ClusterPin())
+    hooks = link_module.Hooks(
+        handshake=lambda *_: connected.set(), heard=lambda: None, route=lambda: None, refused=lambda: None
+    )
+    link = link_module.Link(Address("127.0.0.1", node.port), hooks, [], ClusterPin(), link_module.Credentials())
     # Pauses grow while it is not to be had.
     node.instead_of_hello = b"\0\0\0\0"
     link.start()

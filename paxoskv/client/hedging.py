@@ -1,0 +1,50 @@
+"""When a slow request gets a second copy on another node, and how many such copies are allowed."""
+
+from typing import Final
+
+# Classes of request, which have separate latency estimates.
+WRITE: Final = 0
+READ: Final = 1
+SCAN: Final = 2
+
+_DELAYS_S_MIN: Final = (0.025, 0.025, 0.25)
+# The estimate before any reply, high enough not to hedge every first call across regions.
+_LATENCY_S_FIRST: Final = 0.05
+# Enough for an application's calls in flight when a node fails. Under sustained overload, hedges add at most
+# _HEDGES_PER_REPLY to the load, plus a trickle that lets a stalled client recover.
+_BURST: Final = 512.0
+_HEDGES_PER_REPLY: Final = 0.05
+_HEDGES_PER_S: Final = 10.0
+
+
+class Hedging:
+    """One client's latency estimates, computed like TCP's retransmission timeout, and its token bucket."""
+
+    def __init__(self) -> None:
+        self.delays_s = [max(2 * _LATENCY_S_FIRST, least) for least in _DELAYS_S_MIN]
+        """By class: how long to wait before hedging."""
+        self.replies = 0
+        """Successful replies so far."""
+        self._means = [_LATENCY_S_FIRST] * 3
+        self._deviations = [0.0] * 3
+        self._tokens = _BURST
+        self._credited = 0
+        self._refilled_at = 0.0
+
+    def record_latency(self, request_class: int, seconds: float) -> None:
+        """Add a sample. It is capped, so that one outage does not delay the reaction to the next."""
+        error = min(seconds, 2 * self.delays_s[request_class]) - self._means[request_class]
+        self._means[request_class] += error / 8
+        self._deviations[request_class] += (max(error, 0.0) - self._deviations[request_class]) / 8
+        delay_s = 2 * self._means[request_class] + 8 * self._deviations[request_class]
+        self.delays_s[request_class] = max(delay_s, _DELAYS_S_MIN[request_class])
+
+    def take_token(self, now: float) -> bool:
+        """Spend the budget for one hedge. Returns False if there is none."""
+        earned = (self.replies - self._credited) * _HEDGES_PER_REPLY + (now - self._refilled_at) * _HEDGES_PER_S
+        self._tokens = min(self._tokens + earned, _BURST)
+        self._credited, self._refilled_at = self.replies, now
+        if self._tokens < 1:
+            return False
+        self._tokens -= 1
+        return True
