@@ -32,14 +32,14 @@ from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 SEEDS = 6000
 
 
-def seen_otherwise(seed: int) -> tuple[str, str]:
-    """The way that was taken with the verdict, and where the model disagrees, or an empty text."""
+def compare_seed(seed: int) -> tuple[str, str]:
+    """Return the algorithm and verdict for a seed's history, and any disagreement with the oracle."""
     rng = random.Random(seed)
-    return judged_otherwise(random_history(rng, random_shape(rng)), seed)
+    return compare_history(random_history(rng, random_shape(rng)), seed)
 
 
-def judged_otherwise(history: History, seed: int) -> tuple[str, str]:
-    """The same of a history, whose `seed` is named."""
+def compare_history(history: History, seed: int) -> tuple[str, str]:
+    """Like `compare_seed`, for a given history. `seed` labels the message."""
     operations = history.operations(KEY)
     value, version = history.initial.get(KEY, (None, None))
     initial = model.initial_state(value, version)
@@ -64,7 +64,7 @@ def judged_otherwise(history: History, seed: int) -> tuple[str, str]:
 def test_verdicts_match_brute_force() -> None:
     ways: collections.Counter[str] = collections.Counter()
     for seed in range(SEEDS):
-        way, wrong = seen_otherwise(seed)
+        way, wrong = compare_seed(seed)
         assert not wrong, wrong
         ways[way] += 1
     for way in ("chain", "counter", "list", "zones", "search"):
@@ -72,14 +72,14 @@ def test_verdicts_match_brute_force() -> None:
 
 
 def test_arbitrary_responses_match_brute_force() -> None:
-    """Also where versions contradict each other in ways that no defect of a store leads to."""
+    """Includes contradictory versions that no realistic store defect produces."""
     for seed in range(4000):
-        _, wrong = judged_otherwise(invented_history(random.Random(f"invented {seed}")), seed)
+        _, wrong = compare_history(invented_history(random.Random(f"invented {seed}")), seed)
         assert not wrong, wrong
 
 
 def has_order_among_all(operations: list[Operation], initial: model.State) -> bool:
-    """The definition itself: some permutation of what was answered, with any of the unknown, holds."""
+    """Apply the definition: try every permutation of the answered operations with every subset of the unknown ones."""
     answered = [each.number for each in operations if each.outcome not in ("failed", "unknown")]
     unknown = [each.number for each in operations if each.outcome == "unknown"]
     return any(
@@ -104,7 +104,7 @@ def test_the_oracle_matches_the_definition_of_linearizability() -> None:
 
 
 def test_longer_histories_are_judged_as_the_search_judges_them() -> None:
-    """Too long for the model, and long enough for the walk through gaps to plan, to hurry and to turn back."""
+    """These are too long for the oracle, and long enough to exercise planning and backtracking in the gap walk."""
     verdicts: collections.Counter[tuple[Way, Verdict]] = collections.Counter()
     for seed in range(200):
         rng = random.Random(f"medium {seed}")
@@ -143,7 +143,7 @@ def test_neither_a_file_nor_another_order_of_its_lines_changes_a_verdict() -> No
 
 
 def test_no_gap_of_a_linearizable_history_is_refuted(monkeypatch: pytest.MonkeyPatch) -> None:
-    """That is tried only where a guess has failed, which in short histories it hardly does."""
+    """Refutation runs only after a failed guess, which is rare in short histories."""
     find_order = Walk.find_order
 
     def and_try_every_gap(walk: Walk) -> list[int]:
@@ -160,7 +160,7 @@ def test_no_gap_of_a_linearizable_history_is_refuted(monkeypatch: pytest.MonkeyP
 
 
 def test_a_refused_delete_is_not_taken_for_one_that_took_effect() -> None:
-    """Seed 164677, made smaller: both say the same, and the search let the one that ends sooner stand for both."""
+    """The two deletes have equal arguments, but the search must not treat them as interchangeable."""
     history = History(
         [
             Operation(1, 1, "put", KEY, 3.0, 5.0, "ok", b"1", None, None, 6),
@@ -175,7 +175,7 @@ def test_a_refused_delete_is_not_taken_for_one_that_took_effect() -> None:
 
 
 def test_a_delete_without_a_result_may_observe_another_deletes_version() -> None:
-    """It is as good as a read then, wherever that version is from; and only one of several can have made it."""
+    """Such a delete acts as a read. At most one of several deletes can have created the version."""
     put = Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, 1)
     deletes = [Operation(at, at, "delete", KEY, 2.0 * at, 2.0 * at + 1, "ok", None, None, None, 2) for at in (2, 3)]
     lost = replace(deletes[0], number=4, start=2.0, outcome="unknown", finish=None, version=None)
@@ -204,7 +204,7 @@ def test_a_delete_without_a_result_may_observe_another_deletes_version() -> None
 @pytest.mark.parametrize("deleted", [2, 0])
 @pytest.mark.parametrize("told", [3, None])
 def test_an_absent_key_satisfies_only_the_absence_condition(deleted: int, told: int | None) -> None:
-    """Whatever version the store tells of the deletion, and whether it does."""
+    """This holds whether or not the store reports a version for the deletion."""
     before = [
         Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, 1),
         Operation(2, 1, "delete", KEY, 2.0, 3.0, "ok", None, None, True, deleted),
@@ -229,7 +229,7 @@ def test_version_0_of_an_absent_key_says_nothing_of_the_version_at_which_it_was_
 
 
 def test_a_rejected_version_cannot_be_reported_later_for_the_same_value() -> None:
-    """Whether the store told that version before, or tells it only afterwards, or acts on it without a word."""
+    """The version may be reported earlier, later, or only implied by a condition."""
     put = Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, None)
     refused = Operation(2, 2, "put", KEY, 2.0, 3.0, "condition-failed", b"b", 5, b"a", None)
     told = Operation(3, 3, "get", KEY, 4.0, 5.0, "ok", None, None, b"a", 5)
@@ -240,7 +240,7 @@ def test_a_rejected_version_cannot_be_reported_later_for_the_same_value() -> Non
         [found] = check(History([put, refused, again, last]), orders=True).keys
         assert found.order == [1, 2, 5, last.number]
         assert check(History([put, replace(refused, condition=4), last])).verdict is Verdict.OK
-    # Among many that were refused at a time, what is wrong for another reason is found as soon as before.
+    # Many concurrent rejections must not slow down finding an unrelated violation.
     many = [replace(refused, number=10 + at, client=10 + at, condition=10 + at) for at in range(30)]
     tells = [replace(told, number=50 + at, version=10 + at, start=50.0 + at, finish=50.5 + at) for at in range(2)]
     [found] = check(History([put, *many, *tells]), budget=1000).keys
@@ -251,7 +251,7 @@ def test_a_rejected_version_cannot_be_reported_later_for_the_same_value() -> Non
 
 
 def test_later_reads_identify_the_unanswered_appends_that_took_effect() -> None:
-    """Of thirty of one length, five came before each append that told the length: some 10^14 ways to choose them."""
+    """Five of thirty equally long appends precede each reported length, which gives about 10^14 choices."""
     value = b""
     calls: list[dict[str, object]] = []
     for round_ in range(6):
@@ -287,13 +287,13 @@ def test_later_reads_identify_the_unanswered_appends_that_took_effect() -> None:
 
 
 def after_lost_writes(*answered: Operation, kinds: Sequence[str] = ("put", "swap", "append")) -> History:
-    """What 30 clients that crashed wrote, each a value of its own, and then what others were told."""
+    """Build a history of 30 crashed writes with distinct values, followed by answered operations."""
     lost = [Operation(at, at, kinds[at % len(kinds)], KEY, 0.0, None, "unknown", b"%02d" % at) for at in range(10, 40)]
     return History([*lost, *(replace(each, number=at, client=at) for at, each in enumerate(answered, 100))])
 
 
 def test_equivalent_unanswered_writes_are_not_tried_separately() -> None:
-    """A delete without a version leaves room for any of them, and the length alone says that there was one."""
+    """Any of the writes may follow the unversioned delete, and only the length shows that one did."""
     put = Operation(0, 0, "put", KEY, 1.0, 2.0, "ok", b"first", None, None, 1)
     delete = Operation(0, 0, "delete", KEY, 3.0, 4.0, "ok", None, None, True, None)
     append = Operation(0, 0, "append", KEY, 5.0, 6.0, "ok", b"!", None, 7, 2)
@@ -308,7 +308,7 @@ def test_equivalent_unanswered_writes_are_not_tried_separately() -> None:
 
 
 def test_unobserved_writes_do_not_hide_a_stale_read_behind_a_delete() -> None:
-    """Any of them may have been what was deleted, and none of them brings back what is read."""
+    """Any of the writes may have been deleted, but none restores the value that is read."""
     calls = [("put", b"a", None), ("put", b"b", None), ("delete", None, True), ("put", b"c", None), ("get", None, b"a")]
     answered = [
         Operation(0, 0, kind, KEY, 2.0 * at, 2.0 * at + 1, "ok", argument, None, result)
@@ -317,14 +317,14 @@ def test_unobserved_writes_do_not_hide_a_stale_read_behind_a_delete() -> None:
     history = after_lost_writes(*answered, kinds=("put",))
     [found] = check(history, budget=100).keys
     assert (found.way, found.verdict) == (Way.SEARCH, Verdict.ILLEGAL)
-    # Nothing can be added to them.
+    # These values cannot be incremented.
     history = History(
         replace(each, argument=b"no number %d" % each.number) if each.finish is None else each for each in history
     )
     history.add(Operation(200, 200, "incr", KEY, 20.0, 21.0, "not-an-integer", 1, None, b"a"))
     [found] = check(history, budget=100).keys
     assert (found.way, found.verdict) == (Way.SEARCH, Verdict.ILLEGAL)
-    # Two deletes that removed something take one of them, and a read between them says which.
+    # Two successful deletes need a write between them, and the read identifies it.
     between = replace(answered[2], start=7.0, finish=7.5)
     fresh = replace(answered[4], result=b"c")
     lost = replace(answered[4], start=6.2, finish=6.4, result=b"25")
@@ -336,7 +336,7 @@ def test_unobserved_writes_do_not_hide_a_stale_read_behind_a_delete() -> None:
 
 
 def test_a_version_expected_only_by_an_unanswered_put_can_exist() -> None:
-    """Who asked for it may not have been recorded, but what was written on that condition was seen."""
+    """No recorded response has the version, but the write that required it was observed."""
     first = Operation(0, 0, "put", KEY, 1.0, 2.0, "ok", b"first", None, None, 1)
     lost = Operation(0, 0, "put", KEY, 3.0, None, "unknown", b"new", 3)
     get = Operation(0, 0, "get", KEY, 4.0, 5.0, "ok", None, None, b"new", 4)
@@ -347,7 +347,7 @@ def test_a_version_expected_only_by_an_unanswered_put_can_exist() -> None:
     assert model.replay(history.operations(KEY), found.order, model.initial_state(None, None)) == ""
     [found] = check(after_lost_writes(first, replace(lost, condition=7), get), budget=3_000).keys
     assert found.verdict is Verdict.ILLEGAL
-    # Nor does it matter to a stale read what else was lost.
+    # Other lost writes do not excuse a stale read.
     second = replace(first, start=2.5, finish=2.8, argument=b"second", version=2)
     stale = replace(get, result=b"first", version=1)
     [found] = check(after_lost_writes(first, second, lost, stale)).keys
@@ -378,7 +378,7 @@ def test_an_unwritten_version_is_not_reported_as_an_unwritten_value(
     if kind == "delete":
         history.initial[KEY] = b"a", 1
     [key] = check(history).keys
-    assert key.sentence.endswith("making version 2; no operation created that version.")
+    assert key.sentence.endswith("creating version 2; no operation created that version.")
     assert [each.number for each in key.witness] == [2, 1]
 
 
@@ -392,7 +392,7 @@ def test_a_version_from_before_the_history_that_was_only_demanded_is_named() -> 
 
 
 def test_an_abandoned_walk_uses_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of unanswered increments each state leads to as many others, and nearly all of them are new."""
+    """Each state has one successor per unanswered increment, and nearly all are new."""
     monkeypatch.setattr(moves, "_EFFECTIVE_MAX", 10_000, raising=False)
     operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(40)]
     operations.append(Operation(40, 40, "put", KEY, -2.0, -1.0, "ok", b"0", None, None, 1))
@@ -403,7 +403,7 @@ def test_an_abandoned_walk_uses_bounded_memory(monkeypatch: pytest.MonkeyPatch) 
 
 
 def crowded_history(kinds: tuple[str, ...], clients: int, seed: int, operations: int = 2000) -> History:
-    """Of a store that is right and tells versions; a tenth of its calls were never answered."""
+    """Build a linearizable history with versions, in which a tenth of the calls are unanswered."""
     shape = Shape(operations, clients, kinds, 0, 1.0, False, 1.0, 0.1, 0.0, 0, (1, 1, 1, 7, -3), bytes_max=1000)
     return random_history(random.Random(seed), shape)
 
@@ -437,7 +437,7 @@ def test_a_gap_does_not_scan_all_unanswered_mutations() -> None:
 
 
 def test_the_budget_bounds_work_with_expensive_states(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No sum of even numbers is odd; and on each of them a thousand increments are tried, which overflow."""
+    """The odd result is unreachable, and every state tries a thousand overflowing increments."""
     tried = itertools.count()
     monkeypatch.setattr(moves, "effect", lambda *call: (next(tried), effect(*call))[1])
     operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(20)]
@@ -449,7 +449,7 @@ def test_the_budget_bounds_work_with_expensive_states(monkeypatch: pytest.Monkey
 
 
 def peak_of(history: History, budget: int) -> tuple[KeyVerdict, int]:
-    """The verdict on the only key, and the bytes that it took at most."""
+    """Return the only key's verdict and the peak memory in bytes."""
     tracemalloc.start()
     try:
         [found] = check(history, budget=budget).keys
@@ -460,7 +460,7 @@ def peak_of(history: History, budget: int) -> tuple[KeyVerdict, int]:
 
 @pytest.mark.slow
 def test_untried_moves_allocate_no_nodes() -> None:
-    """A right history, at each step of which any of many lost increments could come next."""
+    """In this linearizable history, any of many unanswered increments could follow each step."""
     calls = [("put", b"1000", None), ("get", None, b"1000"), ("delete", None, True)] * 200
     history = History(
         Operation(at, 1, kind, KEY, 2.0 * at, 2.0 * at + 1, "ok", argument, None, result)
@@ -474,12 +474,12 @@ def test_untried_moves_allocate_no_nodes() -> None:
 
 
 def test_the_budget_bounds_memory_with_large_states() -> None:
-    """Of 2,000 clients that write two values at once, a state has to remember who is done."""
+    """Each state records which of 2,000 concurrent writers have finished."""
     writes = [Operation(at, at, "put", KEY, 0.0, 5000.0 + at, "ok", b"%d" % at) for at in range(2000)]
     twice = [replace(each, number=2000 + each.number, client=2000 + each.number) for each in writes]
     found, peak = peak_of(History([*writes, *twice]), 200)
     assert found.verdict is Verdict.UNKNOWN
-    assert found.sentence.startswith("The memory limit for a budget of 200 states was used up")
+    assert found.sentence.startswith("The memory limit for a budget of 200 states was exhausted")
     assert found.states < 200
     assert peak < 10_000_000
 
@@ -506,7 +506,7 @@ def main() -> None:
     ways: collections.Counter[str] = collections.Counter()
     disagreements = 0
     for seed in range(int(sys.argv[1]), int(sys.argv[2])):
-        way, wrong = seen_otherwise(seed)
+        way, wrong = compare_seed(seed)
         ways[way] += 1
         if wrong:
             disagreements += 1

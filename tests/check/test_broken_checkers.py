@@ -3,7 +3,7 @@
 import pytest
 from harness.mutants import Mutant, planted
 
-from check.test_agreement import seen_otherwise
+from check.test_agreement import compare_seed
 
 _CHAIN = "paxoskv.check.chain:Chain."
 _MOVES = "paxoskv.check.gaps.moves:Moves."
@@ -140,7 +140,7 @@ def test_a_broken_checker_is_noticed(mutant: Mutant) -> None:
     with planted(mutant):
         for seed in (*range(begin, SEEDS), *range(begin)):
             try:
-                wrong = seen_otherwise(seed)[1]
+                wrong = compare_seed(seed)[1]
             except Exception as error:  # An order that its own assertions refuse is noticed as well.
                 wrong = repr(error)
             if wrong:

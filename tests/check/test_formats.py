@@ -1,4 +1,4 @@
-"""Histories as other people's tools write them, in every format, with both verdicts, and what cannot be read."""
+"""Linearizable, non-linearizable and malformed histories in every input format."""
 
 import io
 import json
@@ -187,7 +187,7 @@ UNREADABLE = {
     CALL + "\n" + '{"key": "x", "initial": "a"}\n{"key": "x", "initial": "b"}': "line 3: another line gives",
     CALL + "\n" + '{"key": "x", "initial": "a", "version": 0}': 'line 2: "version" must not be 0 for an existing key',
     CALL + "\n" + '{"key": "x", "initial": null, "version": -1}': 'line 2: "version" must not be -1',
-    # Which of two refusals it is depends on how deep this Python can go.
+    # The error depends on this Python's recursion limit.
     CALL + "\n" + 5000 * '{"x":' + "1" + 5000 * "}": "line 2: expected ",
     WRITE + "\n{:process 0, :type :ok, :f :read, :value 1}": "line 2: process 0 completes :read",
     WRITE + "\n{:process 0, :type :maybe, :f :write}": "line 2: :type is :maybe",

@@ -1,4 +1,4 @@
-"""The report holds what the checker said and every operation, and nothing in a history can break out of it."""
+"""The report contains the verdict and every operation, and escapes all history data."""
 
 import base64
 import hashlib
@@ -86,7 +86,7 @@ def test_a_violation_has_its_explanation_and_witness_positions(tmp_path: Path) -
 
 
 def test_a_search_that_gave_up_is_reported_as_unknown(tmp_path: Path) -> None:
-    # Two values again and again, so that only a search can tell.
+    # Repeated values force a search.
     values = [b"a", b"b"] * 5
     operations = [Operation(at, at, "put", b"k", 0.0, 10.0, "ok", values[at]) for at in range(6)]
     operations += [

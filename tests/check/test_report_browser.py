@@ -1,4 +1,4 @@
-"""The report in a real browser: it complains of nothing, fetches nothing, and shows what is wrong."""
+"""The report in a real browser shows the violation without console errors or network requests."""
 
 import math
 from collections.abc import Callable, Iterator
@@ -30,7 +30,7 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
 
 @pytest.fixture
 def show(page: Page, tmp_path: Path) -> Iterator[Show]:
-    """Opens the report on a history; afterwards the browser must have had nothing to say."""
+    """Open a history's report, and check afterwards that the browser logged no errors."""
     path = tmp_path / "report.html"
 
     def open_report(history: History, **options: Any) -> None:
@@ -47,7 +47,7 @@ def show(page: Page, tmp_path: Path) -> Iterator[Show]:
 
 
 def with_others() -> History:
-    """A stale read, keys that are right, an unknown outcome, faults."""
+    """Build a history with a stale read, valid keys, an unknown outcome and faults."""
     others = [Operation(10 + at, 9, "put", b"fine-%d" % at, at / 10, at / 10 + 0.05, "ok", b"x") for at in range(5)]
     unknown = Operation(30, 7, "append", b"cart", 0.62, None, "unknown", b"y")
     faults = [Fault("kill", 0.2, 0.45, 2, "kill node 2"), Fault("pause", 0.4, None, 1)]
@@ -55,7 +55,7 @@ def with_others() -> History:
 
 
 def pixel(page: Page, x: float, y: float) -> list[int]:
-    """Of the timeline, as red, green and blue."""
+    """Return a timeline pixel as RGB."""
     found: list[int] = page.run(
         f"""(() => {{
           const copy = document.createElement("canvas").getContext("2d", {{ willReadFrequently: true }});

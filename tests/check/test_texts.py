@@ -15,7 +15,7 @@ from paxoskv.check.verdict import Verdict, Way
 
 
 def history_of(*operations: tuple[str, str, str | None]) -> History:
-    """One client's operations, one after the other: (function, key, what it wrote or saw)."""
+    """Build one client's sequential history from (function, key, value) tuples."""
     lines = []
     for function, key, value in operations:
         said = "nil" if value is None else f'"{value}"'
@@ -55,7 +55,7 @@ def test_keys_that_are_texts_are_shown_without_quotes() -> None:
 
 
 def random_history(rng: random.Random) -> History:
-    """Texts written, appended to, swapped and read at once, some with unknown outcome, and often something spoilt."""
+    """Generate concurrent string operations, some with unknown outcomes and often with a corrupted result."""
     history = History()
     text: bytes | None = None
     now = 0.0

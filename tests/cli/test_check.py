@@ -27,7 +27,7 @@ def test_a_narrow_terminal_cuts_no_key() -> None:
 
 
 def test_a_search_out_of_its_budget_is_unknown() -> None:
-    # The same value twice, so that values do not tell who wrote them.
+    # A repeated value does not identify its writer.
     twice = PUT + PUT.replace('client": 1', 'client": 3') + PUT.replace('"a"', '"b"') + FRESH
     assert CliRunner().invoke(main, ["check", "-"], input=twice).exit_code == 0
     result = CliRunner().invoke(main, ["check", "--budget", "1", "-"], input=twice)
@@ -46,7 +46,7 @@ def test_a_history_without_responses_proves_nothing(tmp_path: Path) -> None:
 
 
 def test_the_initial_value_may_be_any_bytes() -> None:
-    """Which is how the command line hands over what is no UTF-8."""
+    """Arguments that are not UTF-8 arrive as surrogate escapes."""
     call = PUT.replace('"put"', '"cas"').replace('"start"', '"expected_base64": "/w==", "start"')
     assert CliRunner().invoke(main, ["check", "--initial", "\udcff", "-"], input=call).exit_code == 0
     assert CliRunner().invoke(main, ["check", "--initial", "x", "-"], input=call).exit_code == 1

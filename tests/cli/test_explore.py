@@ -1,4 +1,4 @@
-"""`paxoskv explore`: what it finds, says and refuses."""
+"""`paxoskv explore`: results and errors."""
 
 import json
 

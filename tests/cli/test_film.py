@@ -1,4 +1,4 @@
-"""`paxoskv film`: what it makes, and what it says of what it cannot."""
+"""`paxoskv film`: output files and errors."""
 
 import json
 from pathlib import Path
