@@ -5,9 +5,11 @@ import os
 import re
 import subprocess
 import time
+import zlib
 
 import pytest
 from harness import power_cut
+from harness.backups import run
 from harness.processes import compiled_shim
 from harness.storage_life import NeverSynced
 
@@ -42,6 +44,8 @@ def test_released_data_keeps_its_values_versions_expiry_and_deletes(tmp_path, mo
         cluster.start(1)
         cluster.start(3)
         cluster.wait_ready(3)
+        if ending == "killed":
+            run(cluster, "compact", "--node", 1)
         with paxoskv.sync.connect(cluster.endpoints[2:], timeout=60) as kv:
             for key, entry in entries.items():
                 assert kv.get(key) == entry
@@ -93,10 +97,14 @@ async def test_a_power_cut_after_any_file_operation_of_a_migration_loses_nothing
     assert all(expected)
 
     after = tmp_path / "after"
-    states = set()
+    states, images = set(), set()
     for cut in range(len(disk.log) + 1):
         disk.follow(cut)
         disk.cut(after)
+        image = frozenset((path.name, zlib.crc32(path.read_bytes())) for path in after.iterdir())
+        if image in images:
+            continue
+        images.add(image)
         header_format = integrity.read_header_format(after / datafile.FILE)
         found, metadata = await read_everything(after, identity)
         assert found == expected, f"cut after operation {cut}"

@@ -3,8 +3,10 @@
 import subprocess
 
 import pytest
+from harness.backups import read_backup, run
 from harness.processes import running_cluster, started
 
+import paxoskv.sync
 from compat.release import MODES, command
 from paxoskv import check
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
@@ -34,6 +36,10 @@ def test_the_released_client_gets_the_same_results_and_status_keys(release, rele
 @pytest.mark.slow
 def test_a_rolling_upgrade_under_load_is_linearizable(release, released_cluster, tmp_path):
     cluster, history = released_cluster, tmp_path / "history.jsonl"
+    with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
+        version = kv.put("backed up", "before the upgrade")
+    run(cluster, "backup", tmp_path / "backup")
+    assert read_backup(tmp_path / "backup")[0][b"backed up"] == (b"before the upgrade", version, 0)
     arguments = command("record_load", history, *cluster.endpoints)
     with started(arguments, env=release.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
 

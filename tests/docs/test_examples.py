@@ -1,16 +1,13 @@
 """The manual's examples run against real clusters."""
 
-import math
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import redis
 from harness.manual import code_blocks
 from harness.processes import running_cluster
 
@@ -53,24 +50,6 @@ def test_the_readme_program_updates_the_greeting(endpoints: str) -> None:
 
 def test_the_api_example_prints_what_is_shown(endpoints: str) -> None:
     assert run_example("docs/reference/python-api.md", endpoints) == "b'users/ada' b'owner'\n"
-
-
-def test_the_backup_script_copies_a_cluster_that_lost_a_disk(tmp_path: Path, endpoints: str) -> None:
-    [program] = code_blocks("docs/guides/backup.md", "python")
-    with running_cluster(tmp_path, 3) as source:
-        with paxoskv.sync.connect(source.endpoints) as kv:
-            kv.put("copy/kept", "1")
-            kv.put("copy/expires", "2", ttl=1000)
-        with redis.Redis(port=source.config.node(1).client.port) as client:
-            client.set("copy/until 9999", "3", exat=253402300799)
-        source.kill(2)
-        shutil.rmtree(source.config.node(2).data)
-        run_python("-c", program, ",".join(source.endpoints), endpoints)
-    with paxoskv.sync.connect(endpoints) as kv:
-        found = {key: value for key, value, _ in kv.scan("copy/")}
-        assert found == {b"copy/kept": b"1", b"copy/expires": b"2", b"copy/until 9999": b"3"}
-        assert 0 < (kv.ttl("copy/expires") or 0) <= 1000
-        assert kv.ttl("copy/kept") == math.inf
 
 
 def test_a_clone_named_paxoskv_does_not_shadow_the_package(tmp_path: Path) -> None:

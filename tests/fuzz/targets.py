@@ -1,15 +1,19 @@
 """Each target takes arbitrary bytes and raises if a parser crashes or disagrees with itself."""
 
 import contextlib
+import hashlib
 import io
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
+from paxoskv.backup import file as backup
 from paxoskv.check import Unreadable, check, read, write
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.entries import FIELDS
-from paxoskv.core.errors import ProtocolError
+from paxoskv.core.errors import ProtocolError, StorageError
 from paxoskv.redis.parser import Parser, RespError
 from paxoskv.wire import client, framing, paxos, peer, raft
 
@@ -100,6 +104,34 @@ def _parse_frames(pieces: list[bytes]) -> list[bytes] | None:
         return None
 
 
+def fuzz_backup(data: bytes) -> None:
+    """A backup is either refused or survives a rewrite. Each line is also tried as a frame with a valid checksum."""
+    sealed = checked = backup.MAGIC + bytes([backup.FORMAT])
+    for line in data.split(b"\n"):
+        frame = line[:1] + len(line[1:]).to_bytes(4, "big") + line[1:]
+        checked += frame
+        sealed += frame + hashlib.sha256(checked).digest()
+    for candidate in (data, sealed):
+        try:
+            contents = _read_backup(candidate)
+        except StorageError:
+            continue
+        assert _read_backup(_write_backup(*contents)) == contents
+
+
+def _read_backup(data):
+    reader = backup.Reader(io.BytesIO(data), "backup")
+    return reader.header, [entry for block in reader.blocks() for entry in block], reader.trailer
+
+
+def _write_backup(header, entries, trailer):
+    stream = io.BytesIO()
+    writer = backup.Writer(stream, header)
+    writer.add(entries)
+    writer.finish(trailer.highest_version)
+    return stream.getvalue()
+
+
 def _split(data: bytes) -> list[bytes]:
     size = 1 + sum(data) % 23
     return [data[start : start + size] for start in range(0, len(data), size)]
@@ -123,7 +155,14 @@ _FRAMES = [
     client.pack_requests([client.Request(1, 1, b"key", b"value", None, 1000)]),
     *[framing.encode((tag, *[field] * count)) for tag in range(32) for field in (1, []) for count in range(1, 6)],
 ]
+_BACKUP = (
+    backup.Header("c", "raft", 1, True, ((0, 5),)),
+    [(b"a", b"", 1, 0), (b"b", b"v", 2, 3)],
+    backup.Trailer(2, 7),
+)
+_BACKUP_LINES = b"H%b\nB%b\nT%b" % tuple(map(msgspec.msgpack.encode, _BACKUP))
 TARGETS = {
+    "backup": Target(fuzz_backup, [_write_backup(*_BACKUP), _BACKUP_LINES]),
     "histories": Target(fuzz_history, _file_heads("*")),
     "edn": Target(fuzz_edn, [_CLOJURE_FORMS, *_file_heads("*.edn")]),
     "resp": Target(fuzz_resp, [b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n" * 2, b"SET k \"a\\x41\" 'b'\r\nPING\n"]),

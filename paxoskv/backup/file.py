@@ -1,0 +1,188 @@
+"""Reads and writes backup files in constant memory (docs/reference/backup-format.md).
+
+Each frame ends with a checksum of the file so far. A reader can therefore trust a frame before decoding it, and the
+last checksum identifies the file.
+"""
+
+import contextlib
+import hashlib
+import os
+import struct
+import tempfile
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Any, BinaryIO, Final
+
+import msgspec
+from msgspec import Struct
+
+from paxoskv.core.errors import StorageError
+from paxoskv.core.system_keys import is_system_key
+from paxoskv.storage import fsync
+from paxoskv.wire.backup import BLOCK_KEYS_MAX, Block, Entry, Natural
+
+MAGIC: Final = b"paxoskv backup\n"
+FORMAT: Final = 1
+HEADER: Final = b"H"
+BLOCK: Final = b"B"
+TRAILER: Final = b"T"
+
+_FRAME: Final = struct.Struct(">cI")
+_BLOCK_BYTES: Final = 256 << 10
+_PAYLOAD_BYTES_MAX: Final = 17 << 20
+
+
+class Header(Struct, frozen=True):
+    """Where a backup came from."""
+
+    cluster: str
+    mode: str
+    created_ms: Natural
+    salvaged: bool = False
+    missing_slots: tuple[tuple[Natural, Natural], ...] = ()
+    """Inclusive ranges of slots of which a salvage found no complete replica."""
+
+
+class Trailer(Struct, frozen=True):
+    """Marks the file as complete."""
+
+    keys: Natural
+    highest_version: Natural
+    """At least every entry's version. Also covers deleted keys, as far as the source could tell."""
+
+
+class Writer:
+    """Encodes a backup. Entries must come in key order."""
+
+    def __init__(self, stream: BinaryIO, header: Header) -> None:
+        self.keys = 0
+        self._stream = stream
+        self._highest_version = 0
+        self._block: list[Entry] = []
+        self._block_bytes = 0
+        self._last_key = b""
+        preamble = MAGIC + bytes([FORMAT])
+        self._hash = hashlib.sha256(preamble)
+        stream.write(preamble)
+        self._write_frame(HEADER, header)
+
+    def add(self, entries: Iterable[Entry]) -> None:
+        """Append entries, leaving out the cluster's own records."""
+        for entry in entries:
+            key, value, version, _ = entry
+            assert key > self._last_key, "keys ascend"
+            self._last_key = key
+            if is_system_key(key):
+                continue
+            size = len(key) + len(value)
+            if len(self._block) == BLOCK_KEYS_MAX or self._block_bytes + size > _BLOCK_BYTES:
+                self._flush_block()
+            self._block.append(entry)
+            self._block_bytes += size
+            self._highest_version = max(self._highest_version, version)
+            self.keys += 1
+
+    def finish(self, highest_version: int) -> None:
+        """Complete the file. `highest_version` accounts for versions that no entry has."""
+        self._flush_block()
+        self._write_frame(TRAILER, Trailer(self.keys, max(highest_version, self._highest_version)))
+
+    def _flush_block(self) -> None:
+        if self._block:
+            self._write_frame(BLOCK, self._block)
+            self._block, self._block_bytes = [], 0
+
+    def _write_frame(self, kind: bytes, contents: object) -> None:
+        payload = msgspec.msgpack.encode(contents)
+        for part in (_FRAME.pack(kind, len(payload)), payload):
+            self._hash.update(part)
+            self._stream.write(part)
+        self._stream.write(self._hash.digest())
+
+
+class Reader:
+    """Decodes a backup from its start. Raises StorageError for anything but an intact file."""
+
+    def __init__(self, stream: BinaryIO, name: str) -> None:
+        self._stream = stream
+        self._name = name
+        self.longest_key = 0
+        self.longest_value = 0
+        self.trailer: Trailer
+        """Set once `blocks` is exhausted. `digest` and the longest lengths are then final."""
+        stream.seek(0)
+        if not MAGIC.startswith(stream.read(len(MAGIC))):
+            raise StorageError(f"{name} is not a paxoskv backup")
+        version = self._read(1)
+        if version[0] != FORMAT:
+            raise StorageError(
+                f"{name} has backup format {version[0]}, but this version reads format {FORMAT}; "
+                "use the version of paxoskv that wrote it"
+            )
+        self._hash = hashlib.sha256(MAGIC + version)
+        self.header: Header = self._read_frame({HEADER: Header})
+
+    @property
+    def digest(self) -> bytes:
+        """The checksum of the frames read so far."""
+        return self._hash.digest()
+
+    def blocks(self) -> Iterator[list[Entry]]:
+        """Yield the entries in blocks, then verify the end of the file."""
+        last_key, keys, highest = b"", 0, 0
+        while not isinstance(frame := self._read_frame({BLOCK: Block, TRAILER: Trailer}), Trailer):
+            for key, value, version, _ in frame:
+                if key <= last_key or is_system_key(key):
+                    raise self._damaged("a key is out of order or reserved")
+                last_key, highest = key, max(highest, version)
+                self.longest_key = max(self.longest_key, len(key))
+                self.longest_value = max(self.longest_value, len(value))
+            keys += len(frame)
+            yield frame
+        if frame.keys != keys or frame.highest_version < highest:
+            raise self._damaged("the trailer does not match the entries")
+        if self._stream.read(1):
+            raise self._damaged("data follows the trailer")
+        self.trailer = frame
+
+    def _read_frame(self, types: dict[bytes, Any]) -> Any:
+        head = self._read(_FRAME.size)
+        kind, size = _FRAME.unpack(head)
+        if kind not in types or size > _PAYLOAD_BYTES_MAX:
+            raise self._damaged("invalid frame header")
+        payload = self._read(size)
+        self._hash.update(head)
+        self._hash.update(payload)
+        if self._read(self._hash.digest_size) != self.digest:
+            raise self._damaged("checksum mismatch")
+        try:
+            return msgspec.msgpack.decode(payload, type=types[kind])
+        except (msgspec.DecodeError, ValueError, RecursionError):
+            raise self._damaged("malformed frame") from None
+
+    def _read(self, size: int) -> bytes:
+        data = self._stream.read(size)
+        if len(data) < size:
+            raise StorageError(f"{self._name} is truncated after {self._stream.tell():,} bytes; use another copy")
+        return data
+
+    def _damaged(self, problem: str) -> StorageError:
+        return StorageError(
+            f"{self._name} is damaged before byte {self._stream.tell():,} ({problem}); use another copy"
+        )
+
+
+@contextlib.contextmanager
+def replace_atomically(path: Path) -> Iterator[BinaryIO]:
+    """Yield a private temporary file that durably replaces `path` if the block succeeds. Raises OSError."""
+    path = path.resolve()
+    descriptor, partial = tempfile.mkstemp(prefix=".paxoskv-backup-", suffix=".partial", dir=path.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as stream:
+            yield stream
+            stream.flush()
+            fsync.sync_all(descriptor)
+        os.replace(partial, path)
+    finally:
+        Path(partial).unlink(missing_ok=True)
+    fsync.sync_path(path.parent)

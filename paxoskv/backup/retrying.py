@@ -1,0 +1,28 @@
+"""Retries for idempotent steps, so that a node failure or an election does not end a long transfer."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from paxoskv.core import errors
+
+T = TypeVar("T")
+
+TRANSIENT: Final = (
+    errors.NotReached,
+    errors.OutcomeUnknown,
+    errors.Overloaded,
+    errors.ShuttingDown,
+    errors.Unavailable,
+)
+_PAUSES_S: Final = (0.2, 1.0)
+
+
+async def with_retries(step: Callable[[], Awaitable[T]]) -> T:
+    """Run `step`, and repeat it a few times after transient errors."""
+    for pause_s in _PAUSES_S:
+        try:
+            return await step()
+        except TRANSIENT:
+            await asyncio.sleep(pause_s)
+    return await step()

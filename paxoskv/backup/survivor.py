@@ -1,0 +1,176 @@
+"""Opens a copy of a stopped node's data directory, and replays its journal through the real engine."""
+
+import contextlib
+import random
+import shutil
+import sys
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any, Final
+
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.reconfiguration import ClusterEngine
+from paxoskv.core.errors import StorageError
+from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity
+from paxoskv.core.scan import after
+from paxoskv.core.slots import SLOTS, key_slot
+from paxoskv.paxos import records as paxos_records
+from paxoskv.paxos import register
+from paxoskv.paxos.engine import PaxosEngine
+from paxoskv.paxos.move.store import slots_held
+from paxoskv.raft import records as raft_records
+from paxoskv.raft.engine import RaftEngine
+from paxoskv.server.modes import MODES
+from paxoskv.server.recovery import replay_rows
+from paxoskv.server.stored_versions import read_versions
+from paxoskv.storage import datafile, errors
+from paxoskv.storage.sqlite import SqliteStorage
+
+Record = tuple[bytes, int, tuple[bytes | None, int, int]]
+"""A key, a rank that is higher for a newer record, and the value (None if deleted), version and expiry."""
+
+_FILES: Final = (datafile.FILE, f"{datafile.FILE}-wal", f"{datafile.FILE}-shm", datafile.JOURNAL)
+_SLICE_RECORDS: Final = 1024
+_ENGINE_OPTIONS: Final[dict[str, Any]] = {
+    "cache_bytes": 16 << 20,
+    "value_bytes_max": VALUE_BYTES_CEILING,
+    # Replay must not pause for a checkpoint. The journal's length bounds the memory instead.
+    "capacity": Capacity(excess_bytes=sys.maxsize // 2),
+}
+
+
+class Survivor(ABC):
+    """One node's data. After `recover`, all of it is in the copy's records."""
+
+    def __init__(self, directory: Path, storage: SqliteStorage) -> None:
+        self.directory = directory
+        self.storage = storage
+        self.node = storage.identity.node
+        membership = storage.membership
+        self.cluster_map = (
+            ClusterMap.decode(membership.first_map) if membership.pinned else ClusterMap.of(membership.nodes)
+        )
+        self.recency = (0, 0)
+        """Higher for a node that knows a later state of the cluster."""
+
+    @abstractmethod
+    async def recover(self) -> None:
+        """Replay the journal, and update `cluster_map` and `recency`."""
+
+    @abstractmethod
+    def usable_slots(self, newest: "Survivor") -> set[int]:
+        """Return the slots whose records belong in the backup, given the survivor with the highest `recency`."""
+
+    @abstractmethod
+    def has_synced(self, slot: int) -> bool:
+        """Whether the node had finished copying a usable slot from its peers."""
+
+    @abstractmethod
+    def _decode(self, key: bytes, blob: bytes) -> Record: ...
+
+    async def records(self, slots: set[int]) -> AsyncIterator[Record]:
+        """Yield the records in these slots in key order, including tombstones."""
+        last: bytes | None = b""
+        while slots and last is not None:
+            page, last = await self.storage.scan(after(last), None, b"")
+            for key, blob in page:
+                if key_slot(key) in slots:
+                    yield self._decode(key, blob)
+
+    async def highest_version(self) -> int:
+        """Return a bound on all versions that the node has seen."""
+        highest = 0
+        start: bytes | None = b""
+        while start is not None:
+            part = await read_versions(self.storage, start, self.cluster_map.version_floor)
+            highest, start = max(highest, part.highest), part.next_key
+        return highest
+
+    async def _replay(self, engine: ClusterEngine[Any]) -> None:
+        await replay_rows(self.storage, engine, MODES[self.storage.identity.mode].codec, lambda: 0.0, self.directory)
+
+    async def _checkpoint(self, engine: ClusterEngine[Any]) -> None:
+        self.cluster_map = engine.cluster_map
+        engine.begin_checkpoint(0)
+        while records := engine.checkpoint_slice(_SLICE_RECORDS):
+            await self.storage.write_records(records)
+            engine.flushed([key for key, _ in records])
+
+
+class PaxosSurvivor(Survivor):
+    """As in phase 1, the highest accepted version of each key wins."""
+
+    async def recover(self) -> None:
+        engine = PaxosEngine(self.node, self.storage.incarnation, self.cluster_map, random.Random(0), **_ENGINE_OPTIONS)
+        await self._replay(engine)
+        await self._checkpoint(engine)
+        membership = self.storage.membership
+        self.recency = (self.cluster_map.epoch, 0 if membership.joining else membership.epoch)
+        self._stale_slots = engine.maps.stale_slots
+        self._move_synced = engine.maps.latest.cursor is None
+
+    def usable_slots(self, newest: Survivor) -> set[int]:
+        # Tombstones are collected without asking former replicas, whose records could bring deleted keys back.
+        held = slots_held(newest.cluster_map, self.node, self.cluster_map.epoch) & ~self._stale_slots
+        return {slot for slot in range(SLOTS) if held >> slot & 1}
+
+    def has_synced(self, slot: int) -> bool:
+        return not self.storage.membership.joining and (
+            self._move_synced or self.node in self.cluster_map.range_of(slot).old
+        )
+
+    def _decode(self, key: bytes, blob: bytes) -> Record:
+        _, accepted, encoded = paxos_records.parse(key, blob)
+        return key, accepted, register.user_view(encoded)
+
+
+class RaftSurvivor(Survivor):
+    """As in an election, the most up-to-date log wins, and all its entries are committed."""
+
+    async def recover(self) -> None:
+        engine = RaftEngine(self.node, self.storage.incarnation, self.cluster_map, random.Random(0), **_ENGINE_OPTIONS)
+        await self._replay(engine)
+        self.recency = (engine.log.last_term, engine.log.last_index)
+        # The stored commit index lags, so the entries after it may have been acknowledged.
+        engine.log.committed = engine.log.last_index
+        while missing := engine.recover([]):
+            engine.loaded(await self.storage.load(missing), 0.0)
+        assert engine.machine.applied == engine.log.last_index
+        await self._checkpoint(engine)
+
+    def usable_slots(self, newest: Survivor) -> set[int]:
+        return set(range(SLOTS)) if self is newest else set()
+
+    def has_synced(self, slot: int) -> bool:
+        return not self.storage.membership.joining and self.recency > (0, 0)
+
+    def _decode(self, key: bytes, blob: bytes) -> Record:
+        value, version, expires_at = raft_records.parse(blob)[:3]
+        return key, version, (value, version, expires_at)
+
+
+def _copy_files(directory: Path, copy: Path) -> None:
+    copy.mkdir()
+    for name in _FILES:
+        # Opening the copy decides whether a missing file matters.
+        with contextlib.suppress(FileNotFoundError):
+            shutil.copyfile(directory / name, copy / name)
+
+
+@contextlib.asynccontextmanager
+async def open_copy(directory: Path, copy: Path) -> AsyncIterator[Survivor]:
+    """Copy the data files into the new directory `copy` and open them. Storage errors name the original."""
+    _copy_files(directory, copy)
+    try:
+        identity = datafile.read_identity(copy / datafile.FILE)
+        storage = await SqliteStorage.open(copy, identity)
+        try:
+            yield RaftSurvivor(directory, storage) if identity.mode == "raft" else PaxosSurvivor(directory, storage)
+        finally:
+            await storage.close()
+    except StorageError as error:
+        message = str(error).replace(f"{copy}/", f"{directory}/")
+        raise StorageError(
+            message.replace(errors.RESTORE_OR_REPLACE, "Salvage the other directories without it.")
+        ) from error

@@ -1,0 +1,253 @@
+"""`paxoskv backup`, `restore`, `salvage` and `compact`."""
+
+import asyncio
+import json
+import time
+from pathlib import Path
+from typing import Final
+
+import click
+import msgspec
+
+from paxoskv import Client, connect
+from paxoskv.backup.export import export
+from paxoskv.backup.file import Header
+from paxoskv.backup.restore import Restore, Restored
+from paxoskv.backup.versions import EXACT_DOUBLE_MAX
+from paxoskv.cli import DEFINITE_ERROR, json_option, to_write
+from paxoskv.cli.data import endpoints_option, timeout_option
+from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
+from paxoskv.cli.streams import say, warn
+from paxoskv.client.calls import call
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied
+from paxoskv.core.slots import SLOTS
+from paxoskv.wire import backup as wire
+
+_PROGRESS_INTERVAL_S: Final = 2.0
+_COMPACT_TIMEOUT_S: Final = 3600.0
+_FILE: Final = click.Path(dir_okay=False, path_type=Path)
+_json_option: Final = json_option("Print the result or error as JSON.")
+
+
+class _Progress:
+    """Prints a line to standard error at intervals, so quick commands stay silent."""
+
+    def __init__(self) -> None:
+        self._printed_at = time.monotonic()
+
+    def __call__(self, text: str) -> None:
+        if time.monotonic() - self._printed_at >= _PROGRESS_INTERVAL_S:
+            self._printed_at = time.monotonic()
+            say(f"{text} ...", err=True)
+
+
+def _regular_file(context: click.Context, parameter: click.Parameter, path: Path) -> Path:
+    """Refuse pipes and devices: a backup is renamed into place, and a restore reads it twice."""
+    if path.exists() and not path.is_file():
+        raise click.BadParameter(f"{path} is not a regular file")
+    return path
+
+
+def _output_file(context: click.Context, parameter: click.Parameter, path: Path) -> Path:
+    to_write(context, parameter, path)
+    return _regular_file(context, parameter, path)
+
+
+def _count_keys(count: int) -> str:
+    return "1 key" if count == 1 else f"{count:,} keys"
+
+
+def _print_saved(path: Path, keys: int, as_json: bool, **details: object) -> None:
+    fields = {"file": str(path), "keys": keys, "bytes": path.stat().st_size, **details}
+    click.echo(json.dumps(fields) if as_json else f"saved {_count_keys(keys)} to {click.format_filename(path)}")
+
+
+def _warn_if_salvaged(header: Header) -> None:
+    if header.salvaged:
+        warn("salvaged data may lack writes and deletes that reached only lost nodes, or include unacknowledged ones")
+    if header.missing_slots:
+        count = sum(last - first + 1 for first, last in header.missing_slots)
+        ranges = ", ".join(f"{first}-{last}" for first, last in header.missing_slots)
+        warn(f"keys are missing: no complete replica survives for {count:,} of {SLOTS:,} slots ({ranges})")
+
+
+@click.command(short_help="Save every key to a file.")
+@click.argument("file", type=_FILE, callback=_output_file)
+@endpoints_option
+@timeout_option
+@_json_option
+def backup(file: Path, endpoints: str, timeout: float, as_json: bool) -> None:
+    """Save every key, with its value, expiry and version, to FILE. The cluster keeps serving.
+
+    The backup is consistent per key; it is not a snapshot. Users and their rights are not included. You need the read
+    right for all keys. An existing FILE is replaced only once the new backup is complete.
+
+    \b
+    Examples:
+        paxoskv backup monday.backup
+    """
+
+    async def run() -> int:
+        async with connect(endpoints, timeout=timeout) as kv:
+            return await export(kv, file, _Progress())
+
+    _print_saved(file, run_until_sigterm(run()), as_json)
+
+
+@click.command(short_help="Load a backup into an empty cluster.")
+@click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path), callback=_regular_file)
+@click.option("--dry-run", is_flag=True, help="Only verify the file. Needs no cluster.")
+@click.option(
+    "--version-floor",
+    type=click.IntRange(0, wire.VERSION_FLOOR_MAX),
+    default=0,
+    metavar="VERSION",
+    help="Also keep all new versions above this one.",
+)
+@endpoints_option
+@timeout_option
+@_json_option
+def restore(file: Path, dry_run: bool, version_floor: int, endpoints: str, timeout: float, as_json: bool) -> None:
+    """Load the backup FILE into a running, empty cluster of any mode and size. You need the admin right.
+
+    The whole file is verified before anything is written. After an interruption, run the command again to continue.
+    New versions are above those of the old cluster, so fencing tokens stay valid. The cluster keeps its own users.
+
+    \b
+    Examples:
+        paxoskv restore monday.backup
+        paxoskv restore monday.backup --dry-run
+    """
+    name = click.format_filename(file)
+
+    async def run(verified: Restore) -> Restored:
+        async with connect(endpoints, timeout=timeout) as kv:
+            return await verified.run(kv, version_floor)
+
+    with file.open("rb") as stream, ended_by_sigterm():
+        verified = Restore(stream, name, _Progress())
+        header, trailer = verified.contents.header, verified.contents.trailer
+        _warn_if_salvaged(header)
+        if dry_run:
+            fields = msgspec.to_builtins(header) | msgspec.to_builtins(trailer)
+            click.echo(json.dumps(fields) if as_json else f"{name} is intact and has {_count_keys(trailer.keys)}")
+            return
+        try:
+            result = run_until_sigterm(run(verified))
+        except KeyboardInterrupt:
+            warn("the restore is incomplete; run it again to continue")
+            raise
+    if result.version_floor >= EXACT_DOUBLE_MAX:
+        warn("versions now exceed 2^53; do not store them as floating-point numbers")
+    skipped = f"; skipped {result.expired:,} that had expired" if result.expired else ""
+    click.echo(
+        json.dumps(result._asdict()) if as_json else f"restored {_count_keys(result.keys - result.expired)}{skipped}"
+    )
+
+
+@click.command(short_help="Make a backup from surviving data directories.")
+@click.argument(
+    "directories",
+    metavar="DIR...",
+    nargs=-1,
+    required=True,
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+)
+@click.option(
+    "-o",
+    "--out",
+    type=_FILE,
+    default="salvaged.backup",
+    show_default=True,
+    callback=_output_file,
+    help="Backup file to create.",
+)
+@_json_option
+def salvage(directories: tuple[Path, ...], out: Path, as_json: bool) -> None:
+    """Make a backup from the data directories of stopped nodes, when the quorum is lost for good.
+
+    Give every directory that survives; none is changed. The backup may lack writes that reached only the lost nodes.
+    Load it into a new cluster with `paxoskv restore`.
+
+    \b
+    Examples:
+        paxoskv salvage data/node-1 data/node-4 --out salvaged.backup
+    """
+    # Imported here because it loads both engines.
+    from paxoskv.backup.salvage import salvage as salvage_directories
+
+    if out.exists():
+        raise click.UsageError(f"{out} exists and may be the better backup; give another --out")
+    result = run_until_sigterm(salvage_directories(directories, out, _Progress()))
+    if result.missing_nodes:
+        warn(f"no data directory was given for these nodes: {', '.join(map(str, result.missing_nodes))}")
+    _warn_if_salvaged(result.header)
+    _print_saved(
+        out,
+        result.keys,
+        as_json,
+        nodes=result.nodes,
+        missing_nodes=result.missing_nodes,
+        missing_slots=result.header.missing_slots,
+    )
+
+
+@click.command(short_help="Return free disk space to the file system.")
+@click.option("--node", "nodes", type=int, metavar="ID", multiple=True, help="Compact only this node. Repeatable.")
+@endpoints_option
+@timeout_option
+@_json_option
+def compact(nodes: tuple[int, ...], endpoints: str, timeout: float, as_json: bool) -> None:
+    """Return the space of deleted keys to the file system, one node at a time. You need the admin right.
+
+    Nodes keep serving, but their writes may stall. Each needs free space for twice its live data. Exits with 3 if some
+    node could not be compacted.
+
+    \b
+    Examples:
+        paxoskv compact
+        paxoskv compact --node 2
+    """
+    results = run_until_sigterm(_compact_nodes(nodes, endpoints, timeout, as_json))
+    if as_json:
+        click.echo(json.dumps({"nodes": results}))
+    if any("error" in result for result in results):
+        raise SystemExit(DEFINITE_ERROR)
+
+
+async def _compact_nodes(
+    nodes: tuple[int, ...], endpoints: str, timeout: float, quiet: bool
+) -> list[dict[str, object]]:
+    results: list[dict[str, object]] = []
+    async with connect(endpoints, timeout=timeout) as kv:
+        members = ClusterMap.decode(await call(kv, "map", None, bytes)).ids
+        if unknown := set(nodes).difference(members):
+            raise BadRequest(f"node {min(unknown)} is not a member; see `paxoskv member list`")
+        for node in nodes or members:
+            try:
+                done = await _compact_node(kv, node)
+            except PermissionDenied:
+                raise
+            except PaxosKVError as error:
+                warn(f"node {node} was not compacted: {error}")
+                results.append({"node": node, "error": error.code, "message": str(error)})
+            else:
+                results.append(msgspec.to_builtins(done))
+                if not quiet:
+                    say(f"node {node}: {done.bytes_before / 1e6:,.1f} MB -> {done.bytes_after / 1e6:,.1f} MB")
+    return results
+
+
+async def _compact_node(kv: Client, node: int) -> wire.Compacted:
+    """Wait for a compaction as long as the node keeps answering other calls within the normal timeout."""
+    task = asyncio.create_task(call(kv, wire.COMPACT, None, wire.Compacted, node=node, timeout=_COMPACT_TIMEOUT_S))
+    report = _Progress()
+    try:
+        while not task.done():
+            await call(kv, "map", None, bytes, node=node)
+            report(f"compacting node {node}")
+            await asyncio.wait([task], timeout=_PROGRESS_INTERVAL_S)
+        return task.result()
+    finally:
+        task.cancel()
