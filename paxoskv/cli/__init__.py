@@ -273,16 +273,16 @@ def how_to_call(*arguments: str) -> str:
     return shlex.join([*words, *arguments])
 
 
-def value_fields(value: bytes | None) -> dict[str, object]:
+def value_fields(value: bytes | None, name: str = "value") -> dict[str, object]:
     """Encode a value for JSON: as text if it is valid UTF-8, otherwise as base64."""
     if value is None:
-        return {"value": None}
+        return {name: None}
     try:
-        return {"value": value.decode()}
+        return {name: value.decode()}
     except UnicodeDecodeError:
         import base64
 
-        return {"value_base64": base64.b64encode(value).decode()}
+        return {f"{name}_base64": base64.b64encode(value).decode()}
 
 
 @click.command(

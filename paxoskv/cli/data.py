@@ -150,7 +150,7 @@ def _print_value(options: dict[str, Any], value: bytes | None, fields: dict[str,
 
 def _absent(name: bytes, options: dict[str, Any]) -> None:
     if not options["as_json"]:
-        click.echo(f"{_line(name)} is absent", err=True)
+        click.echo(f"{escaped(name)} is absent", err=True)
     raise SystemExit(NOT_THERE)
 
 
@@ -301,7 +301,7 @@ def ttl(key: str, **options: Any) -> None:
     if seconds is None:
         _absent(name, options)
     if not options["as_json"]:
-        click.echo(f"{_line(name)} does not expire", err=True)
+        click.echo(f"{escaped(name)} does not expire", err=True)
     raise SystemExit(NOT_THERE)
 
 
@@ -332,14 +332,14 @@ def scan(prefix: str, keys_only: bool, limit: int | None, **options: Any) -> Non
                 fields = {} if keys_only else value_fields(value)
                 click.echo(json.dumps(named | fields | {"version": version}))
             else:
-                click.echo(_line(key) if value is None else f"{_line(key)}\t{_line(value)}")
+                click.echo(escaped(key) if value is None else f"{escaped(key)}\t{escaped(value)}")
     if not count:
         if not options["as_json"]:
             click.echo(f"no key begins with {prefix!r}" if prefix else "there are no keys", err=True)
         raise SystemExit(NOT_THERE)
 
 
-def _line(data: bytes) -> str:
+def escaped(data: bytes) -> str:
     """Escape unprintable bytes and backslashes, giving one unambiguous line."""
     return "".join(map(_shown, data.decode(errors="surrogateescape")))
 

@@ -1,92 +1,37 @@
 """The thread-safe blocking client, for code without an event loop."""
 
-import asyncio
-import contextlib
 import os
 import sys
-import threading
 import warnings
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Iterable, Iterator
+from functools import partial
+from itertools import islice
 from types import TracebackType
-from typing import Any, Generic, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, overload
 
+from paxoskv.client import bulk
 from paxoskv.client import client as asynchronous
 from paxoskv.client.arguments import Data
+from paxoskv.client.coordination.blocking import BlockingElection, BlockingLock
+from paxoskv.client.coordination.store import Event
 from paxoskv.client.credentials import Tls
+from paxoskv.client.endpoints import parse_endpoints
+from paxoskv.client.loop_thread import LoopThread
 from paxoskv.client.results import Appended, Counter, Entry, Found, Swapped
 from paxoskv.client.routing import CLOSED
-from paxoskv.core.errors import BadRequest, ClientClosed, PaxosKVError
+from paxoskv.core.errors import ClientClosed, PaxosKVError
 
 T = TypeVar("T")
 # Number of scan results passed between threads at a time.
 _SCAN_BATCH = 64
-
-
-class _Call(Generic[T]):
-    """A coroutine that runs on the loop thread while the calling thread blocks.
-
-    `concurrent.futures.Future` could deadlock here: the caller may hold the future's lock when the garbage collector
-    runs a finalizer that also calls the client.
-    """
-
-    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
-        self._coroutine = coroutine
-        self._task: asyncio.Task[T] | None = None
-        self._given_up = False
-        self._error: BaseException | None = None
-        self._done = threading.Lock()
-        self._done.acquire()
-
-    def wait(self) -> None:
-        """Block until there is an outcome."""
-        self._done.acquire()
-
-    def outcome(self) -> T:
-        """Return the result or raise the error. Call `wait` first."""
-        error, self._error = self._error, None
-        if error is not None:
-            try:
-                raise error
-            finally:
-                del error  # Break the reference cycle through the traceback.
-        assert self._task is not None
-        return self._task.result()
-
-    def refuse(self) -> None:
-        """Fail the call because the loop has stopped."""
-        if self._task is None:
-            self._coroutine.close()
-            self._end(ClientClosed(CLOSED))
-
-    # In the loop's thread.
-
-    def begin(self) -> None:
-        if not self._given_up:
-            self._task = asyncio.get_running_loop().create_task(self._coroutine)
-            self._task.add_done_callback(self._finished)
-
-    def give_up(self) -> None:
-        """Cancel the call because its caller has stopped waiting."""
-        self._given_up = True
-        if self._task is None:
-            self._coroutine.close()
-        else:
-            self._task.cancel()
-
-    def _finished(self, task: asyncio.Task[T]) -> None:
-        # A cancelled task has no waiter.
-        self._end(None if task.cancelled() else task.exception())
-
-    def _end(self, error: BaseException | None) -> None:
-        self._error = error
-        with contextlib.suppress(RuntimeError):  # Already released.
-            self._done.release()
+# Number of keys of a bulk call passed at a time.
+_BULK_BATCH = 1024
 
 
 class BlockingClient:
     """`paxoskv.Client` on an event loop of its own, in a background thread.
 
-    Any thread may call it. It does not survive a fork: the child has no such thread, and its calls raise ClientClosed.
+    Any thread may call it, and so may greenlets under gevent or eventlet. A forked child connects anew on first use.
     """
 
     def __init__(
@@ -102,7 +47,9 @@ class BlockingClient:
         user: str | None = None,
         password: str | None = None,
     ) -> None:
-        self._client = asynchronous.Client(
+        endpoints = [str(address) for address in parse_endpoints(endpoints)]
+        self._new_client = partial(
+            asynchronous.Client,
             endpoints,
             timeout=timeout,
             prefer=prefer,
@@ -113,96 +60,50 @@ class BlockingClient:
             user=user,
             password=password,
         )
-        self._process = os.getpid()
-        self._loop = asyncio.new_event_loop()
-        self._ending: asyncio.Task[None] | None = None
-        self._ended = False
-        """Set once new calls are refused."""
-        # No locks are used: a signal handler or finalizer that re-enters the client would deadlock on them.
-        self._calls: set[_Call[Any]] = set()
-        self._thread = threading.Thread(
-            target=_serve, args=(self._loop, self._calls), name="paxoskv client", daemon=True
-        )
-        self._thread.start()
+        self._threads = {os.getpid(): LoopThread(self._new_client())}
+        """By process. A child keeps its parent's entry, because finalizing it could disturb the shared sockets."""
+        self._is_closed = False
         try:
             self._run(_opened(self._client))
         except BaseException:
             self.close()
             raise
 
+    @property
+    def _thread(self) -> LoopThread:
+        thread = self._threads.get(os.getpid())
+        if thread is None:
+            if self._is_closed:
+                raise ClientClosed(CLOSED)
+            # A new asyncio client also has new operation ids.
+            started = LoopThread(self._new_client())
+            thread = self._threads.setdefault(os.getpid(), started)
+            if thread is not started:
+                started.begin_close()
+        return thread
+
+    @property
+    def _client(self) -> asynchronous.Client:
+        return self._thread.client
+
     def _run(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        try:
-            self._check_thread()
-        except PaxosKVError:
-            coroutine.close()
-            raise
-        call = _Call(coroutine)
-        self._calls.add(call)
-        try:
-            self._hand_over(self._begin, call)
-            if self._loop.is_closed():
-                call.refuse()  # The thread may have ended without seeing this one.
-            call.wait()
-        except BaseException:
-            # On Ctrl-C, cancel the call and keep the client usable. Only the loop thread knows if it has started.
-            self._hand_over(_Call.give_up, call)
-            raise
-        finally:
-            self._calls.discard(call)
-        return call.outcome()
-
-    def _hand_over(self, step: Callable[[_Call[Any]], None], call: _Call[Any]) -> None:
-        """Schedule `step(call)` on the loop thread."""
-        try:
-            self._loop.call_soon_threadsafe(step, call)
-        except RuntimeError:
-            call.refuse()  # The loop is closed.
-
-    def _begin(self, call: _Call[Any]) -> None:
-        if self._ended:
-            call.refuse()
-        else:
-            call.begin()
-
-    def _check_thread(self) -> None:
-        if os.getpid() != self._process:
-            raise ClientClosed(asynchronous.FORKED)
-        if sys.is_finalizing():
-            raise ClientClosed("the interpreter is exiting and the client's thread has stopped")
-        if threading.current_thread() is self._thread:
-            # The garbage collector can run a finalizer on any thread.
-            raise BadRequest("a client cannot be called in its own thread, from a __del__; it would deadlock")
+        return self._thread.run(coroutine)
 
     def close(self) -> None:
-        """Close all connections and stop the thread. Pending calls fail as described in `Client.close`.
+        """Close this process's connections and stop the thread. Pending calls fail as described in `Client.close`.
 
         On the client's own thread this does not wait. If interrupted, closing continues; call it again to wait.
         """
-        if os.getpid() != self._process:
-            return  # The parent process still uses the connections.
-        with contextlib.suppress(RuntimeError):  # Closed already.
-            self._loop.call_soon_threadsafe(self._start_closing)
-        if threading.current_thread() is not self._thread and not sys.is_finalizing():
-            self._thread.join()
+        self._is_closed = True
+        if (thread := self._threads.get(os.getpid())) is not None:
+            thread.begin_close()
+            thread.join()
 
     def __del__(self) -> None:
-        thread = getattr(self, "_thread", None)  # Missing if __init__ raised.
-        if thread is not None and thread.is_alive() and os.getpid() == self._process and not sys.is_finalizing():
+        is_open = not getattr(self, "_is_closed", True)  # Missing if __init__ raised.
+        if is_open and not sys.is_finalizing() and os.getpid() in self._threads:
             warnings.warn("a paxoskv client was never closed", ResourceWarning, source=self, stacklevel=2)
-            with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(self._start_closing)
-
-    def _start_closing(self) -> None:
-        if self._ending is None:
-            self._ending = self._loop.create_task(self._end())
-
-    async def _end(self) -> None:
-        await self._client.close()
-        # Let every pending call deliver its error to its thread.
-        while calls := asyncio.all_tasks() - {asyncio.current_task()}:
-            await asyncio.wait(calls)
-        self._ended = True
-        self._loop.stop()
+            self._thread.begin_close()
 
     def __enter__(self) -> "BlockingClient":
         return self
@@ -325,18 +226,56 @@ class BlockingClient:
         """See `Client.swap`."""
         return self._run(self._client.swap(key, value, ttl=ttl, keep_ttl=keep_ttl, timeout=timeout))
 
+    def get_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[Entry | PaxosKVError]:
+        """See `Client.get_many`."""
+        return self._run_batches(bulk.keys_of(keys), partial(self._client.get_many, timeout=timeout))
+
+    def put_many(
+        self, items: bulk.Pairs, *, ttl: float | None = None, timeout: float | None = None
+    ) -> list[int | PaxosKVError]:
+        """See `Client.put_many`."""
+        return self._run_batches(bulk.pairs_of(items), partial(self._client.put_many, ttl=ttl, timeout=timeout))
+
+    def delete_many(self, keys: Iterable[Data], *, timeout: float | None = None) -> list[bool | PaxosKVError]:
+        """See `Client.delete_many`."""
+        return self._run_batches(bulk.keys_of(keys), partial(self._client.delete_many, timeout=timeout))
+
+    def _run_batches(self, items: Iterator[Any], call: Callable[[list[Any]], Coroutine[Any, Any, list[T]]]) -> list[T]:
+        """Consume the items on the caller's thread, since their iterator may block or use this client."""
+        results: list[T] = []
+        while batch := list(islice(items, _BULK_BATCH)):
+            results += self._run(call(batch))
+        return results
+
+    def update(
+        self,
+        key: Data,
+        function: Callable[[bytes | None], Data | None],
+        *,
+        ttl: float | None = None,
+        timeout: float | None = None,
+    ) -> Entry:
+        """See `Client.update`. The function runs on the calling thread."""
+        update = self._client._begin_update(key, ttl, timeout)
+        while (entry := self._run(update.write(function(self._run(update.read()))))) is None:
+            pass
+        return entry
+
+    def watch(self, key: Data | None = None, *, prefix: Data | None = None) -> Generator[Event, None, None]:
+        """See `Client.watch`. Closing the client from another thread ends the watch with ClientClosed."""
+        return self._thread.follow(self._client.watch(key, prefix=prefix))
+
+    def lock(self, name: Data, ttl: float = 10.0, *, timeout: float | None = None) -> BlockingLock:
+        """See `Client.lock`."""
+        return BlockingLock(self._thread, self._client.lock(name, ttl, timeout=timeout))
+
+    def election(self, name: Data, ttl: float = 10.0) -> BlockingElection:
+        """See `Client.election`."""
+        return BlockingElection(self._thread, self._client.election(name, ttl))
+
     def status(self, *, timeout: float | None = None) -> list[dict[str, Any]]:
         """See `Client.status`."""
         return self._run(self._client.status(timeout=timeout))
-
-
-def _serve(loop: asyncio.AbstractEventLoop, calls: set[_Call[Any]]) -> None:
-    """Run the loop thread. It holds no reference to the client, so the client can be collected."""
-    with asyncio.Runner(loop_factory=lambda: loop) as runner:
-        runner.get_loop().run_forever()
-    # Fail the calls that were submitted after the loop stopped.
-    for call in list(calls):
-        call.refuse()
 
 
 async def _next_batch(found: AsyncIterator[Found[Any]]) -> tuple[list[Found[Any]], PaxosKVError | None]:

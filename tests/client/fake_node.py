@@ -32,6 +32,7 @@ class FakeNode:
         self.cluster_id: str | None = "a" * 32
         """Empty before the cluster has formed. None makes this a version 3 node, which cannot negotiate."""
         self.port = 0
+        self.cluster_map = None
         self.capabilities: tuple[str, ...] = ()
         self.wall_ms = 1_000_000
         self.silent_at_hello = False
@@ -279,6 +280,8 @@ class _Session(asyncio.Protocol):
                     self.write(
                         framing.pack((body[0], body[1], node.status_json if body[0] == wire.STATUS else node.wall_ms))
                     )
+            elif body[0] == wire.CALL:
+                self.write(framing.pack((wire.REPLY, body[1], 0, framing.encode(node.cluster_map.encode()))))
             elif body[0] == wire.FAULT:
                 self.write(framing.pack((wire.FAULT, body[1], "no faults here" if body[2] == "none" else "")))
             elif body[0] == wire.HELLO and node.instead_of_hello is not None:

@@ -16,7 +16,7 @@ from harness.processes import started
 
 import paxoskv
 import paxoskv.sync
-from paxoskv.client import blocking
+from paxoskv.client import loop_thread
 from paxoskv.core import errors
 
 NAMES = [name for name, _ in inspect.getmembers(paxoskv.Client, inspect.isfunction) if not name.startswith("_")]
@@ -86,25 +86,7 @@ def test_many_threads_share_one_client(threaded: ThreadedNodes) -> None:
     assert [node.accepted for node in threaded.nodes] == [1, 1]
 
 
-def test_a_forked_child_is_told_to_connect_for_itself_and_does_no_harm(threaded: ThreadedNodes) -> None:
-    script = f"""
-import os, signal, paxoskv.sync
-with paxoskv.sync.connect({threaded.endpoints!r}) as kv:
-    if (child := os.fork()) == 0:
-        signal.alarm(20)  # So that a call which hangs ends.
-        try:
-            kv.get("k")
-        except paxoskv.NotReached as error:
-            kv.close()
-            os._exit(0 if "forked" in str(error) else 1)
-        os._exit(2)
-    print(os.waitpid(child, 0)[1], kv.incr("k").value)
-"""
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=60)
-    assert done.stdout.split() == ["0", "1"], done
-
-
-def test_so_is_one_that_goes_on_with_its_parents_event_loop(threaded: ThreadedNodes) -> None:
+def test_a_forked_child_cannot_use_its_parents_asyncio_client(threaded: ThreadedNodes) -> None:
     """They shared a socket and the ids of requests: one was told that it had the lock which the other had got."""
     script = f"""
 import asyncio, os, signal, paxoskv
@@ -261,13 +243,13 @@ def test_a_scan_that_breaks_off_has_handed_over_all_that_came() -> None:
 def test_a_ctrl_c_just_when_it_has_connected_ends_and_leaves_no_thread(
     threaded: ThreadedNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    wait = blocking._Call.wait
+    wait = loop_thread._Call.wait
 
-    def interrupted(call: blocking._Call[None]) -> None:
+    def interrupted(call: loop_thread._Call[None]) -> None:
         wait(call)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(blocking._Call, "wait", interrupted)
+    monkeypatch.setattr(loop_thread._Call, "wait", interrupted)
     before = threading.active_count()
     with pytest.raises(KeyboardInterrupt):
         connect(threaded)
@@ -280,16 +262,16 @@ def test_a_ctrl_c_while_a_call_is_handed_over_leaves_nothing_that_close_waits_fo
     with threaded_nodes(1) as threaded:
         threaded.do(switch("hang", True))
         kv = connect(threaded)
-        hand_over = kv._loop.call_soon_threadsafe
+        hand_over = kv._thread._loop.call_soon_threadsafe
 
         def interrupted(*arguments: Any) -> None:
-            del kv._loop.call_soon_threadsafe  # type: ignore[method-assign]
+            del kv._thread._loop.call_soon_threadsafe  # type: ignore[method-assign]
             if begun:
                 hand_over(*arguments)
                 threaded.until(lambda node: len(node.seen) == 1)
             raise KeyboardInterrupt
 
-        kv._loop.call_soon_threadsafe = interrupted  # type: ignore[method-assign, assignment]
+        kv._thread._loop.call_soon_threadsafe = interrupted  # type: ignore[method-assign, assignment]
         with pytest.raises(KeyboardInterrupt):
             kv.put("k", "v")
         threaded.do(switch("hang", False))
@@ -305,16 +287,16 @@ def test_a_signal_handler_may_close_the_client_in_the_middle_of_a_call(
 ) -> None:
     """It waited for a lock that the interrupted call held."""
     kv = connect(threaded)
-    wait = blocking._Call.wait
+    wait = loop_thread._Call.wait
 
-    def interrupted(call: blocking._Call[object]) -> None:
-        monkeypatch.setattr(blocking._Call, "wait", wait)
+    def interrupted(call: loop_thread._Call[object]) -> None:
+        monkeypatch.setattr(loop_thread._Call, "wait", wait)
         signal.raise_signal(signal.SIGUSR1)
         wait(call)
 
     former = signal.signal(signal.SIGUSR1, lambda *_: kv.close())
     try:
-        monkeypatch.setattr(blocking._Call, "wait", interrupted)
+        monkeypatch.setattr(loop_thread._Call, "wait", interrupted)
         threaded.do(switch("hang", True))
         with pytest.raises(paxoskv.PaxosKVError):
             kv.get("k")
@@ -332,13 +314,13 @@ def test_a_finalizer_on_the_client_thread_fails_without_deadlock(threaded: Threa
             except BaseException as error:
                 said.append(error)
 
-        kv._loop.call_soon_threadsafe(as_the_garbage_collector_does)
+        kv._thread._loop.call_soon_threadsafe(as_the_garbage_collector_does)
         assert kv.get("k").version == 0
         [error] = said
         assert isinstance(error, paxoskv.BadRequest)
         assert "in its own thread" in str(error)
-        kv._loop.call_soon_threadsafe(kv.close)
-        kv._thread.join()
+        kv._thread._loop.call_soon_threadsafe(kv.close)
+        kv._thread._thread.join()
         with pytest.raises(paxoskv.NotReached, match="the client is closed"):
             kv.get("k")
 

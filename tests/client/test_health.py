@@ -189,7 +189,7 @@ async def test_an_unreferenced_client_closes_its_connections(pair: Pair) -> None
 
 def test_so_does_a_blocking_one(threaded: Any) -> None:
     kv: Any = paxoskv.sync.connect(threaded.endpoints)
-    thread = kv._thread
+    thread = kv._thread._thread
     kv.put("k", "v")
     with pytest.warns(ResourceWarning, match="never closed"):
         del kv

@@ -16,6 +16,8 @@ from paxoskv.client.arguments import Data, bytes_of, lifetime_ms_of
 from paxoskv.client.coordination.store import Store, is_transient
 from paxoskv.core.errors import BadRequest, ConditionFailed, LockLost, LockTimeout, PaxosKVError
 
+RENEWER_NAME: Final = "paxoskv lock renewal"
+
 # Fractions of the TTL. The part that the holder does not use allows for clock differences between nodes.
 _RENEW_AFTER: Final = 1 / 3
 _USABLE: Final = 0.9
@@ -60,7 +62,7 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether the lease is still valid by this process's clock. This turns false at once after a long pause."""
-        return time.monotonic() < self._valid_until
+        return time.monotonic() < self._valid_until and not (self._renewer is not None and self._renewer.done())
 
     async def acquire(self) -> int:
         """Wait for the lock and return its fencing token. Raises LockTimeout if another holder keeps it too long."""
@@ -73,7 +75,7 @@ class Lock:
             await self.release()  # An interrupted write may have taken the lock.
             raise
         self.token = self._version
-        self._renewer = asyncio.create_task(self._renew())
+        self._renewer = asyncio.create_task(self._renew(), name=RENEWER_NAME)
         return self.token
 
     async def _contend(self, deadline: float) -> None:

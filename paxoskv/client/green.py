@@ -1,0 +1,84 @@
+"""Support for gevent and eventlet, which replace threads with greenlets.
+
+An event loop in a greenlet would look like the running loop of the application's thread. That breaks a second client,
+and libraries that refuse to run inside a loop, such as Django's ORM. So the loop gets a real thread, and wakes its
+callers through a socket, because green locks cannot be released from another thread.
+"""
+
+import contextlib
+import os
+import posix
+import socket
+import sys
+import threading
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+
+def native_thread_starter() -> Any:
+    """Return the original `_thread.start_new_thread` if threads are monkey-patched, else None."""
+    gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
+    if gevent is not None and gevent.is_module_patched("threading"):
+        return gevent.get_original("_thread", "start_new_thread")
+    if eventlet is not None and eventlet.is_monkey_patched("thread"):
+        return eventlet.original("_thread").start_new_thread
+    return None
+
+
+class _Relay:
+    """A greenlet that runs callbacks on behalf of other threads."""
+
+    def __init__(self) -> None:
+        self._process = os.getpid()
+        self._callbacks: deque[Callable[[], None]] = deque()
+        self._reader, self._writer = socket.socketpair()
+        self._reader.settimeout(None)
+
+    def post(self, callback: Callable[[], None]) -> None:
+        self._callbacks.append(callback)
+        with contextlib.suppress(BlockingIOError):  # Enough wakeups are pending.
+            posix.write(self._writer.fileno(), b"\0")
+
+    def run(self) -> None:
+        # A greenlet survives a fork. In the child it must not consume the parent's wakeups.
+        while self._reader.recv(1, socket.MSG_PEEK) and self._process == os.getpid():
+            self._reader.recv(4096)
+            while self._callbacks:
+                self._callbacks.popleft()()
+
+
+_relays: dict[tuple[int, int], _Relay] = {}
+"""By process and operating-system thread."""
+
+
+class Signal:
+    """A one-time event for the thread or greenlet that creates it. Any thread may set it, without blocking."""
+
+    def __init__(self) -> None:
+        self._relay = None if native_thread_starter() is None else _own_relay()
+        self._lock = threading.Lock()
+        self._lock.acquire()
+
+    def wait(self) -> None:
+        """Block until the signal is set."""
+        self._lock.acquire()
+
+    def set(self) -> None:
+        """Wake the waiter."""
+        if self._relay is None:
+            self._release()
+        else:
+            self._relay.post(self._release)
+
+    def _release(self) -> None:
+        with contextlib.suppress(RuntimeError):  # Already released.
+            self._lock.release()
+
+
+def _own_relay() -> _Relay:
+    thread = os.getpid(), threading.get_native_id()
+    if thread not in _relays:
+        _relays[thread] = _Relay()
+        threading.Thread(target=_relays[thread].run, name="paxoskv wakeups", daemon=True).start()
+    return _relays[thread]
