@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from paxoskv.client.calls import call
 from paxoskv.client.client import Client
 from paxoskv.core.errors import OutcomeUnknown, PaxosKVError, Unavailable
 from paxoskv.wire import members as wire
@@ -17,15 +18,11 @@ _OUTAGE_S_MAX: Final = 60.0
 
 async def list_members(kv: Client) -> wire.MemberList:
     """Return one node's view of the members."""
-    from paxoskv.client.calls import call
-
     return await call(kv, wire.LIST, None, wire.MemberList)
 
 
 async def request_join(kv: Client, request: wire.JoinRequest) -> wire.JoinReply:
     """Ask once for a waiting node to be admitted."""
-    from paxoskv.client.calls import call
-
     return await call(kv, wire.JOIN, request, wire.JoinReply, timeout=_CHANGE_TIMEOUT_S)
 
 
@@ -33,8 +30,6 @@ async def begin_change(
     kv: Client, change: wire.Change, dry_run: bool = False, on_busy: Callable[[str], None] = lambda _: None
 ) -> wire.ChangeReply:
     """Begin a change, after any move in progress. Raises BadRequest or Unavailable if the cluster refuses it."""
-    from paxoskv.client.calls import call
-
     request = wire.ChangeRequest(change, dry_run)
     is_in_doubt = False
     while True:

@@ -60,18 +60,8 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
     )
 
 
-def _static_raft(config: ClusterConfig, number: int, options: Options, storage: Storage) -> Any:
-    from paxoskv.cluster.reconfiguration import MoveProgress
-
-    engine: Any = _raft(config, number, options, storage)
-    if not hasattr(engine, "cluster_map"):
-        engine.cluster_map = first_map(config, storage.membership)
-        engine.move_progress = lambda: MoveProgress(0, True, 0, 1.0, False)
-    return engine
-
-
 MODES: Final[Mapping[str, Mode]] = {
     "paxos": Mode(paxos.CODEC, _paxos, own_bytes=96 * 1024 * 1024),
     # Includes the log and the entries that a lagging follower has not applied.
-    "raft": Mode(raft.CODEC, _static_raft, own_bytes=352 * 1024 * 1024),
+    "raft": Mode(raft.CODEC, _raft, own_bytes=352 * 1024 * 1024),
 }
