@@ -25,7 +25,7 @@ class MemberCalls:
 
     def register(self, calls: CallTable) -> None:
         """Add the handlers to a node's calls."""
-        calls.register(wire.LIST, type(None), self._list, Access.USER)
+        calls.register(wire.LIST, type(None), self._list, Access.STATUS)
         calls.register(wire.CHANGE, wire.ChangeRequest, self._change, Access.ADMIN)
         calls.register(wire.JOIN, wire.JoinRequest, self._join, Access.ADMIN)
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
+from paxoskv.cluster.membership import named
 from paxoskv.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.build import COMPILED
 from paxoskv.core.operations import Operation
@@ -138,6 +139,10 @@ class Node:
         self.clients.announce_cluster_state()
 
     def _on_map_change(self) -> None:
+        current = self.context.cluster_map
+        self.context.log.info(
+            "cluster map", epoch=current.epoch, members=named(current.ids), moving=current.move is not None
+        )
         self.clients.announce_cluster_state()
         self._reconciler.wake()
 

@@ -52,12 +52,12 @@ def write(path: Path, contents: Struct) -> None:
     partial = path.with_suffix(".new")
     try:
         encoded = msgspec.json.format(msgspec.json.encode(contents)) + b"\n"
-        if path.exists() and path.read_bytes() == encoded:
-            return
-        partial.touch(datafile.FILE_MODE)
-        partial.write_bytes(encoded)
-        datafile.sync(partial)
-        os.rename(partial, path)
+        if not path.exists() or path.read_bytes() != encoded:
+            partial.touch(datafile.FILE_MODE)
+            partial.write_bytes(encoded)
+            datafile.sync(partial)
+            os.rename(partial, path)
+        # Also without a change: a killed process may have created or deleted a ticket without syncing that.
         datafile.sync(path.parent)
     except (OSError, UnicodeError) as error:
         raise refusal_of_error(path, error) from error

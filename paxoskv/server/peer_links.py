@@ -35,8 +35,10 @@ class PeerLinks:
         """Open links to new members and to new addresses. Before the start, also drop those to former members."""
         context = self._context
         recorded = {member.id: member.peer for member in context.cluster_map.members if member.id != context.id}
+        own = str(context.config.node(context.id).peer)
         for node, address in recorded.items():
-            if address != self._recorded.get(node):
+            is_predecessor = address == own and node not in context.config.nodes
+            if address != self._recorded.get(node) and not is_predecessor:
                 self.open(node, address)
         self._recorded = recorded
         if not self._is_started:

@@ -20,12 +20,13 @@ from paxoskv.wire import framing, peer
 from paxoskv.wire.members import Candidate
 
 _PROBE: Final = framing.pack((peer.PROBE,))
+_TLS_RECORD: Final = b"\x16"
 _TIMEOUT_S: Final = 3.0
 _REPLY_BYTES_MAX: Final = 4096
 
 
 class StandbyProtocol(asyncio.Protocol):
-    """Describes the waiting node to a probe, and refuses any other connection."""
+    """Describes the waiting node to a probe, and closes any other connection."""
 
     def __init__(self, candidate: Candidate) -> None:
         self._candidate = candidate
@@ -39,8 +40,9 @@ class StandbyProtocol(asyncio.Protocol):
         self._received += data
         if self._received == _PROBE:
             self._transport.write(framing.pack(self._candidate))
-        elif len(self._received) >= len(_PROBE):
-            self._transport.write(framing.pack((peer.GOODBYE, "the node at this address is waiting to join")))
+        elif self._received.startswith(_TLS_RECORD):
+            self._transport.write(framing.pack((peer.GOODBYE, "this port does not use TLS")))
+        if len(self._received) >= len(_PROBE):
             self._transport.close()
 
 

@@ -22,14 +22,13 @@ _ID_MAX: Final = 255
 
 
 class MembershipChanges:
-    """Makes one change at a time. `down` holds the positions whose processes some fault controls."""
+    """Makes one change at a time. Other faults control the processes in `down` and the disks in `stalled`."""
 
-    def __init__(self, cluster: LocalCluster, seed: int, down: set[int]) -> None:
-        self.replacing = 0
-        """The position whose process is being replaced, or 0."""
+    def __init__(self, cluster: LocalCluster, seed: int, down: set[int], stalled: list[int]) -> None:
         self._cluster = cluster
         self._rng = random.Random(f"{seed} membership")
         self._down = down
+        self._stalled = stalled
         self._ids = {position: position for position in cluster.config.nodes}
         self._replicas = cluster.config.replicas
         self._epoch = 0
@@ -40,7 +39,7 @@ class MembershipChanges:
         position = self._rng.choice(list(self._ids))
         node = self._ids[position]
         choices: dict[str, Callable[[paxoskv.Client, int], Awaitable[None]]] = {}
-        if position not in self._down and max(self._ids.values()) < _ID_MAX:
+        if position not in (*self._down, *self._stalled) and max(self._ids.values()) < _ID_MAX:
             choices[f"remove node {node}, then add a node at position {position}"] = self._remove_and_add
             if min(self._replicas or size, size) >= 3:
                 choices[f"node {node} loses its disk and is replaced at position {position}"] = self._replace
@@ -60,7 +59,7 @@ class MembershipChanges:
             await kv.close()
 
     async def _remove_and_add(self, kv: paxoskv.Client, position: int) -> None:
-        self._take(position)
+        self._down.add(position)
         await self._begin(kv, Remove((self._ids[position],)))
         process = self._cluster.nodes[position].process
         while (code := process.poll()) is None:  # noqa: ASYNC110
@@ -70,14 +69,10 @@ class MembershipChanges:
         await self._add(kv, position)
 
     async def _replace(self, kv: paxoskv.Client, position: int) -> None:
-        self._take(position)
+        self._down.add(position)
         # A cluster that is still forming needs every founder. The dry run succeeds once it can do without this one.
         await self._begin(kv, Remove((self._ids[position],)), dry_run=True)
         await self._add(kv, position, "--replace", str(self._ids[position]))
-
-    def _take(self, position: int) -> None:
-        self._down.add(position)
-        self.replacing = position
 
     async def _add(self, kv: paxoskv.Client, position: int, *options: str) -> None:
         cluster = self._cluster
@@ -86,7 +81,6 @@ class MembershipChanges:
         cluster.join(position, *options, directory=f"node-{node}")
         await asyncio.to_thread(cluster.wait_ready, position)
         self._down.discard(position)
-        self.replacing = 0
         while node not in [member.id for member in (await self._settle(kv)).members]:  # noqa: ASYNC110
             await asyncio.sleep(_POLL_S)
 

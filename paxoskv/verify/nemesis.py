@@ -76,7 +76,10 @@ class Nemesis:
         self._say = say
         self._active: dict[asyncio.Task[None], None] = {}
         self._down: set[int] = set()
-        self._changes = MembershipChanges(cluster, seed, self._down) if cluster and MEMBERSHIP in kinds else None
+        self._stalled: list[int] = []
+        self._changes = (
+            MembershipChanges(cluster, seed, self._down, self._stalled) if cluster and MEMBERSHIP in kinds else None
+        )
         self._begin: dict[str, Callable[[Incident], Awaitable[Undo]]] = {
             KILL: self._kill,
             PAUSE: self._pause,
@@ -263,6 +266,7 @@ class Nemesis:
         whose = "all disks stall" if len(numbers) > 1 else f"disk of node {numbers[0]} stalls"
         incident.text = whose + (", then power fails" if len(numbers) > 1 else ", then it is killed" if dies else "")
         incident.nodes = tuple(numbers)
+        self._stalled += numbers
         for number in numbers:
             await self._inject(number, "disk-stall", True)
 
@@ -274,11 +278,10 @@ class Nemesis:
                 for _ in range(_UNDO_ATTEMPTS):
                     with contextlib.suppress(NotReached, ProtocolError, TimeoutError):
                         await self._inject(number, "disk-stall", False)
+                        self._stalled.remove(number)
                         break
                     await asyncio.sleep(_FAULT_REQUEST_S / 10)
                 else:
-                    if self._changes is not None and self._changes.replacing == number:
-                        continue
                     raise ConfigurationError(f"the disk stall of node {number} could not be ended; see its log")
 
         return undo

@@ -23,6 +23,15 @@ def growable_cluster(folder, nodes, mode="paxos", replicas=None):
         cluster.stop_all()
 
 
+async def close_server(server):
+    """Let accepted sockets get their transports first; asyncio leaks them if the server closes in between."""
+    for listening in server.sockets:
+        server.get_loop().remove_reader(listening.fileno())
+    for _ in range(3):
+        await asyncio.sleep(0)
+    server.close()
+
+
 async def until(condition):
     async with asyncio.timeout(TIMEOUT_S):
         while not condition():  # noqa: ASYNC110

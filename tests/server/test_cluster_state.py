@@ -2,11 +2,12 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from harness.members import close_server, until
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core import errors, operations
@@ -18,15 +19,6 @@ from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing, peer
-
-
-async def close_server(server):
-    """Let accepted sockets get their transports first; asyncio leaks them if the server closes in between."""
-    for listening in server.sockets:
-        server.get_loop().remove_reader(listening.fileno())
-    for _ in range(3):
-        await asyncio.sleep(0)
-    server.close()
 
 
 class Cluster:
@@ -71,12 +63,6 @@ async def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterat
     made = Cluster(tmp_path, request.param)
     yield made
     await made.stop(*made.running)
-
-
-async def until(condition: Callable[[], object]) -> None:
-    async with asyncio.timeout(60):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0.005)
 
 
 async def read_frame(reader: asyncio.StreamReader, kind: int) -> tuple[Any, ...]:

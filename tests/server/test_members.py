@@ -8,6 +8,7 @@ import uuid
 
 import pytest
 from harness.members import (
+    close_server,
     exit_code,
     growable_cluster,
     member_command,
@@ -59,9 +60,10 @@ async def admit_without_starting(kv, cluster, number):
     data.mkdir()
     node_files.write(data / node_files.TICKET, node_files.Ticket(candidate.disk))
     assert "cannot reach" in (await members.request_join(kv, JoinRequest(candidate))).reason
-    async with await asyncio.get_running_loop().create_server(lambda: StandbyProtocol(candidate), *peer):
-        while not (await members.request_join(kv, JoinRequest(candidate))).admission:  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+    server = await asyncio.get_running_loop().create_server(lambda: StandbyProtocol(candidate), *peer)
+    while not (await members.request_join(kv, JoinRequest(candidate))).admission:  # noqa: ASYNC110
+        await asyncio.sleep(0.05)
+    await close_server(server)
 
 
 @MODES

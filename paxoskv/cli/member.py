@@ -1,0 +1,223 @@
+"""`paxoskv member`: list and change a running cluster's members."""
+
+import json
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import click
+import msgspec
+
+from paxoskv.cli import F, json_option
+from paxoskv.cli.connection import ConnectionOptions, connection_options
+from paxoskv.cli.ending import run_until_sigterm
+from paxoskv.cli.streams import say, warn
+from paxoskv.client import members
+from paxoskv.client.client import Client
+from paxoskv.cluster.map import NODE_ID_MAX
+from paxoskv.core.errors import Unavailable
+from paxoskv.core.slots import SLOTS
+from paxoskv.wire.members import Abort, ChangeReply, MemberList, Remove, Replace, SetReplicas
+
+_NODE_ID: Final = click.IntRange(1, NODE_ID_MAX)
+_PROGRESS_S: Final = 1.0
+
+
+@click.group(short_help="List, remove and replace members, or set the replica count.")
+def member() -> None:
+    """List and change the members of a running cluster. To add one, use `paxoskv serve --join`.
+
+    \b
+    Examples:
+        paxoskv member list
+        paxoskv member remove 4 --dry-run
+        paxoskv member set-replicas 3
+
+    A change starts a move, which the nodes finish by themselves. After Ctrl-C, repeat the command to follow it again.
+    """
+
+
+def _change_options(command: F) -> F:
+    command = json_option("Print the plan and the resulting members as JSON.")(command)
+    return click.option("--dry-run", is_flag=True, help="Show what would happen, and change nothing.")(command)
+
+
+@member.command("list", short_help="Show the members and the progress of a move.")
+@connection_options
+@json_option("Print the members as JSON.")
+def list_members(connection: ConnectionOptions, as_json: bool) -> None:
+    """Show each member's zone, share of the keys, state and progress in a move.
+
+    \b
+    Examples:
+        paxoskv member list
+    """
+
+    async def show(kv: Client) -> None:
+        _show_members(await members.list_members(kv), as_json)
+
+    _run(connection, show)
+
+
+@member.command(short_help="Move nodes' keys to the other members.")
+@click.argument("nodes", metavar="ID...", nargs=-1, required=True, type=_NODE_ID)
+@connection_options
+@_change_options
+def remove(nodes: tuple[int, ...], connection: ConnectionOptions, dry_run: bool, as_json: bool) -> None:
+    """Remove live or dead members. A live one exits once the others have its keys.
+
+    \b
+    Examples:
+        paxoskv member remove 4
+        paxoskv member remove 7 8 9 --dry-run
+    """
+    _run(connection, lambda kv: _change(kv, Remove(nodes), dry_run, as_json))
+
+
+@member.command(short_help="Give a member's keys to a new node.")
+@click.argument("node", metavar="ID", type=_NODE_ID)
+@click.option(
+    "--with",
+    "standby",
+    metavar="HOST:PORT",
+    default="",
+    help="The new node's peer address.  [default: that of node ID]",
+)
+@connection_options
+@_change_options
+def replace(node: int, standby: str, connection: ConnectionOptions, dry_run: bool, as_json: bool) -> None:
+    """Replace a member with a node that was started with `paxoskv serve --join ... --standby`.
+
+    \b
+    Examples:
+        paxoskv member replace 3
+        paxoskv member replace 3 --with 127.0.0.1:7504
+    """
+    _run(connection, lambda kv: _change(kv, Replace(node, standby), dry_run, as_json))
+
+
+def _parse_replicas(context: click.Context, parameter: click.Parameter, text: str) -> int:
+    return 0 if text.strip().lower() == "all" else int(_NODE_ID.convert(text, parameter, context))
+
+
+@member.command("set-replicas", short_help="Change how many nodes store each key.")
+@click.argument("replicas", metavar="N", callback=_parse_replicas)
+@connection_options
+@_change_options
+def set_replicas(replicas: int, connection: ConnectionOptions, dry_run: bool, as_json: bool) -> None:
+    """Store each key on N nodes, or on every node if N is "all". Paxos mode only.
+
+    \b
+    Examples:
+        paxoskv member set-replicas 3
+    """
+    _run(connection, lambda kv: _change(kv, SetReplicas(replicas), dry_run, as_json))
+
+
+@member.command(short_help="Cancel the move in progress.")
+@connection_options
+@_change_options
+def abort(connection: ConnectionOptions, dry_run: bool, as_json: bool) -> None:
+    """Cancel the move in progress and keep the previous placement. A node that was joining is removed.
+
+    \b
+    Examples:
+        paxoskv member abort
+    """
+    _run(connection, lambda kv: _abort(kv, dry_run, as_json))
+
+
+def _run(connection: ConnectionOptions, action: Callable[[Client], Awaitable[None]]) -> None:
+    async def connected() -> None:
+        async with connection.connect() as kv:
+            await action(kv)
+
+    run_until_sigterm(connected())
+
+
+class _Progress:
+    """Prints progress on standard error when it changes, at a limited rate."""
+
+    def __init__(self) -> None:
+        self._line = ""
+        self._next_at = 0.0
+
+    def _report(self, line: str) -> None:
+        if line != self._line and time.monotonic() >= self._next_at:
+            self._line, self._next_at = line, time.monotonic() + _PROGRESS_S
+            say(line, err=True)
+
+    def waiting(self, reason: str) -> None:
+        self._report(f"waiting: {reason}")
+
+    def moving(self, found: MemberList) -> None:
+        done = min([each.progress for each in found.members if each.up and each.state != "leaving"], default=0.0)
+        copied = sum([each.copied_keys for each in found.members])
+        down = ", ".join([str(each.id) for each in found.members if not each.up])
+        self._report(f"moving: {done:.0%}, {copied:,} keys copied" + (f"; unreachable: {down}" if down else ""))
+
+
+async def _change(kv: Client, change: Remove | Replace | SetReplicas, dry_run: bool, as_json: bool) -> None:
+    progress = _Progress()
+    plan = await members.begin_change(kv, change, dry_run, progress.waiting)
+    if not as_json:
+        _show_plan(plan, dry_run)
+    if dry_run:
+        found = await members.list_members(kv)
+    else:
+        found = await members.wait_for_move(kv, plan.epoch, progress.moving)
+        if not members.is_applied(change, found):
+            raise Unavailable("the move was aborted; the previous placement is in effect")
+    if as_json or not dry_run:
+        _show_members(found, as_json, dry_run=dry_run, transfers=plan.transfers, warnings=plan.warnings)
+
+
+async def _abort(kv: Client, dry_run: bool, as_json: bool) -> None:
+    before = found = await members.list_members(kv)
+    if before.moving:
+        reply = await members.begin_change(kv, Abort(before.epoch), dry_run, _Progress().waiting)
+        if not dry_run:
+            found = await members.wait_for_move(kv, reply.epoch)
+            if _shares(found) == _shares(before):  # During a move, the shares are already those of its target.
+                raise Unavailable("the move finished before it could be aborted")
+    if not as_json:
+        click.echo(
+            f"the move {'would be' if dry_run else 'was'} aborted" if before.moving else "no move is in progress"
+        )
+    _show_members(found, as_json, dry_run=dry_run, aborted=before.moving and not dry_run)
+
+
+def _shares(found: MemberList) -> dict[int, float]:
+    return {each.id: each.share for each in found.members if each.state != "leaving"}
+
+
+def _show_plan(plan: ChangeReply, dry_run: bool) -> None:
+    changed = [each for each in plan.transfers if each.gains or each.loses]
+    for each in changed:
+        shares = f"{each.before / SLOTS:.0%} -> {(each.before + each.gains - each.loses) / SLOTS:.0%} of the keys"
+        click.echo(f"node {each.node} gains {each.gains:,} slots and loses {each.loses:,} ({shares})")
+    if not changed:
+        click.echo("no keys need to move")
+    for warning in plan.warnings:
+        warn(warning)
+    if dry_run:
+        click.echo("dry run: nothing was changed")
+
+
+def _show_members(found: MemberList, as_json: bool, **fields: object) -> None:
+    if as_json:
+        click.echo(json.dumps(msgspec.to_builtins(found) | msgspec.to_builtins(fields)))
+        return
+    rows = [["id", "client", "peer", "zone", "share", "state", "progress" if found.moving else ""]]
+    for each in found.members:
+        state = each.state if each.up else "down" if each.state == "active" else f"down, {each.state}"
+        progress = f"{each.progress:.0%}, {each.copied_keys:,} keys" if found.moving and each.state != "leaving" else ""
+        rows.append([str(each.id), each.client, each.peer, each.zone or "-", f"{each.share:.0%}", state, progress])
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        click.echo("  ".join(map(str.ljust, row, widths)).rstrip())
+    spare = found.tolerated_failures
+    health = f"further failures tolerated: {spare}" if spare >= 0 else "some keys have no quorum"
+    click.echo(f"map epoch {found.epoch}; replicas: {found.replicas or 'all'}; {health}")
+    if found.shared_zones:
+        warn(f"some keys have several replicas in one zone ({', '.join(found.shared_zones)})")
