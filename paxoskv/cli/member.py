@@ -9,11 +9,11 @@ import click
 import msgspec
 
 from paxoskv.cli import F, json_option
-from paxoskv.cli.connection import ConnectionOptions, connection_options
+from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.streams import say, warn
 from paxoskv.client import members
-from paxoskv.client.client import Client
+from paxoskv.client.client import Client, connect
 from paxoskv.cluster.map import NODE_ID_MAX
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.slots import SLOTS
@@ -43,9 +43,10 @@ def _change_options(command: F) -> F:
 
 
 @member.command("list", short_help="Show the members and the progress of a move.")
-@connection_options
+@endpoints_option
+@timeout_option
 @json_option("Print the members as JSON.")
-def list_members(connection: ConnectionOptions, as_json: bool) -> None:
+def list_members(endpoints: str, timeout: float, as_json: bool) -> None:
     """Show each member's zone, share of the keys, state and progress in a move.
 
     \b
@@ -56,14 +57,15 @@ def list_members(connection: ConnectionOptions, as_json: bool) -> None:
     async def show(kv: Client) -> None:
         _show_members(await members.list_members(kv), as_json)
 
-    _run(connection, show)
+    _run(endpoints, timeout, show)
 
 
 @member.command(short_help="Move nodes' keys to the other members.")
 @click.argument("nodes", metavar="ID...", nargs=-1, required=True, type=_NODE_ID)
-@connection_options
+@endpoints_option
+@timeout_option
 @_change_options
-def remove(nodes: tuple[int, ...], connection: ConnectionOptions, dry_run: bool, as_json: bool) -> None:
+def remove(nodes: tuple[int, ...], endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
     """Remove live or dead members. A live one exits once the others have its keys.
 
     \b
@@ -71,7 +73,7 @@ def remove(nodes: tuple[int, ...], connection: ConnectionOptions, dry_run: bool,
         paxoskv member remove 4
         paxoskv member remove 7 8 9 --dry-run
     """
-    _run(connection, lambda kv: _change(kv, Remove(nodes), dry_run, as_json))
+    _run(endpoints, timeout, lambda kv: _change(kv, Remove(nodes), dry_run, as_json))
 
 
 @member.command(short_help="Give a member's keys to a new node.")
@@ -83,9 +85,10 @@ def remove(nodes: tuple[int, ...], connection: ConnectionOptions, dry_run: bool,
     default="",
     help="The new node's peer address.  [default: that of node ID]",
 )
-@connection_options
+@endpoints_option
+@timeout_option
 @_change_options
-def replace(node: int, standby: str, connection: ConnectionOptions, dry_run: bool, as_json: bool) -> None:
+def replace(node: int, standby: str, endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
     """Replace a member with a node that was started with `paxoskv serve --join ... --standby`.
 
     \b
@@ -93,7 +96,7 @@ def replace(node: int, standby: str, connection: ConnectionOptions, dry_run: boo
         paxoskv member replace 3
         paxoskv member replace 3 --with 127.0.0.1:7504
     """
-    _run(connection, lambda kv: _change(kv, Replace(node, standby), dry_run, as_json))
+    _run(endpoints, timeout, lambda kv: _change(kv, Replace(node, standby), dry_run, as_json))
 
 
 def _parse_replicas(context: click.Context, parameter: click.Parameter, text: str) -> int:
@@ -102,34 +105,36 @@ def _parse_replicas(context: click.Context, parameter: click.Parameter, text: st
 
 @member.command("set-replicas", short_help="Change how many nodes store each key.")
 @click.argument("replicas", metavar="N", callback=_parse_replicas)
-@connection_options
+@endpoints_option
+@timeout_option
 @_change_options
-def set_replicas(replicas: int, connection: ConnectionOptions, dry_run: bool, as_json: bool) -> None:
+def set_replicas(replicas: int, endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
     """Store each key on N nodes, or on every node if N is "all". Paxos mode only.
 
     \b
     Examples:
         paxoskv member set-replicas 3
     """
-    _run(connection, lambda kv: _change(kv, SetReplicas(replicas), dry_run, as_json))
+    _run(endpoints, timeout, lambda kv: _change(kv, SetReplicas(replicas), dry_run, as_json))
 
 
 @member.command(short_help="Cancel the move in progress.")
-@connection_options
+@endpoints_option
+@timeout_option
 @_change_options
-def abort(connection: ConnectionOptions, dry_run: bool, as_json: bool) -> None:
+def abort(endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
     """Cancel the move in progress and keep the previous placement. A node that was joining is removed.
 
     \b
     Examples:
         paxoskv member abort
     """
-    _run(connection, lambda kv: _abort(kv, dry_run, as_json))
+    _run(endpoints, timeout, lambda kv: _abort(kv, dry_run, as_json))
 
 
-def _run(connection: ConnectionOptions, action: Callable[[Client], Awaitable[None]]) -> None:
+def _run(endpoints: str, timeout: float, action: Callable[[Client], Awaitable[None]]) -> None:
     async def connected() -> None:
-        async with connection.connect() as kv:
+        async with connect(endpoints, timeout=timeout) as kv:
             await action(kv)
 
     run_until_sigterm(connected())

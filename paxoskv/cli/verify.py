@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import json
+import os
 import shlex
 import time
 from collections import Counter
@@ -14,6 +15,7 @@ import click
 from paxoskv.cli import Number, is_given, json_option, make_console, make_folder
 from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
 from paxoskv.cli.params import Keyword, UserPath
+from paxoskv.client.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.core.engine import MODE_NAMES
 
@@ -137,6 +139,10 @@ def verify(
             )
         if trace:
             raise click.UsageError("a running cluster writes its own traces: `paxoskv serve --trace`")
+    else:
+        # Exported credentials belong to another cluster. Joining nodes would inherit them too.
+        for variable in (CA_VARIABLE, USER_VARIABLE, PASSWORD_VARIABLE):
+            os.environ.pop(variable, None)
     if "membership" in faults and nodes == 1:
         raise click.UsageError("the membership fault needs at least two nodes")
     out = out or _free_folder()

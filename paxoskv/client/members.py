@@ -35,17 +35,17 @@ async def begin_change(
     while True:
         try:
             reply = await call(kv, wire.CHANGE, request, wire.ChangeReply, timeout=_CHANGE_TIMEOUT_S)
-            if reply.outcome == "accepted":
-                return reply
-            if reply.outcome == "refused" or dry_run:
-                raise Unavailable(reply.reason)
-        except OutcomeUnknown as error:
-            is_in_doubt = not dry_run
-            reply = wire.ChangeReply("busy", str(error))
         except PaxosKVError as error:
-            if is_in_doubt:
-                raise OutcomeUnknown(f"{error}; an earlier attempt may still take effect") from None
-            raise
+            if dry_run or not (error.retryable or is_in_doubt):
+                raise
+            raise OutcomeUnknown(f"{error}; the change may still take effect, so repeat the command") from None
+        if reply.outcome == "accepted":
+            return reply
+        if reply.outcome == "refused" and is_in_doubt:
+            raise OutcomeUnknown(f"{reply.reason}; an earlier attempt may still take effect")
+        if reply.outcome == "refused" or dry_run:
+            raise Unavailable(reply.reason)
+        is_in_doubt |= reply.outcome == "undecided"
         on_busy(reply.reason)
         await asyncio.sleep(_POLL_S)
 

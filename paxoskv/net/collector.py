@@ -38,7 +38,7 @@ def _other_blocks(cached_bytes: int) -> int:
     return max(sys.getallocatedblocks() - cached_bytes // _BYTES_PER_BLOCK, 0)
 
 
-def give_back_memory() -> None:
+def trim_heap() -> None:
     """Return glibc's free heap memory to the system. This can take tens of milliseconds."""
     trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
     if trim is not None:

@@ -15,7 +15,7 @@ def run(main: Callable[[], Coroutine[Any, Any, int]]) -> int:
         return runner.run(main())
 
 
-def why_slower() -> str:
+def fallback_reason() -> str:
     """Return why uvloop is not in use, or an empty string if it is."""
     try:
         import uvloop

@@ -24,7 +24,7 @@ def keep_alive(transport: asyncio.BaseTransport) -> None:
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
-def keep_little(transport: asyncio.BaseTransport) -> None:
+def limit_unsent(transport: asyncio.BaseTransport) -> None:
     """Limit the kernel's unsent data. Megabytes of it would hide seconds of delay on a slow link."""
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         connection = transport.get_extra_info("socket")
@@ -37,7 +37,7 @@ def discard_unsent(transport: asyncio.BaseTransport) -> None:
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
-def give_up_soon(transport: asyncio.BaseTransport) -> None:
+def set_user_timeout(transport: asyncio.BaseTransport) -> None:
     """Break the connection after a few seconds without acknowledgements. TCP's backoff would prolong an outage."""
     if hasattr(socket, "TCP_USER_TIMEOUT"):  # Linux only.
         connection = transport.get_extra_info("socket")

@@ -3,7 +3,7 @@
 from functools import partial
 
 from paxoskv.cluster.map import ClusterMap
-from paxoskv.core.errors import BadRequest, Unavailable
+from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.server import move_plan, standby
 from paxoskv.server.calls import Access, Caller, CallTable
 from paxoskv.server.cluster_state import ClusterState
@@ -48,6 +48,8 @@ class MemberCalls:
                 joint = self._members.preview(planner) or self._context.cluster_map
             else:
                 joint = await self._members.begin(planner)
+        except OutcomeUnknown as error:
+            return wire.ChangeReply("undecided", str(error))
         except Unavailable as error:
             return wire.ChangeReply("busy" if isinstance(error, move_plan.Busy) else "refused", str(error))
         return wire.ChangeReply("accepted", "", joint.epoch, move_plan.transfers(joint), move_plan.warnings(joint))

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple, cast
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ProtocolError
 from paxoskv.net.names import Name
-from paxoskv.net.sockets import give_up_soon, keep_alive, keep_little
+from paxoskv.net.sockets import keep_alive, limit_unsent, set_user_timeout
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peer_host import PeerHost
 from paxoskv.wire import framing, peer
@@ -320,8 +320,8 @@ class _Outgoing(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         keep_alive(transport)
-        give_up_soon(transport)
-        keep_little(transport)
+        set_user_timeout(transport)
+        limit_unsent(transport)
         self.transport.set_write_buffer_limits(high=_BLOCKED_BYTES)
         self.transport.write(peer.pack_hello(self._hello))
 

@@ -13,7 +13,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.engine import Engine
 from paxoskv.core.errors import StorageError
 from paxoskv.net import loops
-from paxoskv.net.collector import Collector, give_back_memory
+from paxoskv.net.collector import Collector, trim_heap
 from paxoskv.server import join, node_files, resources
 from paxoskv.server.cluster_state import enable_founding_features, store_cluster_state
 from paxoskv.server.config import ClusterConfig, Options
@@ -189,9 +189,9 @@ async def _serve_from(
     node.context.spawn(tls.reload_on_change())
     node.context.spawn(saved.follow(node.context))
     node.context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))
-    node.context.spawn(_give_back_memory())
+    node.context.spawn(_trim_heap())
     _warn_of_low_memory(log, options.cache_bytes, MODES[config.mode])
-    if reason := loops.why_slower():
+    if reason := loops.fallback_reason():
         log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
     log_ready = partial(
         log.info,
@@ -257,10 +257,10 @@ async def _collect_garbage(collector: Collector, engine: Engine[Any]) -> None:
         collector.collect(engine.health().cached_bytes)
 
 
-async def _give_back_memory() -> None:
+async def _trim_heap() -> None:
     """Trim the heap when idle. Under load it would delay requests, and the memory would be needed again."""
     while True:
         used_s = time.process_time()
         await asyncio.sleep(_IDLE_S)
         if time.process_time() - used_s < _IDLE_S / 10:
-            give_back_memory()
+            trim_heap()

@@ -91,7 +91,7 @@ class Transfer(Struct, frozen=True):
 class ChangeReply(Struct, frozen=True):
     """The reply to CHANGE. A busy cluster may take the same request later."""
 
-    outcome: Literal["accepted", "busy", "refused"]
+    outcome: Literal["accepted", "busy", "undecided", "refused"]
     reason: str = ""
     epoch: int = 0
     """The map epoch by which the change had begun."""
