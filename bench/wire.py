@@ -17,12 +17,12 @@ from paxoskv.core import operations
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import (
     Accepted,
+    ForwardedOperation,
+    ForwardItem,
+    Forwards,
     Message,
     Proposals,
     Reads,
-    RelayedOperation,
-    RelayItem,
-    Relays,
     Versions,
 )
 from paxoskv.wire import client, framing, paxos, peer
@@ -113,8 +113,8 @@ def peer_frames(batch: int, value: bytes) -> Iterator[Step]:
     keys = tuple(key(number) for number in range(batch))
     accepts = Proposals(1, (), (), (), keys, (VERSION,) * batch, (register.encode(tail),) * batch)
     yield from peer_frame(f"Proposals, {size}", accepts)
-    relayed = (RelayedOperation(VERSION, BALLOT, operations.PUT, value, None),)
-    yield from peer_frame(f"Relays, {size}", Relays(tuple(RelayItem(1, key, BALLOT, relayed) for key in keys)))
+    relayed = (ForwardedOperation(VERSION, BALLOT, operations.PUT, value, None),)
+    yield from peer_frame(f"Forwards, {size}", Forwards(tuple(ForwardItem(1, key, BALLOT, relayed) for key in keys)))
 
 
 def frames_without_values(batch: int) -> Iterator[Step]:

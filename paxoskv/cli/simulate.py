@@ -110,7 +110,7 @@ def simulate(
         raise click.UsageError("--trace records one run; give one seed")
     if replicas and mode == "raft":
         raise click.UsageError("--replicas needs Paxos mode: Raft mode has one log, which every node stores")
-    universes = run.Simulations(mode, nodes, operations, changes, swarm, moves, replicas or 0)
+    simulations = run.Simulations(mode, nodes, operations, changes, swarm, moves, replicas or 0)
     started = time.monotonic()
     totals = run.Totals()
     failed: list[run.Report] = []
@@ -119,7 +119,7 @@ def simulate(
     try:
         with ended_by_sigterm():
             with _Progress(len(seeds), not as_json) as progress:
-                for report in _reports(universes, seeds, jobs, trace):
+                for report in _reports(simulations, seeds, jobs, trace):
                     totals.add(report)
                     if report.failure is not None:
                         failed.append(report)
@@ -127,7 +127,7 @@ def simulate(
                     if len(failed) >= _FAILURES_MAX:
                         break
             if shrink and trace is None and failed and failed[0].failure is not None:
-                configuration = universes.configuration(failed[0].seed)
+                configuration = simulations.configuration(failed[0].seed)
                 smaller = run.shrink(
                     configuration, failed[0].failure.kind, lambda count: _say_shrinking(count, as_json)
                 )
@@ -141,8 +141,8 @@ def simulate(
             "seed": report.seed,
             "kind": report.failure.kind,
             "message": report.failure.message,
-            "replay": _command(universes, report.seed),
-            "smaller": _command(universes, report.seed, smaller) if smaller and report is failed[0] else None,
+            "replay": _command(simulations, report.seed),
+            "smaller": _command(simulations, report.seed, smaller) if smaller and report is failed[0] else None,
         }
         for report in failed
         if report.failure is not None
@@ -151,14 +151,14 @@ def simulate(
     raise SystemExit(1 if failures else INTERRUPTED if interrupted else 0)
 
 
-def _reports(universes: "Simulations", seeds: range, jobs: int, trace: Path | None) -> "Iterator[Report]":
+def _reports(simulations: "Simulations", seeds: range, jobs: int, trace: Path | None) -> "Iterator[Report]":
     from paxoskv.sim import run
     from paxoskv.sim.trace import Trace
 
     # Validate the options on the first seed before anything runs or is written.
-    first = universes.configuration(seeds[0])
+    first = simulations.configuration(seeds[0])
     if trace is None:
-        yield from run.simulate_all(universes, seeds, min(jobs, len(seeds)))
+        yield from run.simulate_all(simulations, seeds, min(jobs, len(seeds)))
         return
     with trace.open("w") as file:
         yield run.simulate(first, Trace(lambda line: file.write(line + "\n")))
@@ -172,7 +172,7 @@ class _Progress:
 
         console = make_console(stderr=True)
         self._bar = Progress(console=console, transient=True, disable=not (wanted and console.is_terminal))
-        self._task = self._bar.add_task("universes", total=total)
+        self._task = self._bar.add_task("runs", total=total)
 
     def __enter__(self) -> "_Progress":
         self._bar.start()
@@ -183,7 +183,7 @@ class _Progress:
 
     def advance(self, failures: int) -> None:
         """Count a finished run and show the number of failures so far."""
-        description = f"universes, {failures} failed" if failures else "universes"
+        description = f"runs, {failures} failed" if failures else "runs"
         self._bar.update(self._task, advance=1, description=description)
 
 
@@ -192,19 +192,19 @@ def _say_shrinking(count: int, as_json: bool) -> None:
         click.echo(f"\rminimizing the failing run: {count} tried", err=True, nl=False)
 
 
-def _command(universes: "Simulations", seed: int, smaller: Sequence[str] = ()) -> str:
-    words = ["paxoskv", "simulate", "--mode", universes.mode, "--seeds", str(seed)]
-    if universes.nodes is not None:
-        words += ["--nodes", str(universes.nodes)]
-    if universes.operations != 300:
-        words += ["--ops", str(universes.operations)]
-    if universes.replicas:
-        words += ["--replicas", str(universes.replicas)]
-    if universes.moves:
+def _command(simulations: "Simulations", seed: int, smaller: Sequence[str] = ()) -> str:
+    words = ["paxoskv", "simulate", "--mode", simulations.mode, "--seeds", str(seed)]
+    if simulations.nodes is not None:
+        words += ["--nodes", str(simulations.nodes)]
+    if simulations.operations != 300:
+        words += ["--ops", str(simulations.operations)]
+    if simulations.replicas:
+        words += ["--replicas", str(simulations.replicas)]
+    if simulations.moves:
         words.append("--moves")
-    if universes.swarm:
+    if simulations.swarm:
         words.append("--swarm")
-    for change in (*universes.changes, *smaller):
+    for change in (*simulations.changes, *smaller):
         words += ["--change", change]
     return shlex.join(words)
 
@@ -218,7 +218,7 @@ def _show(
                 {
                     "version": __version__,
                     "mode": mode,
-                    "universes": totals.universes,
+                    "universes": totals.runs,
                     "seconds": round(seconds, 3),
                     "outcomes": dict(totals.outcomes),
                     "frames": totals.frames,
@@ -236,8 +236,7 @@ def _show(
     outcomes = totals.outcomes
     calls = sum(outcomes.values())
     click.echo(
-        f"{totals.universes:,} universes in {seconds:.1f} s ({totals.universes / seconds:.1f}/s), "
-        f"paxoskv {__version__}, {mode}"
+        f"{totals.runs:,} runs in {seconds:.1f} s ({totals.runs / seconds:.1f}/s), paxoskv {__version__}, {mode}"
     )
     if calls:
         click.echo(
@@ -245,7 +244,7 @@ def _show(
             + ", ".join(f"{outcomes[name]:,} {name} ({outcomes[name] / calls:.1%})" for name in _OUTCOMES)
         )
     click.echo(f"{totals.frames:,} frames, {totals.crashes:,} crashes, {totals.undecided} keys undecided")
-    if totals.universes:
+    if totals.runs:
         reached = ", ".join(f"{name} {count:,}" for name, count in sorted(totals.marks.items()) if count)
         click.echo(f"branches reached: {reached}")
         click.echo("not reached: " + (", ".join(totals.unreached) or "none"))

@@ -78,7 +78,7 @@ class Acceptor:
             accepted.append(record.accepted)
             registers.append(record.register if record.accepted != known[index] else None)
             wait = self.sequence
-            if record.shadow is None and record.state == DIRTY:
+            if record.prior is None and record.state == DIRTY:
                 record.sequence = wait  # A promise does not change what reads see.
             elif record.sequence != wait or record.state != DIRTY:
                 self._touch(record)
@@ -125,9 +125,9 @@ class Acceptor:
             if not record.promised and version <= self.floor:
                 refusals.append(Refusal(record.key, ballots.ballot_of(self.floor), True))
                 continue
-            if record.shadow is None and record.state == DIRTY:
+            if record.prior is None and record.state == DIRTY:
                 # `_touch`, inlined because this runs for nearly every write.
-                record.shadow = (0, record.accepted, record.register, None)
+                record.prior = (0, record.accepted, record.register, None)
                 record.sequence = sequence
                 changed.append(record)
             elif record.sequence != sequence or record.state != DIRTY:
@@ -282,8 +282,8 @@ class Acceptor:
 
         Called once per iteration, and again if a checkpoint slice intervenes.
         """
-        older = record.shadow
-        record.shadow = (0 if older is None else record.sequence, record.accepted, record.register, older)
+        older = record.prior
+        record.prior = (0 if older is None else record.sequence, record.accepted, record.register, older)
         record.sequence = self.sequence
         self._changed.append(record)
         if record.state != DIRTY:
@@ -306,14 +306,14 @@ class Acceptor:
                 registers.append(EMPTY)
                 continue
             record.used = record.used or use
-            state = record.shadow
+            state = record.prior
             if state is None:
                 versions.append(record.accepted)
                 registers.append(record.register)
                 continue
             while state is not None and state[0] > durable:
                 state = state[3]
-            assert state is not None, "what is not durable has a shadow"
+            assert state is not None, "an uncommitted record keeps its durable state"
             versions.append(state[1])
             registers.append(state[2])
         return versions, registers
@@ -334,12 +334,12 @@ class Acceptor:
         while rows and rows[0][0] <= sequence:
             for record in rows.popleft()[1]:
                 if record.sequence <= sequence:
-                    record.shadow = None
+                    record.prior = None
                 else:
                     changed_since[record] = None
         for record in changed_since:
             # Without trimming, a key that changes during every commit would keep its whole history.
-            record.shadow = _cut(record.shadow, sequence)
+            record.prior = _cut(record.prior, sequence)
 
     def _end_drops(self) -> None:
         """Discard the records whose drop is committed."""
@@ -357,18 +357,18 @@ class Acceptor:
         self.sequence += 1
 
 
-def _cut(shadow: Any, durable: int) -> Any:
-    """Trim a Shadow after its newest durable state.
+def _cut(prior: Any, durable: int) -> Any:
+    """Trim a PriorState after its newest durable state.
 
     It is typed Any because mypyc fixes the nesting depth of a tuple that grows in a loop.
     """
     newer: list[Any] = []
-    while shadow is not None and shadow[0] > durable:
-        newer.append(shadow)
-        shadow = shadow[3]
-    if shadow is not None:
-        shadow = (shadow[0], shadow[1], shadow[2], None)
+    while prior is not None and prior[0] > durable:
+        newer.append(prior)
+        prior = prior[3]
+    if prior is not None:
+        prior = (prior[0], prior[1], prior[2], None)
     while newer:
         state = newer.pop()
-        shadow = (state[0], state[1], state[2], shadow)
-    return shadow
+        prior = (state[0], state[1], state[2], prior)
+    return prior

@@ -16,8 +16,8 @@ from paxoskv.paxos.messages import (
     Fetch,
     Fetched,
     Fetches,
-    Forgets,
-    Forgotten,
+    GcReply,
+    GcRequest,
     Message,
     Promised,
     Proposals,
@@ -124,8 +124,8 @@ class AcceptorService:
         if items:
             self._context.send(sender, Registers(tuple(items)))
 
-    def on_forgets(self, sender: int, message: Forgets) -> None:
-        """Confirm that tombstones are durable or, if `message.sure`, drop them."""
+    def on_gc_request(self, sender: int, message: GcRequest) -> None:
+        """Confirm that tombstones are durable or, if `message.drop`, drop them."""
         if (
             self._durability.is_stalled
             or self._context.joining
@@ -136,22 +136,22 @@ class AcceptorService:
         # Announce the floor before any replica has it, so that new keys are prepared above it.
         self._context.note_floor(ballots.ballot_of(max(message.versions)))
         acceptor = self._acceptor
-        if not message.sure:
+        if not message.drop:
             if self._durability.uncommitted_since + self._context.timing.timeout_s_max < self._context.now:
                 return  # Tombstones that a hanging disk reports as missing would be proposed repeatedly.
             lacking = tuple(acceptor.lacking(message.keys, message.versions))
-            self._durability.reply_now(sender, [Forgotten(message.number, lacking, self._too_recent(message.keys))])
+            self._durability.reply_now(sender, [GcReply(message.number, lacking, self._too_recent(message.keys))])
             return
         dropped = acceptor.forget(message.keys, message.versions)
         # This excludes tombstones dropped in an earlier round that their home did not finish.
         kept = set(acceptor.lacking(message.keys, message.versions)).difference(dropped)
-        answer = Forgotten(message.number, tuple(sorted(kept)))
+        answer = GcReply(message.number, tuple(sorted(kept)))
         if not dropped:
             self._durability.reply_now(sender, [answer])
             return
         keys, versions = [message.keys[i] for i in dropped], [message.versions[i] for i in dropped]
         self._durability.journal(
-            Forgets(message.number, True, tuple(keys), tuple(versions), message.epoch, acceptor.time_floor)
+            GcRequest(message.number, True, tuple(keys), tuple(versions), message.epoch, acceptor.time_floor)
         )
         self.counters["forgotten_tombstones"] += len(keys)
         self._durability.reply_when_durable(acceptor.sequence, sender, [answer])

@@ -14,51 +14,51 @@ from paxoskv.paxos.records import Record
 Description = dict[str, Any]
 
 
-def message(said: Message) -> list[Description]:
+def message(sent: Message) -> list[Description]:
     """Describe a message, with one entry per key where possible. `batch` pairs replies with requests."""
-    if isinstance(said, messages.Proposals):
-        prepares = zip(said.prepare_keys, said.prepare_ballots, strict=True)
-        accepts = zip(said.accept_keys, said.accept_versions, said.accept_registers, strict=True)
+    if isinstance(sent, messages.Proposals):
+        prepares = zip(sent.prepare_keys, sent.prepare_ballots, strict=True)
+        accepts = zip(sent.accept_keys, sent.accept_versions, sent.accept_registers, strict=True)
         return [
-            {"kind": "Prepare", "batch": said.number, "key": text(key), "ballot": show_ballot(ballot)}
+            {"kind": "Prepare", "batch": sent.number, "key": text(key), "ballot": show_ballot(ballot)}
             for key, ballot in prepares
         ] + [
             {
                 "kind": "Accept",
-                "batch": said.number,
+                "batch": sent.number,
                 "key": text(key),
                 "ballot": show_version(version),
                 "value": _value(encoded),
             }
             for key, version, encoded in accepts
         ]
-    if isinstance(said, messages.Promised):
+    if isinstance(sent, messages.Promised):
         return [
             {
                 "kind": "Promised",
-                "batch": said.number,
-                "index": said.start + index,
+                "batch": sent.number,
+                "index": sent.start + index,
                 "accepted": show_version(accepted),
                 **({} if encoded is None else {"value": _value(encoded)}),
             }
-            for index, (accepted, encoded) in enumerate(zip(said.accepted, said.registers, strict=True))
-            if accepted or not said.exceptions
-        ] + [_refusal(said.number, refusal) for refusal in said.exceptions]
-    if isinstance(said, messages.Accepted):
-        head: Description = {"kind": "Accepted", "batch": said.number}
-        return [head, *[_refusal(said.number, refusal) for refusal in said.exceptions]]
-    if isinstance(said, messages.Refused):
-        return [_refusal(said.number, refusal) for refusal in said.exceptions]
-    if isinstance(said, messages.Reads):
-        return [{"kind": "Read", "batch": said.number, "key": text(key)} for key in said.keys]
-    if isinstance(said, messages.Versions):
+            for index, (accepted, encoded) in enumerate(zip(sent.accepted, sent.registers, strict=True))
+            if accepted or not sent.exceptions
+        ] + [_refusal(sent.number, refusal) for refusal in sent.exceptions]
+    if isinstance(sent, messages.Accepted):
+        head: Description = {"kind": "Accepted", "batch": sent.number}
+        return [head, *[_refusal(sent.number, refusal) for refusal in sent.exceptions]]
+    if isinstance(sent, messages.Refused):
+        return [_refusal(sent.number, refusal) for refusal in sent.exceptions]
+    if isinstance(sent, messages.Reads):
+        return [{"kind": "Read", "batch": sent.number, "key": text(key)} for key in sent.keys]
+    if isinstance(sent, messages.Versions):
         return [
-            {"kind": "Version", "batch": said.number, "index": index, "accepted": show_version(version)}
-            for index, version in enumerate(said.versions)
+            {"kind": "Version", "batch": sent.number, "index": index, "accepted": show_version(version)}
+            for index, version in enumerate(sent.versions)
         ]
-    if isinstance(said, messages.Fetches):
-        return [{"kind": "Fetch", "batch": fetch.number, "key": text(fetch.key)} for fetch in said.items]
-    if isinstance(said, messages.Registers):
+    if isinstance(sent, messages.Fetches):
+        return [{"kind": "Fetch", "batch": fetch.number, "key": text(fetch.key)} for fetch in sent.items]
+    if isinstance(sent, messages.Registers):
         return [
             {
                 "kind": "Register",
@@ -66,9 +66,9 @@ def message(said: Message) -> list[Description]:
                 "accepted": show_version(fetched.version),
                 "value": _value(fetched.register),
             }
-            for fetched in said.items
+            for fetched in sent.items
         ]
-    if isinstance(said, messages.Relays):
+    if isinstance(sent, messages.Forwards):
         return [
             {
                 "kind": "Relay",
@@ -77,49 +77,49 @@ def message(said: Message) -> list[Description]:
                 "ballot": show_ballot(item.ballot),
                 "operations": [words(KIND_NAMES[forwarded.kind], forwarded.argument) for forwarded in item.operations],
             }
-            for item in said.items
+            for item in sent.items
         ]
-    if isinstance(said, messages.Evaluations):
+    if isinstance(sent, messages.Evaluations):
         return [
             {
                 "kind": "Evaluated",
-                "key": text(told.key),
-                "ballot": show_ballot(told.ballot),
-                "origin": told.origin,
-                "results": [words(str(result.status), result.value) for result in told.results],
+                "key": text(item.key),
+                "ballot": show_ballot(item.ballot),
+                "origin": item.origin,
+                "results": [words(str(result.status), result.value) for result in item.results],
             }
-            for told in said.items
+            for item in sent.items
         ]
-    if isinstance(said, messages.Pages):
-        return [{"kind": "Pages", "batch": said.number, "start": text(said.start)}]
-    if isinstance(said, messages.Page):
-        held = [f"{text(key)}@{show_version(version)}" for key, version in zip(said.keys, said.versions, strict=True)]
-        return [{"kind": "Page", "batch": said.number, "keys": held}]
-    if isinstance(said, messages.Forgets):
-        kind = "Forget" if said.sure else "MayForget"
+    if isinstance(sent, messages.Pages):
+        return [{"kind": "Pages", "batch": sent.number, "start": text(sent.start)}]
+    if isinstance(sent, messages.Page):
+        held = [f"{text(key)}@{show_version(version)}" for key, version in zip(sent.keys, sent.versions, strict=True)]
+        return [{"kind": "Page", "batch": sent.number, "keys": held}]
+    if isinstance(sent, messages.GcRequest):
+        kind = "Forget" if sent.drop else "MayForget"
         return [
-            {"kind": kind, "batch": said.number, "key": text(key), "version": show_version(version)}
-            for key, version in zip(said.keys, said.versions, strict=True)
+            {"kind": kind, "batch": sent.number, "key": text(key), "version": show_version(version)}
+            for key, version in zip(sent.keys, sent.versions, strict=True)
         ]
-    if isinstance(said, messages.FindOwners):
-        return [{"kind": "FindOwner", "batch": said.number, "key": text(key)} for key in said.keys]
-    if isinstance(said, messages.Owners):
-        return [{"kind": "Owner", "batch": said.number, "ballot": show_ballot(ballot)} for ballot in said.ballots]
-    if isinstance(said, messages.MapStatus | messages.MapState | messages.Purged):
-        return [{"kind": type(said).__name__, "epoch": said.epoch}]
-    if isinstance(said, messages.Subscribe | messages.Hints):
-        return [{"kind": type(said).__name__, "batch": said.session, "index": said.sequence}]
-    if isinstance(said, messages.Listening):
+    if isinstance(sent, messages.FindOwners):
+        return [{"kind": "FindOwner", "batch": sent.number, "key": text(key)} for key in sent.keys]
+    if isinstance(sent, messages.Owners):
+        return [{"kind": "Owner", "batch": sent.number, "ballot": show_ballot(ballot)} for ballot in sent.ballots]
+    if isinstance(sent, messages.MapStatus | messages.MapState | messages.Purged):
+        return [{"kind": type(sent).__name__, "epoch": sent.epoch}]
+    if isinstance(sent, messages.Subscribe | messages.Hints):
+        return [{"kind": type(sent).__name__, "batch": sent.session, "index": sent.sequence}]
+    if isinstance(sent, messages.KeepAlive):
         return [{"kind": "Listening"}]
-    if isinstance(said, messages.Missed):
-        return [{"kind": "Missed", "key": text(key)} for key in said.keys]
-    if isinstance(said, messages.Copies):
-        return [{"kind": "Copy", "batch": said.number, "start": text(said.start)}]
-    if isinstance(said, messages.Copied):
-        held = [f"{text(key)}@{show_version(version)}" for key, version in zip(said.keys, said.versions, strict=True)]
-        return [{"kind": "Copied", "batch": said.number, "keys": held}]
-    if isinstance(said, messages.Forgotten):
-        return [{"kind": "Forgotten", "batch": said.number, "except": list(said.exceptions)}]
+    if isinstance(sent, messages.Missed):
+        return [{"kind": "Missed", "key": text(key)} for key in sent.keys]
+    if isinstance(sent, messages.SyncRequest):
+        return [{"kind": "Copy", "batch": sent.number, "start": text(sent.start)}]
+    if isinstance(sent, messages.SyncPage):
+        held = [f"{text(key)}@{show_version(version)}" for key, version in zip(sent.keys, sent.versions, strict=True)]
+        return [{"kind": "Copied", "batch": sent.number, "keys": held}]
+    if isinstance(sent, messages.GcReply):
+        return [{"kind": "Forgotten", "batch": sent.number, "except": list(sent.exceptions)}]
     return [
         {
             "kind": "NotHolder" if answer.promised else "RelayAnswer",
@@ -127,7 +127,7 @@ def message(said: Message) -> list[Description]:
             **({"promised": show_ballot(answer.promised)} if answer.promised else {}),
             "results": [words(str(result.status), result.value) for result in answer.results],
         }
-        for answer in said.items
+        for answer in sent.items
     ]
 
 
@@ -146,15 +146,15 @@ def held(engine: PaxosEngine, key: bytes) -> Description:
     return {} if found is None else record(found)
 
 
-def keys(said: Message) -> Iterator[bytes]:
+def keys(sent: Message) -> Iterator[bytes]:
     """The keys that a message names."""
-    if isinstance(said, messages.Proposals):
-        yield from said.prepare_keys
-        yield from said.accept_keys
-    elif isinstance(said, messages.Reads | messages.Forgets):
-        yield from said.keys
-    elif isinstance(said, messages.Fetches | messages.Relays | messages.Evaluations):
-        for item in said.items:
+    if isinstance(sent, messages.Proposals):
+        yield from sent.prepare_keys
+        yield from sent.accept_keys
+    elif isinstance(sent, messages.Reads | messages.GcRequest):
+        yield from sent.keys
+    elif isinstance(sent, messages.Fetches | messages.Forwards | messages.Evaluations):
+        for item in sent.items:
             yield item.key
 
 

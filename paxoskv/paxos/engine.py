@@ -36,15 +36,15 @@ from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.messages import (
     FENCED,
     Accepted,
-    Copied,
-    Copies,
     Evaluations,
     Fetches,
     FindOwners,
-    Forgets,
-    Forgotten,
+    ForwardReplies,
+    Forwards,
+    GcReply,
+    GcRequest,
     Hints,
-    Listening,
+    KeepAlive,
     MapState,
     MapStatus,
     Message,
@@ -58,9 +58,9 @@ from paxoskv.paxos.messages import (
     Reads,
     Refused,
     Registers,
-    RelayAnswers,
-    Relays,
     Subscribe,
+    SyncPage,
+    SyncRequest,
     Versions,
 )
 from paxoskv.paxos.move.coordinator import MoveCoordinator
@@ -187,17 +187,17 @@ class PaxosEngine:
             Versions: self._on_versions,
             Fetches: self.service.on_fetches,
             Registers: self.reader.on_registers,
-            Relays: self.proposer.receiver.on_relays,
-            RelayAnswers: self.proposer.forwarder.on_answers,
+            Forwards: self.proposer.receiver.on_forwards,
+            ForwardReplies: self.proposer.forwarder.on_answers,
             Evaluations: self.proposer.result_cache.on_evaluations,
             Pages: self._on_pages,
             Page: self._on_page,
-            Forgets: self.service.on_forgets,
-            Forgotten: self.tombstone_gc.on_forgotten,
-            Copies: self.page_source.on_copies,
-            Copied: self._on_copied,
+            GcRequest: self.service.on_gc_request,
+            GcReply: self.tombstone_gc.on_gc_reply,
+            SyncRequest: self.page_source.on_sync_request,
+            SyncPage: self._on_sync_page,
             Missed: self._on_missed,
-            Listening: self._on_listening,
+            KeepAlive: self._on_keep_alive,
             FindOwners: self.owner_service.on_find_owners,
             Owners: self.proposer.owners.on_owners,
             MapStatus: self.mover.on_status,
@@ -378,8 +378,8 @@ class PaxosEngine:
 
     def receive(self, sender: int, messages: Sequence[Message], now: float) -> None:
         self.context.advance(now)
-        # Listening is unsolicited and comes first in its frame. Alone, it does not show that the peer responds.
-        if not messages or type(messages[-1]) is not Listening:
+        # KeepAlive is unsolicited and comes first in its frame. Alone, it does not show that the peer responds.
+        if not messages or type(messages[-1]) is not KeepAlive:
             self.detector.last_heard[sender] = now
         for message in messages:
             self._dispatch(sender, message)
@@ -420,15 +420,15 @@ class PaxosEngine:
         if self.anti_entropy is None or not self.anti_entropy.on_page(sender, message):
             self.scanner.on_page(sender, message)
 
-    def _on_copied(self, sender: int, message: Copied) -> None:
+    def _on_sync_page(self, sender: int, message: SyncPage) -> None:
         if self.context.epoch:
-            self.sync.on_copied(sender, message)
+            self.sync.on_sync_page(sender, message)
         elif sender == self.node:
             self._install_page(message)  # It has waited for its records.
         elif self.context.joining:
-            self.bootstrap.on_copied(sender, message)
+            self.bootstrap.on_sync_page(sender, message)
 
-    def _install_page(self, page: Copied) -> None:
+    def _install_page(self, page: SyncPage) -> None:
         if (
             self.context.joining
             and not self.durability.is_stalled
@@ -447,9 +447,9 @@ class PaxosEngine:
     def record_peer_activity(self, peer: int, now: float) -> None:
         self.context.advance(now)
         self.detector.busy_at[peer] = now
-        self.context.send(peer, Listening())
+        self.context.send(peer, KeepAlive())
 
-    def _on_listening(self, sender: int, message: Listening) -> None:
+    def _on_keep_alive(self, sender: int, message: KeepAlive) -> None:
         self.detector.busy_at[sender] = self.context.now
 
     def peer_up(self, peer: int, incarnation: int, now: float) -> None:

@@ -31,7 +31,7 @@ class FailureDetector:
     def __init__(self, context: Context) -> None:
         self._context = context
         self.last_heard: dict[int, float] = {}
-        """When each peer last sent anything other than `Listening`."""
+        """When each peer last sent anything other than `KeepAlive`."""
         self._pinged_at: dict[int, float] = {}
         self.busy_at: dict[int, float] = {}
         """When a large frame was last in transit to or from each peer."""

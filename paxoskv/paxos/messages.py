@@ -1,15 +1,15 @@
 """Messages between replicas. Most carry many keys, as parallel columns.
 
-    request    reply                        purpose
-    Proposals  Promised, Accepted, Refused  phases 1 and 2
-    Reads      Versions                     quorum read, or ping
-    Fetches    Registers                    fetch values for a read
-    Relays     RelayAnswers                 forward writes to a key's owner
-    Pages      Page                         scans and anti-entropy
-    Forgets    Forgotten                    tombstone collection
-    Copies     Copied                       sync and bootstrap
-    FindOwners Owners                       find where a non-replica can forward writes
-    Subscribe  Hints                        watches
+    request      reply                        purpose
+    Proposals    Promised, Accepted, Refused  phases 1 and 2
+    Reads        Versions                     quorum read, or ping
+    Fetches      Registers                    fetch values for a read
+    Forwards     ForwardReplies               forward writes to a key's owner
+    Pages        Page                         scans and anti-entropy
+    GcRequest    GcReply                      tombstone collection
+    SyncRequest  SyncPage                     sync and bootstrap
+    FindOwners   Owners                       find where a non-replica can forward writes
+    Subscribe    Hints                        watches
 
 A request's `epoch` is that of the cluster map under which it was built. MapState and Purged occur only in the journal.
 The other messages have no reply. A reply repeats its request's `number`, which is unique within the
@@ -138,7 +138,7 @@ class Registers(Fields, tag=7):
     items: tuple[Fetched, ...]
 
 
-class RelayedOperation(Fields):
+class ForwardedOperation(Fields):
     """A forwarded operation. `exposed` is the ballot at which it was first sent."""
 
     number: Number
@@ -150,22 +150,22 @@ class RelayedOperation(Fields):
     retry: bytes = b""
 
 
-class RelayItem(Fields):
+class ForwardItem(Fields):
     """All of the sender's in-doubt operations on a key, in order, for the owner of `ballot`."""
 
     number: Number
     key: Key
     ballot: Ballot
-    operations: Annotated[tuple[RelayedOperation, ...], Meta(min_length=1)]
+    operations: Annotated[tuple[ForwardedOperation, ...], Meta(min_length=1)]
 
 
-class Relays(Fields, tag=8):
+class Forwards(Fields, tag=8):
     """One iteration's forwarded requests."""
 
-    items: tuple[RelayItem, ...]
+    items: tuple[ForwardItem, ...]
 
 
-class RelayAnswer(Fields):
+class ForwardReply(Fields):
     """The results of a forwarded request, from index `start`.
 
     A nonzero `promised` means NotHolder: the node does not own the key at that ballot, or has lost it. The operations
@@ -178,10 +178,10 @@ class RelayAnswer(Fields):
     results: tuple[Result, ...]
 
 
-class RelayAnswers(Fields, tag=9):
+class ForwardReplies(Fields, tag=9):
     """One iteration's replies to forwarded requests."""
 
-    items: tuple[RelayAnswer, ...]
+    items: tuple[ForwardReply, ...]
 
 
 class Evaluated(Fields):
@@ -227,22 +227,22 @@ class Page(Fields, tag=11):
     registers: dict[Key, bytes] = {}
 
 
-class Forgets(Fields, tag=12):
-    """Asks whether these tombstones are durable or, with `sure`, to drop them.
+class GcRequest(Fields, tag=12):
+    """Asks whether these tombstones are durable or, with `drop`, to drop them.
 
     In the journal, it lists the tombstones that were dropped, and the time floor after the drop.
     """
 
     number: Number
-    sure: bool
+    drop: bool
     keys: Annotated[tuple[Key, ...], Meta(min_length=1)]
     versions: tuple[Version, ...]
     epoch: Number = 0
     time_floor: Timestamp = 0
 
 
-class Forgotten(Fields, tag=13):
-    """Confirms `Forgets` durably, except for the keys at these indexes."""
+class GcReply(Fields, tag=13):
+    """Confirms `GcRequest` durably, except for the keys at these indexes."""
 
     number: Number
     exceptions: tuple[Number, ...]
@@ -250,7 +250,7 @@ class Forgotten(Fields, tag=13):
     """Tombstones that must stay for now because they hold recent results (R15). They need no repair."""
 
 
-class Copies(Fields, tag=14):
+class SyncRequest(Fields, tag=14):
     """A node that syncs or bootstraps requests a page of records from `start`."""
 
     number: Number
@@ -258,7 +258,7 @@ class Copies(Fields, tag=14):
     epoch: Number = 0
 
 
-class Copied(Fields, tag=15):
+class SyncPage(Fields, tag=15):
     """The records in [start, following), and the floor.
 
     `following` is None on the last page, and version 0 means that nothing is durably accepted. In the journal, it is a
@@ -286,7 +286,7 @@ class Missed(Fields, tag=19):
     epoch: Number = 0
 
 
-class Listening(Fields, tag=20):
+class KeepAlive(Fields, tag=20):
     """Unsolicited heartbeat, sent while a large frame from the recipient delays its pings."""
 
 
@@ -359,10 +359,10 @@ class Metadata(Fields):
     time_floor: Timestamp = 0
 
 
-FENCED: frozenset[type] = frozenset((Proposals, Reads, Fetches, Pages, Forgets, Copies, Missed, FindOwners))
+FENCED: frozenset[type] = frozenset((Proposals, Reads, Fetches, Pages, GcRequest, SyncRequest, Missed, FindOwners))
 """The requests that are valid only in their own epoch."""
 
-JournalEntry = Proposals | Forgets | Copied | MapState | Purged
+JournalEntry = Proposals | GcRequest | SyncPage | MapState | Purged
 
 # Tags 17 and 18 belonged to removed messages and must not be reused.
 Message = (
@@ -374,17 +374,17 @@ Message = (
     | Versions
     | Fetches
     | Registers
-    | Relays
-    | RelayAnswers
+    | Forwards
+    | ForwardReplies
     | Evaluations
     | Pages
     | Page
-    | Forgets
-    | Forgotten
-    | Copies
-    | Copied
+    | GcRequest
+    | GcReply
+    | SyncRequest
+    | SyncPage
     | Missed
-    | Listening
+    | KeepAlive
     | FindOwners
     | Owners
     | MapStatus

@@ -16,7 +16,7 @@ RECORD_BYTES: Final = 360
 
 # A linked list of a record's earlier states, back to the durable one: (sequence, accepted, register, older state or
 # None). It is a tuple because every change allocates one. mypyc does not support recursive aliases, hence Any.
-Shadow = tuple[int, int, bytes, Any]
+PriorState = tuple[int, int, bytes, Any]
 
 
 class Record:
@@ -33,10 +33,10 @@ class Record:
         "fast_write",
         "held",
         "key",
+        "prior",
         "promised",
         "register",
         "sequence",
-        "shadow",
         "state",
         "used",
     )
@@ -47,7 +47,7 @@ class Record:
         self.accepted = 0
         self.register = register.EMPTY
         self.sequence = 0
-        self.shadow: Shadow | None = None
+        self.prior: PriorState | None = None
         """None if `accepted` and `register` are durable."""
         self.held = False
         self.state = NEGATIVE

@@ -9,14 +9,14 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import (
-    Copied,
-    Forgets,
+    GcRequest,
     JournalEntry,
     MapState,
     Message,
     Metadata,
     Proposals,
     Purged,
+    SyncPage,
 )
 from paxoskv.paxos.move.store import MapStore
 
@@ -89,9 +89,9 @@ class Recovery:
 
     def _replay_next(self, journal: Sequence[Message]) -> None:
         acceptor, message = self._acceptor, journal[self._replayed]
-        assert isinstance(message, Proposals | Forgets | Copied | MapState | Purged)
+        assert isinstance(message, Proposals | GcRequest | SyncPage | MapState | Purged)
         self._replayed += 1
-        if isinstance(message, Forgets | Copied):
+        if isinstance(message, GcRequest | SyncPage):
             acceptor.raise_time_floor(message.time_floor)
         if self._is_checkpointed(message):
             return
@@ -99,9 +99,9 @@ class Recovery:
             self._maps.restore(message)
         elif isinstance(message, Purged):
             acceptor.purge(message.keys)
-        elif isinstance(message, Forgets):
+        elif isinstance(message, GcRequest):
             acceptor.replay_forget(message.keys, message.versions)
-        elif isinstance(message, Copied):
+        elif isinstance(message, SyncPage):
             acceptor.adopt(message.keys, message.promised, message.versions, message.registers)
             acceptor.raise_floor(message.floor)
         else:
@@ -152,4 +152,4 @@ def _keys_of(entry: Message) -> Sequence[bytes]:
     """Return the keys whose records are needed to replay the entry."""
     if isinstance(entry, Proposals):
         return entry.prepare_keys + entry.accept_keys
-    return entry.keys if isinstance(entry, Forgets | Copied | Purged) else ()
+    return entry.keys if isinstance(entry, GcRequest | SyncPage | Purged) else ()

@@ -35,18 +35,18 @@ class Sweep:
     """One node's sweep, a page at a time."""
 
     def __init__(
-        self, pages: LocalPages, look: Callable[[list[bytes], dict[bytes, bytes]], Findings], pace: float = 1.0
+        self, pages: LocalPages, inspect: Callable[[list[bytes], dict[bytes, bytes]], Findings], pace: float = 1.0
     ) -> None:
-        """`look` inspects a page's keys and their stored records. `pace` scales all pauses."""
+        """`inspect` receives a page's keys and their stored records. `pace` scales all pauses."""
         self.counters = {"sweeps": 0}
         self._pages = pages
-        self._look = look
+        self._inspect = inspect
         self._pace = pace
         self._start = b""
         self._wake = 0.0
         self._number = 0
         """Number of the last page requested."""
-        self._is_of_use = False
+        self._has_findings = False
         """Whether this pass has found keys to remove or keys that will expire."""
         self._now = 0.0
 
@@ -63,20 +63,20 @@ class Sweep:
 
         def found(keys: list[bytes], blobs: dict[bytes, bytes], following: bytes | None) -> None:
             if self._number == number:
-                self._go_on(self._look(keys, blobs), following)
+                self._schedule_next(self._inspect(keys, blobs), following)
 
         if with_memory:
             self._pages.page(self._start, None, found, now, _PAGE_KEYS)
         else:
             self._pages.saved(self._start, found, _PAGE_KEYS)
 
-    def _go_on(self, findings: Findings, following: bytes | None) -> None:
-        self._is_of_use = self._is_of_use or findings.expiring or findings.keys > 0
+    def _schedule_next(self, findings: Findings, following: bytes | None) -> None:
+        self._has_findings = self._has_findings or findings.expiring or findings.keys > 0
         pause = _BUSY_S if findings.keys >= _BUSY_KEYS else _PAGE_S
         if following is None:
             self.counters["sweeps"] += 1
-            pause = _PASS_S if self._is_of_use else _IDLE_S
-            self._is_of_use = False
+            pause = _PASS_S if self._has_findings else _IDLE_S
+            self._has_findings = False
         self._start = following or b""
         self._wake = self._now + pause * self._pace
 

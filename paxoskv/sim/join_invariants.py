@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from paxoskv.cluster.quorum import majority
 from paxoskv.paxos.ballot import ballot_of, round_of
 from paxoskv.paxos.engine import PaxosEngine
-from paxoskv.paxos.messages import Copied, Message, Proposals
+from paxoskv.paxos.messages import Message, Proposals, SyncPage
 
 
 class JoinInvariants:
@@ -32,7 +32,7 @@ class JoinInvariants:
     def check(self, engine: PaxosEngine, journal: Sequence[Message]) -> None:
         """Check the journal entries of one engine iteration."""
         for message in journal:
-            if isinstance(message, Copied):
+            if isinstance(message, SyncPage):
                 for key, version in zip(message.keys, message.versions, strict=True):
                     if version and message.epoch == engine.context.epoch:
                         self._check_copy(engine, key, version)

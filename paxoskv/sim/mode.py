@@ -26,7 +26,7 @@ class Watch(Protocol):
     def started(self, node: int, engine: Engine[Any]) -> None:
         """Called after a node has recovered from its disk."""
 
-    def turn(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
+    def check_iteration(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
         """Called after an engine iteration, before its effects are executed."""
 
     def journaled(self, node: int, sequence: int, journal: Sequence[Any]) -> None:

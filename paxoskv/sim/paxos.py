@@ -75,7 +75,7 @@ class _Watch:
         self._joins.record_start(engine)
         self._queued[node].clear()
 
-    def turn(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
+    def check_iteration(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
         self._joins.check(engine, effects.journal)
         for messages in effects.sends.values():

@@ -30,8 +30,10 @@ from paxoskv.paxos.messages import (
     Accepted,
     Evaluations,
     Fetches,
-    Forgets,
-    Forgotten,
+    ForwardReplies,
+    Forwards,
+    GcReply,
+    GcRequest,
     Message,
     Missed,
     Promised,
@@ -39,8 +41,6 @@ from paxoskv.paxos.messages import (
     Reads,
     Refused,
     Registers,
-    RelayAnswers,
-    Relays,
     Versions,
 )
 from paxoskv.paxos.propose.batch import Batch
@@ -55,8 +55,8 @@ from paxoskv.wire import paxos, peer
 if TYPE_CHECKING:
     from paxoskv.sim.world import World
 
-_REQUESTS: Final = (Proposals, Reads, Fetches, Relays, Forgets)
-_ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, RelayAnswers, Forgotten)
+_REQUESTS: Final = (Proposals, Reads, Fetches, Forwards, GcRequest)
+_ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, ForwardReplies, GcReply)
 
 # References between components, and attributes that cannot affect an exploration: it has one replica set, small values,
 # and no evictions, scans or checkpoints.
@@ -267,10 +267,10 @@ class _Shape:
         if isinstance(message, Missed):
             return (_kind(message), message.keys)
         requester = self.source if isinstance(message, _REQUESTS) else self.target
-        if isinstance(message, Fetches | Registers | Relays | RelayAnswers):
+        if isinstance(message, Fetches | Registers | Forwards | ForwardReplies):
             self.numbers += [(requester, item.number) for item in message.items]
             return (_kind(message), *[_plain(item)[1:] for item in message.items])
-        assert isinstance(message, Proposals | Reads | Accepted | Promised | Refused | Versions | Forgets | Forgotten)
+        assert isinstance(message, Proposals | Reads | Accepted | Promised | Refused | Versions | GcRequest | GcReply)
         self.numbers.append((requester, message.number))
         fields = [name for name in message.__struct_fields__ if name not in ("number", "encoded")]
         return (_kind(message), *[_plain(getattr(message, name)) for name in fields])
@@ -347,11 +347,11 @@ class _Walk(Walk):
         """Return how many rows `sequence` is ahead of the durable one."""
         return max(0, sequence - self._durable)
 
-    def shadow(self, shadow: Any) -> Any:
+    def prior(self, prior: Any) -> Any:
         """Canonicalize a record's earlier states."""
         states = []
-        while shadow is not None:
-            sequence, accepted, register, shadow = shadow
+        while prior is not None:
+            sequence, accepted, register, prior = prior
             states.append((self.late(sequence), accepted, register))
         return tuple(states)
 
@@ -410,7 +410,7 @@ def _round(walk: _Walk, owner: Any, value: Any) -> Any:
     if value is None:
         return None
     asked = value.message
-    rest = (asked.sure, asked.keys, asked.versions, walk.nodes(value.missing), tuple(sorted(value.exceptions)))
+    rest = (asked.drop, asked.keys, asked.versions, walk.nodes(value.missing), tuple(sorted(value.exceptions)))
     return (walk.batch(asked.number), value.wake, *rest)
 
 
@@ -429,11 +429,11 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (KeyState, "forward_number"): _batch,
     (ForwardedRequest, "number"): lambda walk, owner, value: walk.relay(owner.origin, value),
     (TombstoneCollector, "_round"): _round,
-    (Acceptor, "_floors"): lambda walk, owner, value: tuple([(walk.late(turn), floor) for turn, floor in value]),
+    (Acceptor, "_floors"): lambda walk, owner, value: tuple([(walk.late(row), floor) for row, floor in value]),
     (Acceptor, "sequence"): _late,
     (Acceptor, "durable"): lambda walk, owner, value: 0,
     (Record, "sequence"): _late,
-    (Record, "shadow"): lambda walk, owner, value: walk.shadow(value),
+    (Record, "prior"): lambda walk, owner, value: walk.prior(value),
     (Durability, "_held"): lambda walk, owner, value: walk.held(value),
     (PaxosEngine, "node"): _node,
     (PaxosEngine, "_incarnations"): _by_node,

@@ -81,7 +81,7 @@ class PaxosWorld(World):
                     forgetting = after.nodes[number].engine.tombstone_gc
                     forgetting.offer(key, version)
                     forgetting.tick()
-                    after.turn(number)
+                    after.end_iteration(number)
 
                 yield Step(f"node {number} has {key!r} forgotten", forget)
 
@@ -90,7 +90,7 @@ class PaxosWorld(World):
         self.now += _TICK_S
         for number, node in self.nodes.items():
             node.engine.tick(self.now)
-            self.turn(number)
+            self.end_iteration(number)
 
     def settle(self) -> None:
         for _ in range(SETTLE_TICKS):

@@ -157,7 +157,7 @@ class Properties:
                     voted = self._votes.setdefault(message.term, {}).setdefault(node, message.vote)
                     assert voted == message.vote, f"node {node} votes twice in term {message.term}"
 
-    def turn(self, node: int, engine: Engine[Any], effects: Effects[Message]) -> None:
+    def check_iteration(self, node: int, engine: Engine[Any], effects: Effects[Message]) -> None:
         assert isinstance(engine, RaftEngine)
         known = self._nodes[node]
         for message in effects.journal:

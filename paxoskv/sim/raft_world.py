@@ -122,7 +122,7 @@ class RaftWorld(World):
             # Advance every clock so that no node detects a process pause.
             node.engine.context.advance(self.now)
         self.nodes[number].engine.tick(self.now)
-        self.turn(number)
+        self.end_iteration(number)
 
     def settle(self) -> None:
         for passed in range(SETTLE_TICKS):

@@ -333,9 +333,9 @@ class Replica:
             return
         self._scheduled = True
         turn_s = self._turn_s
-        self._timeline.after(turn_s * self._rng.random() if turn_s else 0.0, self._turn, self._generation)
+        self._timeline.after(turn_s * self._rng.random() if turn_s else 0.0, self._run_iteration, self._generation)
 
-    def _turn(self, generation: int) -> None:
+    def _run_iteration(self, generation: int) -> None:
         if generation != self._generation or self.engine is None:
             return
         self._scheduled = False
@@ -362,7 +362,7 @@ class Replica:
             self._tick_due = False
             engine.tick(now)
         effects = engine.take_effects()
-        self._watch.turn(self.number, engine, effects)
+        self._watch.check_iteration(self.number, engine, effects)
         if self._configuration.moves and engine.cluster_map is not self.cluster_map:
             self.cluster_map = engine.cluster_map
             if self.cluster_map.epoch:

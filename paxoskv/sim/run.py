@@ -46,7 +46,7 @@ class Totals:
     """Aggregates the reports of many runs in constant memory."""
 
     def __init__(self) -> None:
-        self.universes = 0
+        self.runs = 0
         self.outcomes: Counter[str] = Counter()
         self.marks: Counter[str] = Counter()
         self.frames = 0
@@ -57,7 +57,7 @@ class Totals:
 
     def add(self, report: Report) -> None:
         """Add one run's report."""
-        self.universes += 1
+        self.runs += 1
         self.outcomes.update(report.outcomes)
         self.marks.update(report.marks)
         self._names.update(report.marks)
@@ -124,13 +124,13 @@ class Simulations:
         return simulate(self.configuration(seed))
 
 
-def simulate_all(universes: Simulations, seeds: Iterable[int], jobs: int = 1) -> Iterator[Report]:
+def simulate_all(simulations: Simulations, seeds: Iterable[int], jobs: int = 1) -> Iterator[Report]:
     """Run the seeds in `jobs` processes and yield their reports in order. Raises ValueError on invalid overrides."""
     if jobs == 1:
         thresholds = gc.get_threshold()
         _raise_gc_threshold()
         try:
-            yield from map(universes.simulate, seeds)
+            yield from map(simulations.simulate, seeds)
         finally:
             gc.set_threshold(*thresholds)  # Restore the caller's setting.
         return
@@ -144,7 +144,7 @@ def simulate_all(universes: Simulations, seeds: Iterable[int], jobs: int = 1) ->
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     with pool:
-        yield from pool.imap(universes.simulate, seeds, chunksize=4)
+        yield from pool.imap(simulations.simulate, seeds, chunksize=4)
 
 
 def _raise_gc_threshold() -> None:
@@ -209,7 +209,7 @@ def _parse(kind: Any, text: str, value: str) -> Any:
     least, most = (1 if name in _ONE_AT_LEAST else 0), (1 if name in _PROBABILITIES else math.inf)
     if kind in (int, float) and not (least <= found <= most and math.isfinite(found)):
         bounds = f"from {least} to {most}" if most == 1 else f"{least} or above"
-        raise ValueError(f"{text!r} makes no universe: {name} must be a number {bounds}")
+        raise ValueError(f"{text!r} is out of range: {name} must be a number {bounds}")
     return found
 
 

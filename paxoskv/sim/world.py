@@ -318,8 +318,8 @@ class World(ABC):
             if other != number:
                 self.introduce(number, other, peer_node.incarnation)
                 self.introduce(other, number, node.incarnation)
-                self.turn(other)
-        self.turn(number)
+                self.end_iteration(other)
+        self.end_iteration(number)
 
     def introduce(self, number: int, other: int, incarnation: int) -> None:
         """Tell node `number` the incarnation of node `other`."""
@@ -328,14 +328,14 @@ class World(ABC):
             node.seen[other] = incarnation
             node.engine.peer_up(other, incarnation, self.now)
 
-    def turn(self, number: int) -> None:
+    def end_iteration(self, number: int) -> None:
         """Execute the engine's pending effects."""
         node = self.nodes[number]
         engine = node.engine
         while True:
             effects = engine.take_effects()
             if self.watch is not None:
-                self.watch.turn(number, engine, effects)
+                self.watch.check_iteration(number, engine, effects)
                 if effects.journal:
                     self.watch.journaled(number, effects.sequence, effects.journal)
             for target in sorted(effects.sends, key=self.order.__getitem__):
@@ -370,7 +370,7 @@ class World(ABC):
     def commit(self, number: int) -> None:
         """Commit the node's oldest queued row and execute the resulting effects."""
         self.commit_row(number)
-        self.turn(number)
+        self.end_iteration(number)
 
     def deliver(self, source: int, target: int, frame: bytes) -> None:
         """Deliver a frame unless its incarnations are stale."""
@@ -380,7 +380,7 @@ class World(ABC):
             return
         self.introduce(target, source, header.incarnation)
         node.engine.receive(source, [self.codec.decode(message) for message in encoded], self.now)
-        self.turn(target)
+        self.end_iteration(target)
 
     def submit(self, node: int, number: int, request: Request) -> None:
         """Submit a client request to a node."""
@@ -388,7 +388,7 @@ class World(ABC):
         self.events.append((number, None))
         operation = Operation(kind, key, argument, condition, _DEADLINE_S, reply=number)
         self.nodes[node].engine.submit([operation], self.now)
-        self.turn(node)
+        self.end_iteration(node)
 
     def crash(self, number: int, keeping: int) -> None:
         """Crash and restart a node. The first `keeping` uncommitted rows survive."""

@@ -36,7 +36,7 @@ def _registers(message: messages.Registers) -> messages.Registers:
     return message
 
 
-def _relays(message: messages.Relays) -> messages.Relays:
+def _forwards(message: messages.Forwards) -> messages.Forwards:
     for item in message.items:
         for each in item.operations:
             if not retry.is_well_formed(each.retry):
@@ -46,7 +46,7 @@ def _relays(message: messages.Relays) -> messages.Relays:
     return message
 
 
-def _results(message: messages.RelayAnswers | messages.Evaluations) -> messages.RelayAnswers | messages.Evaluations:
+def _results(message: messages.ForwardReplies | messages.Evaluations) -> messages.ForwardReplies | messages.Evaluations:
     for item in message.items:
         if type(item) is messages.Evaluated and len(item.numbers) != len(item.results):
             raise ValueError(_UNEQUAL)
@@ -56,11 +56,11 @@ def _results(message: messages.RelayAnswers | messages.Evaluations) -> messages.
                 and 0 <= result.version <= VERSION_MAX
                 and 0 <= result.expires_at <= operations.EXPIRY_MAX
             ):
-                raise ValueError("a result that no operation has")
+                raise ValueError("invalid result")
     return message
 
 
-def _versions_of_keys(message: messages.Page | messages.Forgets) -> messages.Page | messages.Forgets:
+def _versions_of_keys(message: messages.Page | messages.GcRequest) -> messages.Page | messages.GcRequest:
     if len(message.keys) != len(message.versions):
         raise ValueError(_UNEQUAL)
     return message
@@ -78,11 +78,11 @@ def _map(message: messages.MapStatus | messages.MapState) -> messages.MapStatus 
     return message
 
 
-def _copied(message: messages.Copied) -> messages.Copied:
+def _sync_page(message: messages.SyncPage) -> messages.SyncPage:
     if not len(message.keys) == len(message.promised) == len(message.versions) == len(message.registers):
         raise ValueError(_UNEQUAL)
     if list(map(bool, message.versions)) != list(map(bool, message.registers)):
-        raise ValueError("a version and its register come together")
+        raise ValueError("a version without a register, or the reverse")
     check(filter(None, message.registers))
     return message
 
@@ -95,13 +95,13 @@ CODEC: Final[Codec[messages.Message]] = make_codec(
         messages.Proposals: _proposals,
         messages.Promised: _promised,
         messages.Registers: _registers,
-        messages.Relays: _relays,
-        messages.RelayAnswers: _results,
+        messages.Forwards: _forwards,
+        messages.ForwardReplies: _results,
         messages.Evaluations: _results,
         messages.Page: _page,
         messages.MapStatus: _map,
         messages.MapState: _map,
-        messages.Forgets: _versions_of_keys,
-        messages.Copied: _copied,
+        messages.GcRequest: _versions_of_keys,
+        messages.SyncPage: _sync_page,
     },
 )

@@ -50,7 +50,7 @@ def test_invalid_seeds_are_refused(seeds: str, sentence: str) -> None:
 def test_invalid_changes_are_refused(change: str) -> None:
     result = simulate("--seeds", "1", "--change", change)
     assert result.exit_code == 2
-    assert f"'{change}' makes no universe" in result.stderr
+    assert f"'{change}' is out of range" in result.stderr
 
 
 def test_changes_invalid_for_any_seed_are_refused() -> None:
@@ -110,7 +110,7 @@ def figures_are_told(process: "subprocess.Popen[str]", terminal: int) -> bytes:
 
 @pytest.mark.parametrize("jobs", ["1", pytest.param("2", marks=pytest.mark.skipif(not LINUX, reason="reads /proc"))])
 def test_ctrl_c_reports_completed_runs(jobs: str) -> None:
-    """Also of a range that would take days: universes are drawn when their turn comes."""
+    """Also of a range that would take days: simulations are drawn when their turn comes."""
     ours, theirs = pty.openpty()
     with started(
         [*PROGRAM, "--seeds", "0:1000000000", "--ops", "5", "--jobs", jobs],
@@ -120,7 +120,7 @@ def test_ctrl_c_reports_completed_runs(jobs: str) -> None:
     ) as process:
         os.close(theirs)
         seen = b""
-        while b"universes" not in seen:
+        while b"runs" not in seen:
             seen += os.read(ours, 4096)
         while jobs == "2" and sum(map(handles_interrupts, children(process.pid))) < 2:
             assert process.poll() is None
@@ -137,7 +137,7 @@ def test_sigterm_gives_them_as_well(jobs: str) -> None:
     with started(command, stdout=subprocess.PIPE, stderr=theirs) as process:
         os.close(theirs)
         seen = b""
-        while b"universes" not in seen:
+        while b"runs" not in seen:
             seen += os.read(ours, 4096)
         process.send_signal(signal.SIGTERM)
         seen += figures_are_told(process, ours)

@@ -154,8 +154,8 @@ class Cluster:
                 node.seen[other.number] = other.disk.incarnation
                 other.engine.peer_up(number, disk.incarnation, self.now)
                 other.seen[number] = disk.incarnation
-                self.turn(other.number)
-        self.turn(number)
+                self.end_iteration(other.number)
+        self.end_iteration(number)
 
     def crash(self, number: int, committed: int = 0) -> None:
         """Kill a node. The first `committed` of its queued rows still reach the disk."""
@@ -173,7 +173,7 @@ class Cluster:
         for other in self.nodes.values():
             if other.engine is not None:
                 other.engine.peer_lost(number, self.now)
-                self.turn(other.number)
+                self.end_iteration(other.number)
 
     def replace(self, old: int, new: int) -> None:
         """Restart the cluster with a joining node in place of `old`."""
@@ -194,7 +194,7 @@ class Cluster:
             engine = self.nodes[here].engine
             if engine is not None:
                 engine.peer_lost(there, self.now)
-                self.turn(here)
+                self.end_iteration(here)
 
     def connect(self, one: int, other: int) -> None:
         """Reconnect two nodes, if both are up."""
@@ -202,17 +202,17 @@ class Cluster:
             engine = self.nodes[here].engine
             if engine is not None and self.nodes[there].engine is not None:
                 engine.peer_up(there, self.nodes[there].disk.incarnation, self.now)
-                self.turn(here)
+                self.end_iteration(here)
 
     # Iterations.
 
-    def turn(self, number: int) -> None:
+    def end_iteration(self, number: int) -> None:
         """End a node's iteration: send its messages, queue its row and collect its results."""
         node = self.nodes[number]
         assert node.engine is not None
         effects = node.engine.take_effects()
         if self.watch is not None:
-            self.watch.turn(number, effects)
+            self.watch.check_iteration(number, effects)
         for target in sorted(effects.sends):
             header = peer.Header("test", 1, number, node.disk.incarnation, node.seen.get(target, 0))
             for message in effects.sends[target]:
@@ -235,18 +235,18 @@ class Cluster:
         """Submit a scan."""
         self.trace("submit {} {}", number, operation)
         self.engine(number).scan(operation, self.now)
-        self.turn(number)
+        self.end_iteration(number)
 
     def submit(self, number: int, *operations: Operation) -> None:
         for operation in operations:
             self.trace("submit {} {}", number, operation)
         self.engine(number).submit(operations, self.now)
-        self.turn(number)
+        self.end_iteration(number)
 
     def deliver(self, packet: Packet, keep: bool = False) -> None:
         """Hand a packet over; `keep` leaves a duplicate in flight."""
         if self.receive(packet, keep):
-            self.turn(packet.target)
+            self.end_iteration(packet.target)
 
     def receive(self, packet: Packet, keep: bool = False) -> bool:
         """Deliver a packet without ending the iteration. Returns False if it was dropped."""
@@ -275,7 +275,7 @@ class Cluster:
         sequence = node.disk.committed = self._commit_row(node)
         self.trace("{} committed {}", number, sequence)
         node.engine.committed(sequence, self.now)
-        self.turn(number)
+        self.end_iteration(number)
         return True
 
     def _commit_row(self, node: Node) -> int:
@@ -314,7 +314,7 @@ class Cluster:
             most = HEAD_BYTES if scan.heads else None
             found_in_order = [(key, node.disk.records[key][:most]) for key in looked]
             node.engine.scanned(scan.number, found_in_order, last, self.now)
-        self.turn(number)
+        self.end_iteration(number)
         return True
 
     def step_checkpoint(self, number: int) -> None:
@@ -338,7 +338,7 @@ class Cluster:
             if self.watch is not None:
                 self.watch.flushed(node.number, records)
             engine.flushed([key for key, _ in records])
-            self.turn(node.number)
+            self.end_iteration(node.number)
         del disk.rows[: boundary - disk.trimmed]
         disk.trimmed = boundary
         if self.watch is not None:
@@ -361,7 +361,7 @@ class Cluster:
                 deadline = node.engine.deadline()
                 if deadline is not None and deadline <= self.now:
                     node.engine.tick(self.now)
-                    self.turn(number)
+                    self.end_iteration(number)
 
     def settle(self, seconds: float = 30.0) -> None:
         """Run without faults until the cluster is idle or the time limit passes."""

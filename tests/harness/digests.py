@@ -1,4 +1,4 @@
-"""What became of a universe, in one number."""
+"""A digest of a simulation run."""
 
 import hashlib
 

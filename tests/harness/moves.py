@@ -7,7 +7,7 @@ from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.cluster.placement import Placement
 from paxoskv.core.operations import GET, OK, PUT, Operation
 from paxoskv.paxos.context import Timing
-from paxoskv.paxos.messages import Copies
+from paxoskv.paxos.messages import SyncRequest
 from paxoskv.paxos.records import Records
 
 KEY = b"k"
@@ -59,9 +59,9 @@ class MovingCluster(Cluster):
     def map(self, number):
         return self.engine(number).cluster_map
 
-    def propose(self, nodes, successor, drop=(Copies,)):
+    def propose(self, nodes, successor, drop=(SyncRequest,)):
         self.engine(nodes[0]).propose_map(successor, self.now)
-        self.turn(nodes[0])
+        self.end_iteration(nodes[0])
         self.run_among(nodes, drop=drop, until=lambda: all(self.map(node) == successor for node in nodes))
         assert self.map(nodes[0]) == successor
 

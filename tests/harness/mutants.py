@@ -67,35 +67,35 @@ _READER = "paxoskv.paxos.read.reader:Reader."
 _EVALUATE = "paxoskv.paxos.propose.evaluate:"
 _VOTES = "paxoskv.paxos.propose.votes:VoteCounter."
 _FAST_PATH = "paxoskv.paxos.propose.fast_path:FastPath."
-_FORGETTING = "paxoskv.paxos.maintain.tombstone_gc:TombstoneCollector."
+_COLLECTOR = "paxoskv.paxos.maintain.tombstone_gc:TombstoneCollector."
 _SCANNER = "paxoskv.paxos.read.scanner:Scanner."
 _PAGES = "paxoskv.core.scan:LocalPages."
 
 # Scan code that both engines share.
 SCANS_OF_BOTH = (
     Mutant(
-        "a scan is blind for what storage does not have",
+        "scan omits unsaved keys",
         "section 4",
         _PAGES + "_begin",
         "records.order = KeyOrder(records.unsaved())",
         "records.order = KeyOrder(())",
     ),
     Mutant(
-        "a scan is blind for what is new since it began",
+        "scan omits newly added keys",
         "section 4",
         "paxoskv.core.scan:KeyOrder.add",
         "self._fresh.append(key)",
         "pass",
     ),
     Mutant(
-        "a scan takes from storage what has changed since it asked",
+        "scan uses stale stored records",
         "section 4",
         _PAGES + "advance",
         "blobs.pop(key, None)",
         "pass",
     ),
     Mutant(
-        "a page that was never answered is waited for",
+        "scan hangs after a failed read",
         "liveness",
         "paxoskv.core.scan:PageBuilder._answered",
         "self._answer(self._operation, Result(result.status, result.value, 0))",
@@ -146,7 +146,7 @@ PAXOS = (
         "if record.sequence > wait:",
         "if False:",
     ),
-    Mutant("reads see what is not on disk", "D1", _ACCEPTOR + "read", "if state is None:", "if True:"),
+    Mutant("reads see uncommitted votes", "D1", _ACCEPTOR + "read", "if state is None:", "if True:"),
     Mutant("promise check skipped on accept", "A1", _ACCEPTOR + "accept", "if ballot < record.promised:", "if False:"),
     Mutant(
         "equal ballot promised",
@@ -177,7 +177,7 @@ PAXOS = (
         "if True:",
     ),
     Mutant(
-        "read answered from the holder's memory",
+        "read answered from the owner's memory",
         "section 4",
         "paxoskv.paxos.admission.intake:Intake.submit",
         "if record is not None and not record.busy:",
@@ -188,7 +188,7 @@ PAXOS = (
         "            elif record is not None and not record.busy:",
     ),
     Mutant(
-        "a solo operation keeps a key that is another's by now",
+        "fast path keeps ownership after preemption",
         "section 3",
         _FAST_PATH + "chosen",
         "record.held = record.accepted == version and record.promised == version >> ballots.STEP_BITS",
@@ -229,7 +229,7 @@ PAXOS = (
         also=("paxoskv.paxos.propose.fast_path",),
     ),
     Mutant(
-        "no lineage for relayed operations",
+        "no lineage for forwarded operations",
         "section 5",
         _EVALUATE + "apply_operation",
         "if last is not None and number <= last[0]:",
@@ -245,14 +245,14 @@ PAXOS = (
         also=("paxoskv.paxos.propose.fast_path",),
     ),
     Mutant(
-        "relays carry the last operation alone",
+        "only the last operation is forwarded",
         "B1",
         _SENDER + "forward",
         "self._outbox.forward(peer, number, state.key, ballot, state.in_doubt)",
         "self._outbox.forward(peer, number, state.key, ballot, state.in_doubt[-1:])",
     ),
     Mutant(
-        "settled by promises",
+        "in-doubt operations resolved from promises",
         "B3",
         _PROPOSER + "_propose_queued",
         "answers, gets = apply_queued(self._context, state, tail, jobs)",
@@ -261,14 +261,14 @@ PAXOS = (
         "    self.finish([answer for answer in answers if 0 < answer[0].number <= last], [])",
     ),
     Mutant(
-        "relay answered from an unchosen tail",
+        "forward answered from an unchosen step",
         "B4",
         _PROPOSER + "_propose_queued",
         "if not answers and not jobs:",
         "self.finish([], jobs)\n    if not answers and not jobs:",
     ),
     Mutant(
-        "a relay's late answer counts after a takeover",
+        "late forward reply used after a takeover",
         "B15",
         _SENDER + "_refused",
         "self._pending.pop(state.forward_number, None)",
@@ -283,7 +283,7 @@ PAXOS = (
         also=("paxoskv.paxos.propose.proposer",),
     ),
     Mutant(
-        "what was passed has the result of its last evaluation",
+        "duplicate gets its latest tentative result",
         "B5",
         "paxoskv.paxos.propose.evaluations:remember",
         "known = operation.evaluations.get(ballot)",
@@ -293,7 +293,7 @@ PAXOS = (
         also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.forward.sender", "paxoskv.paxos.forward.result_cache"),
     ),
     Mutant(
-        "a relay's late results are taken for those of any later ballot",
+        "late forward results credited to a later ballot",
         "B5",
         _SENDER + "_remember_late",
         "remember(operation, ballot, result)",
@@ -302,14 +302,14 @@ PAXOS = (
         "            remember(operation, state.ballot if state else 1, result)",
     ),
     Mutant(
-        "results are answered as soon as a holder tells them",
+        "tentative results returned to the client",
         "B4",
         "paxoskv.paxos.forward.result_cache:ResultCache.on_evaluations",
         "remember(operation, item.ballot, result)",
         "self._context.answer(operation, result)",
     ),
     Mutant(
-        "folds share a version",
+        "combined operations share a version",
         "B7",
         _EVALUATE + "apply_queued",
         "operation.exposed = ballot",
@@ -333,42 +333,42 @@ PAXOS = (
         "pass",
     ),
     Mutant(
-        "steps of a chain reordered",
+        "older step overwrites a newer one",
         "section 2",
         _ACCEPTOR + "accept",
         "if version <= record.accepted:",
         "if version == record.accepted:",
     ),
     Mutant(
-        "nobody wakes the chain that a promise completed",
+        "key not scheduled after phase 1",
         "liveness",
         _PROPOSER + "on_prepared",
         "if not state.scheduled:",
         "if False:",
     ),
     Mutant(
-        "a first Accept leaves before the own commit",
+        "first Accept sent before the local commit",
         "B16",
         "paxoskv.paxos.propose.rounds:Rounds.flush",
         "local_first = outbox.kind == LOCAL_FIRST",
         "local_first = False",
     ),
     Mutant(
-        "initial ballots are anybody's",
+        "initial ballot used by any node",
         "section 3",
         _INITIAL + "is_eligible",
         " and context.placement.home(record.key) == context.node",
         "",
     ),
     Mutant(
-        "an initial ballot begins twice",
+        "initial ballot reused",
         "section 3",
         _INITIAL + "is_eligible",
         "not record.promised and ",
         "",
     ),
     Mutant(
-        "what was read as expired is deleted whatever stands",
+        "expiry deletes a newer value",
         "B8",
         _READER + "_propose_expiry",
         "self._propose_read(operation)",
@@ -395,28 +395,28 @@ PAXOS = (
 # Caught by the simulator. Transcripts have no scans.
 PAXOS_SCANS = (
     Mutant(
-        "a scan asks nobody",
+        "scan without a quorum",
         "section 4",
         _SCANNER + "_proceed",
         "is_quorum(group, scan.answers)",
         "set(group.nodes) & set(scan.answers)",
     ),
     Mutant(
-        "a scan shows what a minority has",
+        "scan returns unchosen values",
         "section 4",
         _SCANNER + "_proceed",
         "all([page.get(key, 0) == version for page in voters])",
         "True",
     ),
     Mutant(
-        "a scan goes on where the longest page ended",
+        "scan continues after the longest page",
         "section 4",
         _SCANNER + "_proceed",
         "min(ends, default=None)",
         "max(ends, default=None)",
     ),
     Mutant(
-        "a scan shows what is not on disk",
+        "scan returns uncommitted votes",
         "D1",
         _SCANNER + "read",
         "version, register = next(durable)",
@@ -426,11 +426,11 @@ PAXOS_SCANS = (
 )
 
 # Caught by the simulator. Rarer tombstone bugs have their own tests.
-PAXOS_FORGETTING = (
+PAXOS_TOMBSTONE_GC = (
     Mutant(
-        "a majority forgets for all",
+        "tombstone dropped after only a majority confirms",
         "section 6",
-        _FORGETTING + "on_forgotten",
+        _COLLECTOR + "on_gc_reply",
         "elif not current.missing:",
         "elif len(current.missing) <= (len(current.group.nodes) - 1) // 2:",
     ),
@@ -491,19 +491,19 @@ PAXOS_JOINING = (
     Mutant(
         "a joining node copies from one replica alone",
         "section 7",
-        _JOINING + "on_copied",
+        _JOINING + "on_sync_page",
         "is_quorum(self._context.placement.groups[0], self._received)",
         "True",
     ),
     Mutant(
-        "a copied promise forbids what was accepted below it",
+        "copied promise blocks a chosen register",
         "section 7",
         _ACCEPTOR + "adopt",
         "if version > record.accepted:",
         "if version > record.accepted and ballots.ballot_of(version) >= record.promised:",
     ),
     Mutant(
-        "new homes begin keys without asking",
+        "initial ballots used after a membership change",
         "section 7",
         "paxoskv.paxos.propose.initial_ballots:InitialBallots.can_skip_prepare",
         "not context.founding",
@@ -518,7 +518,7 @@ LEAP = Mutant("steps are left out", "none", _PROPOSER + "_ensure_capacity", _HAS
 # Not run against transcripts, where skipping steps alone would change the output.
 PAXOS_STEPS = (
     Mutant(
-        "a fold takes more steps than its ballot has left",
+        "combined operations overflow the step counter",
         "A3",
         _PROPOSER + "_ensure_capacity",
         _HAS_STEPS,
@@ -529,21 +529,21 @@ PAXOS_STEPS = (
 # Found by the simulator, and by tests/paxos/test_pending_loads.py and test_key_list.py.
 PAXOS_MEMORY = (
     Mutant(
-        "a key that a checkpoint has written is taken for absent when it has left memory",
+        "evicted key treated as absent",
         "(A1)",
         "paxoskv.records.bloom:StoredKeys.saving",
         "self._known.add(keys)",
         "pass",
     ),
     Mutant(
-        "a key is taken for absent while storage looks for it",
+        "key treated as absent during its load",
         "(A1)",
         "paxoskv.paxos.records:Records._has_none",
         "key not in self.loading and ",
         "",
     ),
     Mutant(
-        "what a page for a node that joins has asked of storage is asked for again",
+        "sync page loads a record twice",
         "(A1)",
         "paxoskv.paxos.move.source:PageSource._build",
         "self._load(records.missing([key for key in wanted if key not in blobs]))",

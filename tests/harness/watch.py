@@ -69,7 +69,7 @@ class Watch:
         self._requests: dict[tuple[int, int], list[Proposals]] = defaultdict(list)
         """By node and request number. Numbers restart with each incarnation."""
 
-    def turn(self, number: int, effects: Effects[Message]) -> None:
+    def check_iteration(self, number: int, effects: Effects[Message]) -> None:
         """Check the effects of one iteration."""
         disk = self._disks[number]
         for target, messages in effects.sends.items():

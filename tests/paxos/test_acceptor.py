@@ -121,12 +121,12 @@ def test_a_hot_key_keeps_history_only_back_to_its_durable_state() -> None:
         if step > 3:
             voter.committed(voter.sequence - 4)
             assert voter.read([KEY]) == ([version(1, 1, step - 3)], [value(b"%d" % (step - 3))])
-    depth, state = 0, voter.records.resident[KEY].shadow
+    depth, state = 0, voter.records.resident[KEY].prior
     while state is not None:
         depth, state = depth + 1, state[3]
     assert depth == 3
     voter.committed(voter.sequence - 1)
-    assert voter.records.resident[KEY].shadow is None
+    assert voter.records.resident[KEY].prior is None
 
 
 commands = st.lists(
@@ -175,7 +175,7 @@ def test_promises_never_decrease_and_replay_gives_the_same_record(
 
 
 def test_reads_and_repeated_prepares_respect_durability_in_any_interleaving() -> None:
-    """A promise neither creates nor removes a shadow."""
+    """A promise neither creates nor removes a prior state."""
     for course in itertools.product(("promise", "accept", "turn", "commit", "checkpoint"), repeat=6):
         records = Records(1 << 20)
         records.admit(b"k", None)

@@ -78,7 +78,7 @@ def test_a_promise_to_a_failed_proposer_does_not_block_repair() -> None:
     put(cluster, 1, b"k")
     promise = Proposals(1, (b"k",), (ballots.make_ballot(50, 2),), (0,), (), (), ())
     cluster.engine(3).receive(2, [promise], cluster.now)
-    cluster.turn(3)
+    cluster.end_iteration(3)
     cluster.commit(3)
     cluster.packets.clear()
     cluster.submit(1, Operation(operations.PUT, b"k", b"new", deadline=1e6))
@@ -140,7 +140,7 @@ def test_an_evicted_version_below_a_replicas_floor_is_proposed_again() -> None:
         cluster.load(1)
         cluster.tick(0.01)
     while b"k" in cluster.engine(1).records.resident:
-        cluster.turn(1)
+        cluster.end_iteration(1)
     cluster.settle(60)
     assert held(cluster, 3) == held(cluster, 1) != {}
 
@@ -181,7 +181,7 @@ def test_a_record_that_is_read_for_a_repair_is_sent_before_it_leaves_memory_agai
     put(cluster, 1, b"k")
     cluster.checkpoint(1)
     while b"k" in cluster.engine(1).records.resident:
-        cluster.turn(1)
+        cluster.end_iteration(1)
     cluster.restart(3)
     cluster.tick(1.0)
     assert cluster.load(1)
@@ -194,7 +194,7 @@ def test_a_periodic_pass_finds_silently_missed_writes() -> None:
     put(cluster, 1, b"k")
     cluster.settle(30)
     cluster.engine(3).receive(2, [Proposals(1, (b"k",), (ballots.make_ballot(50, 2),), (0,), (), (), ())], cluster.now)
-    cluster.turn(3)
+    cluster.end_iteration(3)
     cluster.commit(3)
     cluster.packets.clear()
     cluster.submit(1, Operation(operations.PUT, b"k", b"new", deadline=1e6))

@@ -14,11 +14,9 @@ from paxoskv.paxos import register as registers
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import (
     Accepted,
-    Copied,
-    Copies,
     Fetched,
     Fetches,
-    Forgets,
+    GcRequest,
     Message,
     Pages,
     Promised,
@@ -26,6 +24,8 @@ from paxoskv.paxos.messages import (
     Reads,
     Refusal,
     Registers,
+    SyncPage,
+    SyncRequest,
     Versions,
 )
 
@@ -56,13 +56,13 @@ class Newcomer:
             assert self.engine.recover(row) == []
         for peer in (1, 2):
             self.engine.peer_up(peer, 1, 0.0)
-        self.asked = self.turn()
+        self.asked = self.end_iteration()
 
     def restart(self, joining: bool) -> None:
         self.engine = PaxosEngine(4, 2, MEMBERS.map, random.Random(0), stored=0, joining=joining)
         self.begin()
 
-    def turn(self, commits: bool = True) -> dict[int, list[Message]]:
+    def end_iteration(self, commits: bool = True) -> dict[int, list[Message]]:
         """Return the messages sent in this iteration and after its commit."""
         effects = self.engine.take_effects()
         sent = effects.sends
@@ -76,9 +76,9 @@ class Newcomer:
     def hear(self, peer: int, *messages: Message, commits: bool = True) -> list[Message]:
         """Deliver messages from a peer and return the replies."""
         self.engine.receive(peer, messages, 0.0)
-        return self.turn(commits).get(peer, [])
+        return self.end_iteration(commits).get(peer, [])
 
-    def copy(self, page: Copied, commits: bool = True) -> None:
+    def copy(self, page: SyncPage, commits: bool = True) -> None:
         """Both peers report the same page."""
         for peer in (1, 2):
             self.hear(peer, page, commits=commits)
@@ -89,18 +89,18 @@ def newcomer() -> Newcomer:
     return Newcomer()
 
 
-def copied(start: bytes, rows: Iterable[tuple[bytes, int, int, bytes]], following: bytes | None = None) -> Copied:
+def copied(start: bytes, rows: Iterable[tuple[bytes, int, int, bytes]], following: bytes | None = None) -> SyncPage:
     keys, promised, versions, values = zip(*rows, strict=True)
-    return Copied(1, start, keys, promised, versions, values, following, 0)
+    return SyncPage(1, start, keys, promised, versions, values, following, 0)
 
 
 def test_a_joining_node_accepts_only_copied_keys_and_answers_no_prepare_or_read(newcomer: Newcomer) -> None:
     assert {peer: [type(message) for message in sent] for peer, sent in newcomer.asked.items()} == {
-        1: [Copies],
-        2: [Copies],
+        1: [SyncRequest],
+        2: [SyncRequest],
     }
     at = version(5, 1)
-    newcomer.copy(Copied(1, b"", (), (), (), (), b"m", 0))
+    newcomer.copy(SyncPage(1, b"", (), (), (), (), b"m", 0))
     assert newcomer.hear(1, Proposals(1, (), (), (), (b"k", b"m"), (at, at), (register(b"v"),) * 2)) == []
     [accepted] = newcomer.hear(1, Proposals(1, (), (), (), (b"k",), (at,), (register(b"v"),)))
     assert isinstance(accepted, Accepted)
@@ -109,8 +109,8 @@ def test_a_joining_node_accepts_only_copied_keys_and_answers_no_prepare_or_read(
         Proposals(2, (b"k",), (ballots.make_ballot(6, 1),), (0,), (), (), ()),
         Reads(3, (b"k",)),
         Pages(4, b"", None),
-        Forgets(5, False, (b"k",), (at,)),
-        Copies(6, b""),
+        GcRequest(5, False, (b"k",), (at,)),
+        SyncRequest(6, b""),
     ]
     for question in questions:
         assert newcomer.hear(1, question) == []
@@ -126,7 +126,7 @@ def test_a_joining_node_votes_after_copying_from_a_quorum(newcomer: Newcomer) ->
         newcomer.hear(2, copied(b"", [(b"a", ballots.make_ballot(7, 2), new, register(None))]))
         newcomer.hear(1, copied(b"b", [(b"b", promised, 0, b"")]))
         assert not newcomer.engine.caught_up, "one node is not a quorum"
-        newcomer.hear(2, Copied(1, b"b", (), (), (), (), None, 0), commits=commits)
+        newcomer.hear(2, SyncPage(1, b"b", (), (), (), (), None, 0), commits=commits)
         assert newcomer.engine.caught_up == commits
     newcomer.engine.joined(False, 0.0)
     [versions] = newcomer.hear(1, Reads(1, (b"a", b"b")))
@@ -167,8 +167,8 @@ def test_a_copied_promise_ends_ownership(newcomer: Newcomer) -> None:
 def test_floors_are_copied_and_persisted(newcomer: Newcomer) -> None:
     """Otherwise a delayed Accept could restore a collected key."""
     floor = version(5, 1)
-    newcomer.hear(1, Copied(1, b"", (), (), (), (), b"m", floor))
-    newcomer.hear(2, Copied(1, b"", (), (), (), (), None, 0))
+    newcomer.hear(1, SyncPage(1, b"", (), (), (), (), b"m", floor))
+    newcomer.hear(2, SyncPage(1, b"", (), (), (), (), None, 0))
     for _ in range(2):
         late = Proposals(1, (), (), (), (b"k",), (version(3, 2),), (register(b"old"),))
         [accepted] = newcomer.hear(2, late)
@@ -189,7 +189,7 @@ def test_copied_keys_are_swept_before_any_checkpoint(newcomer: Newcomer) -> None
 
 def test_a_joining_node_serves_clients_through_its_peers(newcomer: Newcomer) -> None:
     newcomer.engine.submit([Operation(operations.GET, b"k", deadline=5.0)], 0.0)
-    sent = newcomer.turn()
+    sent = newcomer.end_iteration()
     at = version(5, 1)
     for peer in (1, 2):
         [read] = sent[peer]
@@ -220,11 +220,11 @@ def test_pages_include_promises_and_evicted_records() -> None:
         saved.update(blobs)
         member.flushed([key for key, _ in blobs])
     member.take_effects()
-    member.receive(4, [Copies(1, b"")], 0.0)
+    member.receive(4, [SyncRequest(1, b"")], 0.0)
     [scan] = member.take_effects().scans
     member.scanned(scan.number, [(key, blob) for key, blob in sorted(saved.items()) if blob is not None], None, 0.0)
     [page] = member.take_effects().sends[4]
-    assert isinstance(page, Copied)
+    assert isinstance(page, SyncPage)
     assert (page.keys, page.versions, page.following) == ((b"a", b"b", b"c"), (at, 0, at), None)
     assert page.promised == (ballots.ballot_of(at), promised, ballots.ballot_of(at))
 
@@ -238,10 +238,10 @@ def test_pages_exclude_uncommitted_votes() -> None:
     member.receive(2, [Proposals(1, (), (), (), (b"k",), (at,), (register(b"v"),))], 0.0)
     sequence = member.take_effects().sequence
     for accepted in (0, at):
-        member.receive(4, [Copies(1, b"")], 0.0)
+        member.receive(4, [SyncRequest(1, b"")], 0.0)
         [scan] = member.take_effects().scans
         member.scanned(scan.number, [], None, 0.0)
         [page] = member.take_effects().sends[4]
-        assert isinstance(page, Copied)
+        assert isinstance(page, SyncPage)
         assert (page.promised, page.versions) == ((ballots.ballot_of(at),), (accepted,))
         member.committed(sequence, 0.0)

@@ -14,7 +14,7 @@ from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.forward.outbox import count_fitting, exceeds_frame, split_by_size
-from paxoskv.paxos.messages import Fetch, Fetches, Message, Proposals, Refusal, Refused, RelayAnswers, Relays
+from paxoskv.paxos.messages import Fetch, Fetches, ForwardReplies, Forwards, Message, Proposals, Refusal, Refused
 from paxoskv.paxos.propose import fast_path, proposer, rounds
 from paxoskv.paxos.propose.batch import Batch
 from paxoskv.paxos.propose.key_state import Phase
@@ -90,7 +90,7 @@ def test_forwarded_requests_and_replies_are_split_to_fit_frames() -> None:
         mail.forward(2, number, put.key, ballots.make_ballot(1, 2), [put])
         mail.answer(3, number, 0, [Result(operations.OK, value, 1, 0)] * 2)
     sends = engine.take_effects().sends
-    relays, answers = sizes(sends[2], Relays), sizes(sends[3], RelayAnswers)
+    relays, answers = sizes(sends[2], Forwards), sizes(sends[3], ForwardReplies)
     assert max(relays + answers) < FRAME_BYTES_MAX
     assert sum(relays) > 4 * MEGABYTE
     assert sum(answers) > 8 * MEGABYTE
@@ -121,7 +121,7 @@ def test_two_nodes_whose_clients_put_large_values_on_one_key_both_make_progress(
             deadline = cluster.engine(number).deadline()
             if deadline is not None and deadline <= cluster.now:
                 cluster.engine(number).tick(cluster.now)
-                cluster.turn(number)
+                cluster.end_iteration(number)
         for packet in cluster.packets[:]:
             cluster.deliver(packet)
         for number in cluster.nodes:
@@ -257,7 +257,7 @@ def test_a_key_whose_rounds_are_used_up_fails_and_nothing_else_does() -> None:
     last = ballots.make_ballot(ballots.ROUND_MAX, 2)
     said = cluster.engine(1)
     said.receive(2, [Refused(prepare.message.number, (Refusal(KEY, last, False),))], cluster.now)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     cluster.settle(3)
     result = cluster.result(operation)
     assert result is not None

@@ -138,7 +138,7 @@ def test_a_waiting_message_is_processed_only_after_its_last_load() -> None:
     cluster.settle()
     for number in cluster.nodes:
         cluster.checkpoint(number)
-        cluster.turn(number)  # This uses up the last record's second chance in the cache.
+        cluster.end_iteration(number)  # This uses up the last record's second chance in the cache.
     for name in names:
         cluster.submit(1, put(name, b"2"))
     cluster.load(1)
@@ -162,5 +162,5 @@ def test_a_waiting_message_is_processed_only_after_its_last_load() -> None:
         engine.loaded({name: disk[name]}, cluster.now)
     assert len(asked) == first
     engine.loaded({wanted[-1]: disk[wanted[-1]]}, cluster.now)
-    cluster.turn(2)
+    cluster.end_iteration(2)
     assert len(asked) > first

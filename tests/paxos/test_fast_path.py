@@ -69,7 +69,7 @@ def test_proposals_and_results_match_the_general_path(
         engine = chained.engine(1)
         engine.context.in_flight += 1
         engine.proposer.submit(other, engine.records.resident[KEY])
-        chained.turn(1)
+        chained.end_iteration(1)
         assert fast_writes(chained) == 0
         proposed = [[packet.frame for packet in cluster.packets] for cluster in (without, chained)]
         assert proposed[0] == proposed[1]
@@ -101,7 +101,7 @@ def course(seed: int, chained: bool) -> Iterator[object]:
             engine.submit([operation], cluster.now)
             if chained:
                 engine.proposer.fast_path.demote(engine.proposer.fast_path.arrived)
-            cluster.turn(number)
+            cluster.end_iteration(number)
         elif draw < 0.12:
             cluster.tick(rng.choice((0.02, 0.04, 0.2)))
         elif draw < 0.5:
@@ -113,7 +113,7 @@ def course(seed: int, chained: bool) -> Iterator[object]:
                     cluster.packets.remove(packet)
                 elif rng.random() < 0.7:
                     cluster.receive(packet, keep=rng.random() < 0.1)
-            cluster.turn(number)
+            cluster.end_iteration(number)
         yield [(packet.target, packet.message) for packet in cluster.packets], [result for _, result in cluster.answers]
 
 

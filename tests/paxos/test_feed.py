@@ -122,7 +122,7 @@ def test_a_write_on_replicas_that_the_node_did_not_know_arrives():
     cluster.finish_move((2, 3, 4, 5, 6))
     cluster.put((4, 5), b"new")
     cluster.engine(1).offer_map(cluster.map(4), cluster.now)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     assert watcher.run(drop=Hints) == [b"old", b"new"]
 
 
@@ -160,7 +160,7 @@ def test_an_unwatched_write_sends_no_hint_and_a_closed_watch_leaves_the_nodes_id
     cluster.run_among(seconds=0.05)
     assert not cluster.hints
     watcher.hub.close(watcher.watch)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     cluster.run_among()
     assert [cluster.engine(node).deadline() for node in cluster.up] == [None] * 3
 

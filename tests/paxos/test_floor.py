@@ -19,17 +19,17 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import (
     Accepted,
+    ForwardedOperation,
+    ForwardItem,
+    ForwardReplies,
+    ForwardReply,
+    Forwards,
     Message,
     Promised,
     Proposals,
     Reads,
     Refusal,
     Refused,
-    RelayAnswer,
-    RelayAnswers,
-    RelayedOperation,
-    RelayItem,
-    Relays,
     Versions,
 )
 from paxoskv.paxos.propose.evaluate import apply_expiry, apply_operation
@@ -229,13 +229,13 @@ def test_a_floor_refusal_does_not_redirect_forwarded_requests(engine: PaxosEngin
     """The node in the floor's ballot does not own the key."""
     accept = held(engine, incr())
     ballot = ballots.ballot_of(accept.accept_versions[0])
-    relayed = RelayedOperation(1, ballot, operations.INCR, 1, None)
-    engine.receive(3, [Relays((RelayItem(7, KEY, ballot, (relayed,)),))], 0.0)
+    relayed = ForwardedOperation(1, ballot, operations.INCR, 1, None)
+    engine.receive(3, [Forwards((ForwardItem(7, KEY, ballot, (relayed,)),))], 0.0)
     assert said(engine, 3)
     engine.receive(2, [Refused(accept.number, (Refusal(KEY, ballots.make_ballot(4, 2), True),))], 0.0)
-    [answers] = [message for message in said(engine, 3) if isinstance(message, RelayAnswers)]
+    [answers] = [message for message in said(engine, 3) if isinstance(message, ForwardReplies)]
     [answer] = answers.items
-    assert isinstance(answer, RelayAnswer)
+    assert isinstance(answer, ForwardReply)
     assert answer.promised == ballot
 
 
@@ -437,7 +437,7 @@ def test_a_read_whose_write_back_is_refused_by_a_floor_uses_the_proposer() -> No
     # Node 3 alone has it, from before there was a floor.
     old = ballots.initial_ballot(2) << ballots.STEP_BITS | 1
     cluster.engine(3).receive(2, [Proposals(99, (), (), (), (KEY,), (old,), (made(b"1"),))], cluster.now)
-    cluster.turn(3)
+    cluster.end_iteration(3)
     cluster.commit(3)
     for node in cluster.nodes:
         cluster.engine(node).acceptor.floor = FLOOR

@@ -13,7 +13,7 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.forward import sender as relaying
-from paxoskv.paxos.messages import Message, Proposals, Reads, Refusal, Refused, RelayAnswer, RelayAnswers, Relays
+from paxoskv.paxos.messages import ForwardReplies, ForwardReply, Forwards, Message, Proposals, Reads, Refusal, Refused
 from paxoskv.paxos.register import Register, encode
 
 PLACEMENT = Placement(ClusterMap.of((1, 2, 3)))
@@ -39,9 +39,9 @@ def answered_relay(engine: PaxosEngine, *keys: bytes, now: float = 0.0) -> None:
         accept = Proposals(1, (), (), (), (key,), (version,), (encode(Register()),))
         engine.receive(2, [accept, Refused(message.number, (Refusal(key, HELD, False),))], now)
         relays = engine.take_effects().sends[2][0]
-        assert type(relays) is Relays
-        done = RelayAnswer(relays.items[0].number, 0, 0, (Result(operations.OK, 1, version, 0),))
-        engine.receive(2, [RelayAnswers((done,))], now)
+        assert type(relays) is Forwards
+        done = ForwardReply(relays.items[0].number, 0, 0, (Result(operations.OK, 1, version, 0),))
+        engine.receive(2, [ForwardReplies((done,))], now)
         assert engine.take_effects().answers
 
 
@@ -57,7 +57,7 @@ def engine() -> PaxosEngine:
 def test_the_next_operation_is_forwarded_to_the_same_owner(engine: PaxosEngine) -> None:
     answered_relay(engine, KEY)
     relays = asked(engine, KEY, 0.001)
-    assert isinstance(relays, Relays)
+    assert isinstance(relays, Forwards)
     assert [(item.key, item.ballot) for item in relays.items] == [(KEY, HELD)]
     assert type(asked(engine, KEYS[1], 0.001)) is Proposals, "that says nothing of other keys"
 
@@ -66,7 +66,7 @@ def test_a_hint_serves_once(engine: PaxosEngine) -> None:
     """Otherwise an owner that stops answering would be tried repeatedly."""
     answered_relay(engine, KEY)
     engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.001)
-    assert type(engine.take_effects().sends[2][0]) is Relays
+    assert type(engine.take_effects().sends[2][0]) is Forwards
     engine.receive(2, [], 0.06)  # The owner is responsive.
     engine.tick(0.06)
     assert engine.take_effects().answers
@@ -78,16 +78,16 @@ def test_a_reply_after_the_timeout_changes_nothing(engine: PaxosEngine) -> None:
     answered_relay(engine, KEY)
     engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.001)
     [relays] = engine.take_effects().sends[2]
-    assert isinstance(relays, Relays)
+    assert isinstance(relays, Forwards)
     engine.receive(2, [], 0.06)  # The owner is responsive.
     engine.tick(0.06)
     assert engine.take_effects().answers
-    answer = RelayAnswer(relays.items[0].number, 0, 0, (Result(operations.OK, 2, HELD << ballots.STEP_BITS | 2, 0),))
-    engine.receive(2, [RelayAnswers((answer,))], 0.06)
+    answer = ForwardReply(relays.items[0].number, 0, 0, (Result(operations.OK, 2, HELD << ballots.STEP_BITS | 2, 0),))
+    engine.receive(2, [ForwardReplies((answer,))], 0.06)
     assert engine.take_effects().answers == []
 
 
-@pytest.mark.parametrize(("after_s", "kind"), [(0.5, Relays), (1.5, Proposals)])
+@pytest.mark.parametrize(("after_s", "kind"), [(0.5, Forwards), (1.5, Proposals)])
 def test_a_hint_expires(engine: PaxosEngine, after_s: float, kind: type) -> None:
     answered_relay(engine, KEY)
     now = after_s * Timing().hint_s
@@ -151,7 +151,7 @@ def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engin
     assert type(message) is Proposals
 
 
-@pytest.mark.parametrize(("other", "kind"), [(3, Relays), (1, Proposals)])
+@pytest.mark.parametrize(("other", "kind"), [(3, Forwards), (1, Proposals)])
 def test_a_hint_follows_the_latest_promise(engine: PaxosEngine, other: int, kind: type) -> None:
     """Unless that is this node itself, in a ballot that it has given up."""
     answered_relay(engine, KEY)
@@ -161,7 +161,7 @@ def test_a_hint_follows_the_latest_promise(engine: PaxosEngine, other: int, kind
     engine.submit([Operation(operations.INCR, KEY, 1)], 0.001)
     [message] = engine.take_effects().sends[3]
     assert type(message) is kind
-    if isinstance(message, Relays):
+    if isinstance(message, Forwards):
         assert message.items[0].ballot == ballot
 
 
@@ -169,10 +169,10 @@ def test_hints_are_bounded_and_the_oldest_is_evicted(engine: PaxosEngine, monkey
     monkeypatch.setattr(relaying, "_HINTS_MAX", 3)
     answered_relay(engine, *KEYS[:5])
     kinds = [type(asked(engine, key, 0.001)) for key in KEYS[:5]]
-    assert kinds == [Proposals, Proposals, Relays, Relays, Relays]
+    assert kinds == [Proposals, Proposals, Forwards, Forwards, Forwards]
 
 
-@pytest.mark.parametrize(("size", "kind"), [(1, Proposals), (1 << 20, Relays)])
+@pytest.mark.parametrize(("size", "kind"), [(1, Proposals), (1 << 20, Forwards)])
 def test_a_slow_owner_is_replaced_unless_the_queue_is_too_large_to_forward(
     engine: PaxosEngine, size: int, kind: type
 ) -> None:
@@ -180,9 +180,9 @@ def test_a_slow_owner_is_replaced_unless_the_queue_is_too_large_to_forward(
     engine.context.round_trip_s = 0.001
     answered_relay(engine, KEY)
     relays = asked(engine, KEY, 0.001)
-    assert isinstance(relays, Relays)
+    assert isinstance(relays, Forwards)
     engine.submit([Operation(operations.PUT, KEY, bytes(size)) for _ in range(4)], 0.002)
     engine.take_effects()
-    done = RelayAnswer(relays.items[0].number, 0, 0, (Result(operations.OK, 2, HELD << ballots.STEP_BITS | 2, 0),))
-    engine.receive(2, [RelayAnswers((done,))], 0.05)
+    done = ForwardReply(relays.items[0].number, 0, 0, (Result(operations.OK, 2, HELD << ballots.STEP_BITS | 2, 0),))
+    engine.receive(2, [ForwardReplies((done,))], 0.05)
     assert [type(message) for message in engine.take_effects().sends[2]] == [kind]

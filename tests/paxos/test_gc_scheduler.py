@@ -179,7 +179,7 @@ def test_a_key_that_was_written_since_its_promise_was_found_is_left_alone_though
     write(cluster, range(50))
     cluster.checkpoint(1)
     engine = cluster.engine(1)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     key = next(key for key in cluster.nodes[1].disk.records if key and key not in engine.records.resident)
     assert engine.orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
     before = counted(cluster, "proposed_steps")

@@ -8,7 +8,7 @@ from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.context import Timing
-from paxoskv.paxos.messages import Copied, Copies
+from paxoskv.paxos.messages import SyncPage, SyncRequest
 
 KEY = next(
     key for key in (b"k%d" % number for number in range(50)) if Placement(ClusterMap.of((1, 2, 3))).home(key) == 1
@@ -41,9 +41,9 @@ def test_a_load_started_before_the_filter_was_built_loses_no_vote() -> None:
     for node in (1, 2, 3):
         cluster.checkpoint(node)
         for _ in range(5):
-            cluster.turn(node)
+            cluster.end_iteration(node)
         cluster.engine(node).loaded(brought[node], cluster.now)
-        cluster.turn(node)
+        cluster.end_iteration(node)
     cluster.settle(1.0)
     assert cluster.result(put) is not None
     assert cluster.run(2, Operation(operations.GET, b"k", deadline=1e9)).value == b"value"
@@ -57,7 +57,7 @@ def test_serving_a_bootstrap_page_loses_no_vote() -> None:
     cluster.run(1, Operation(operations.DELETE, KEY, deadline=1e9))
     cluster.engine(1).tombstone_gc.offer(KEY, cluster.engine(1).records.resident[KEY].accepted)
     cluster.engine(1).tombstone_gc.tick()
-    cluster.turn(1)
+    cluster.end_iteration(1)
     cluster.settle(5.0)
     # All nodes start again, since one is to be replaced. Nothing was ever saved: all is in the journal.
     cluster.crash(2)
@@ -66,18 +66,18 @@ def test_serving_a_bootstrap_page_loses_no_vote() -> None:
     assert two.records.complete
     assert two.records.resident[KEY].is_void
     # Node 3, acting as the joining node, requests the first page.
-    two.receive(3, [Copies(1, b"")], cluster.now)
-    cluster.turn(2)
+    two.receive(3, [SyncRequest(1, b"")], cluster.now)
+    cluster.end_iteration(2)
     cluster.load(2)
     # A checkpoint lets the key be evicted.
     two.records.cache_bytes = 1
     cluster.checkpoint(2)
-    cluster.turn(2)
+    cluster.end_iteration(2)
     assert two.records.complete
     assert KEY not in two.records.resident
     # The joining node requests another page.
-    two.receive(3, [Copies(2, b"")], cluster.now)
-    cluster.turn(2)
+    two.receive(3, [SyncRequest(2, b"")], cluster.now)
+    cluster.end_iteration(2)
     cluster.load(2)
     cluster.read(2)
     late, cluster.nodes[2].read = cluster.nodes[2].read, {}  # The answer takes a while.
@@ -88,7 +88,7 @@ def test_serving_a_bootstrap_page_loses_no_vote() -> None:
     assert cluster.result(put) is not None
     cluster.checkpoint(2)
     for _ in range(3):
-        cluster.turn(2)
+        cluster.end_iteration(2)
     assert KEY not in two.records.resident
     if late:
         two.loaded(late, cluster.now)
@@ -127,7 +127,7 @@ def test_an_operation_that_skipped_its_load_does_not_get_a_second_key_state() ->
     cluster.now += 0.05
     one.submit([third], cluster.now)
     one.tick(cluster.now)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     cluster.settle(60.0)
     assert [cluster.result(operation) is not None for operation in (first, third)] == [True, True]
 
@@ -139,16 +139,16 @@ def test_bootstrap_progresses_when_the_cache_cannot_hold_a_record() -> None:
     two = cluster.engine(2)
     following = b""
     for number in range(1, 5):
-        two.receive(3, [Copies(number, following)], cluster.now)
-        cluster.turn(2)
+        two.receive(3, [SyncRequest(number, following)], cluster.now)
+        cluster.end_iteration(2)
         if number == 1:
             # It was not saved when the page was asked for, and leaves memory before that is made.
             cluster.checkpoint(2)
             for _ in range(3):
-                cluster.turn(2)
+                cluster.end_iteration(2)
         cluster.load(2)
-        [page] = [packet.message for packet in cluster.of(2, 3, Copied)]
-        assert isinstance(page, Copied)
+        [page] = [packet.message for packet in cluster.of(2, 3, SyncPage)]
+        assert isinstance(page, SyncPage)
         if page.keys:
             break
         cluster.packets.clear()
@@ -156,6 +156,6 @@ def test_bootstrap_progresses_when_the_cache_cannot_hold_a_record() -> None:
         # The missing record arrives several iterations before the next request.
         cluster.load(2)
         for _ in range(3):
-            cluster.turn(2)
+            cluster.end_iteration(2)
     assert page.keys == (KEY,)
     assert not two.records.awaited

@@ -12,7 +12,7 @@ from paxoskv.core.operations import DELETE, GET, INCR, OK, PUT, Operation
 from paxoskv.core.scan import ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.ballot import STEP_BITS, ballot_of, make_ballot
-from paxoskv.paxos.messages import Accepted, Copied, Copies, MapStatus, Proposals
+from paxoskv.paxos.messages import Accepted, MapStatus, Proposals, SyncPage, SyncRequest
 
 ABC, BCD = (1, 2, 3), (2, 3, 4)
 COORDINATOR = "paxos.move.coordinator:MoveCoordinator."
@@ -52,7 +52,7 @@ def vote(cluster, nodes, round_, value):
 def inject(cluster, nodes, message):
     for node in nodes:
         cluster.engine(node).receive(9, [replace(message, epoch=cluster.map(node).epoch, encoded=b"")], cluster.now)
-        cluster.turn(node)
+        cluster.end_iteration(node)
         while cluster.commit(node):
             pass
 
@@ -63,7 +63,7 @@ def collect(cluster, nodes, key=KEY, drop=()):
     home = cluster.engine(nodes[0]).context.placement.home(key)
     cluster.engine(home).tombstone_gc.offer(key, cluster.record(home, key).accepted)
     cluster.engine(home).tombstone_gc.tick()
-    cluster.turn(home)
+    cluster.end_iteration(home)
     cluster.run_among(nodes, 2.0, drop)
 
 
@@ -75,8 +75,8 @@ def test_concurrent_proposals_choose_one_map():
     cluster = MovingCluster()
     for node, members in ((1, (1, 2)), (3, (2, 3))):
         cluster.engine(node).propose_map(cluster.map(node).begin_move(map(Member, members), 0), cluster.now)
-        cluster.turn(node)
-    cluster.run_among(drop=(Copies, MapStatus))
+        cluster.end_iteration(node)
+    cluster.run_among(drop=(SyncRequest, MapStatus))
     assert cluster.map(1) == cluster.map(3)
     assert cluster.map(1).epoch == 1
 
@@ -109,11 +109,11 @@ def test_a_page_includes_votes_that_were_not_durable_when_the_map_arrived():
     cluster.submit(1, Operation(PUT, KEY, b"new"))
     engine = cluster.engine(1)
     engine.offer_map(engine.cluster_map.begin_move(map(Member, (2,)), 0), cluster.now)
-    engine.receive(2, [Copies(1, b"", 1)], cluster.now)
-    cluster.turn(1)
+    engine.receive(2, [SyncRequest(1, b"", 1)], cluster.now)
+    cluster.end_iteration(1)
     while cluster.load(1) or cluster.commit(1):
         pass
-    [packet] = cluster.of(1, 2, Copied)
+    [packet] = cluster.of(1, 2, SyncPage)
     assert registers.user_view(packet.message.registers[0])[0] == b"new"
 
 
@@ -143,14 +143,14 @@ def test_a_write_in_doubt_is_resolved_once_by_an_origin_that_has_left():
     assert cluster.get(BCD) == b"2"
 
 
-@catches("M3", SYNC + "on_copied", "page.epoch == context.epoch and ", "")
+@catches("M3", SYNC + "on_sync_page", "page.epoch == context.epoch and ", "")
 def test_a_page_of_an_earlier_move_is_ignored():
     cluster = MovingCluster()
     cluster.begin_move(ABC, (3,))
-    cluster.run_among(until=lambda: cluster.of(1, 3, Copied))
-    [late] = cluster.of(1, 3, Copied)
+    cluster.run_among(until=lambda: cluster.of(1, 3, SyncPage))
+    [late] = cluster.of(1, 3, SyncPage)
     cluster.packets.remove(late)
-    cluster.propose(ABC, cluster.map(1).abort_move(), drop=Copied)
+    cluster.propose(ABC, cluster.map(1).abort_move(), drop=SyncPage)
     cluster.put((1, 2), b"x")
     cluster.begin_move(ABC, (3,))
     cluster.run_among((3,), 0.05)
@@ -172,14 +172,14 @@ def test_neither_replica_set_serves_alone_during_a_move():
         assert cluster.call(nodes, PUT, b"y").status != OK
 
 
-@catches("M5", SYNC + "on_copied", "is_majority(old, self._received)", "3 in self._received")
+@catches("M5", SYNC + "on_sync_page", "is_majority(old, self._received)", "3 in self._received")
 @catches("M5", MERGE, "disputed.append(key)", "pass")
 @catches("M6", COORDINATOR + "tick", " and self._is_synced()", "")
 def test_a_write_on_a_bare_majority_survives_a_move():
     cluster = MovingCluster()
     cluster.put((1, 2), b"x")
     cluster.begin_move((2, 3), (3, 4, 5))
-    cluster.run_among((2, 3, 4, 5), drop=Copies)
+    cluster.run_among((2, 3, 4, 5), drop=SyncRequest)
     cluster.run_among((3, 4, 5))
     cluster.finish_move((2, 3, 4, 5))
     assert cluster.get((4, 5)) == b"x"
@@ -271,7 +271,7 @@ def test_a_report_from_another_epoch_does_not_finish_a_move():
     cluster = MovingCluster()
     cluster.begin_move(ABC, (3,))
     cluster.engine(1).receive(3, [MapStatus(0, b"", True, 1)], cluster.now)
-    cluster.run_among(drop=Copies)
+    cluster.run_among(drop=SyncRequest)
     assert cluster.map(1).move is not None
 
 
@@ -280,10 +280,10 @@ def test_a_delayed_page_does_not_restore_a_deleted_key():
     cluster = MovingCluster(1, capacity=Capacity(tombstones=1))
     cluster.put((1,), b"x")
     cluster.begin_move((1,), (2,))
-    cluster.run_among(until=lambda: cluster.of(1, 2, Copied))
-    [late] = cluster.of(1, 2, Copied)
-    cluster.call((1, 2), DELETE, drop=Copied)
-    collect(cluster, (1, 2), drop=Copied)
+    cluster.run_among(until=lambda: cluster.of(1, 2, SyncPage))
+    [late] = cluster.of(1, 2, SyncPage)
+    cluster.call((1, 2), DELETE, drop=SyncPage)
+    collect(cluster, (1, 2), drop=SyncPage)
     cluster.deliver(late, keep=True)
     cluster.finish_move((1, 2))
     assert cluster.get((2,)) is None
@@ -304,7 +304,7 @@ def slept_through_a_round_trip():
     cluster.begin_move(BCD, cluster.up, 0)
     cluster.finish_move(BCD)
     cluster.engine(1).offer_map(cluster.map(2), cluster.now)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     cluster.commit(1)
     return cluster, key
 
@@ -363,7 +363,7 @@ def test_a_new_home_does_not_begin_an_existing_key_again():
     cluster = MovingCluster(1)
     assert cluster.call((1,), INCR, 1).value == 1
     cluster.begin_move((1,), (2,))
-    assert cluster.call((2, 1), INCR, 1, drop=Copies).value == 2
+    assert cluster.call((2, 1), INCR, 1, drop=SyncRequest).value == 2
 
 
 @catches("M10", "paxos.context:Context.is_local", "not self.is_partial or", "True or")

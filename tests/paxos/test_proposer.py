@@ -13,15 +13,15 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import (
     Accepted,
+    ForwardedOperation,
+    ForwardItem,
+    ForwardReplies,
+    ForwardReply,
+    Forwards,
     Promised,
     Proposals,
     Refusal,
     Refused,
-    RelayAnswer,
-    RelayAnswers,
-    RelayedOperation,
-    RelayItem,
-    Relays,
 )
 from paxoskv.paxos.register import Register, encode
 
@@ -32,10 +32,10 @@ def test_a_request_for_an_unknown_ballot_is_rejected() -> None:
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(1, 1, 0.0)
     ballot = ballots.make_ballot(3, 2)
-    operation = RelayedOperation(1, ballot, operations.INCR, 1, None)
-    engine.receive(1, [Relays((RelayItem(7, b"k", ballot, (operation,)),))], 0.0)
+    operation = ForwardedOperation(1, ballot, operations.INCR, 1, None)
+    engine.receive(1, [Forwards((ForwardItem(7, b"k", ballot, (operation,)),))], 0.0)
     [answers] = engine.take_effects().sends[1]
-    assert isinstance(answers, RelayAnswers)
+    assert isinstance(answers, ForwardReplies)
     assert answers.items[0].promised == ballot
 
 
@@ -50,19 +50,19 @@ def test_a_forwarded_result_of_the_wrong_type_is_ignored() -> None:
     held = ballots.make_ballot(3, 2)
     engine.receive(2, [Refused(proposals.number, (Refusal(b"k", held, False),))], 0.0)
     [relays] = engine.take_effects().sends[2]
-    assert isinstance(relays, Relays)
+    assert isinstance(relays, Forwards)
     [relay] = relays.items
     for nonsense in (b"1", None):
         # Check both a timely reply and a late one to an abandoned request.
-        answer = RelayAnswer(relay.number, 0, 0, (Result(operations.OK, nonsense, 8, 0),))
-        engine.receive(2, [RelayAnswers((answer,))], 0.0)
+        answer = ForwardReply(relay.number, 0, 0, (Result(operations.OK, nonsense, 8, 0),))
+        engine.receive(2, [ForwardReplies((answer,))], 0.0)
         assert engine.take_effects().answers == []
         engine.proposer.forwarder._given_up[9] = (held, [operation])
-        engine.receive(2, [RelayAnswers((RelayAnswer(9, 0, 0, answer.results),))], 0.0)
+        engine.receive(2, [ForwardReplies((ForwardReply(9, 0, 0, answer.results),))], 0.0)
         assert operation.evaluations is None
     # One result more than there are operations changes nothing.
     results = (Result(operations.OK, 1, 8, 0), Result(operations.OK, 2, 9, 0))
-    engine.receive(2, [RelayAnswers((RelayAnswer(relay.number, 0, 0, results),))], 0.0)
+    engine.receive(2, [ForwardReplies((ForwardReply(relay.number, 0, 0, results),))], 0.0)
     assert engine.take_effects().answers == [(operation, Result(operations.OK, 1, 8))]
 
 
@@ -77,13 +77,13 @@ def test_a_timeout_does_not_shift_the_other_forwarded_results() -> None:
     assert isinstance(proposals, Proposals)
     engine.receive(2, [Refused(proposals.number, (Refusal(b"k", ballots.make_ballot(3, 2), False),))], 0.0)
     [relays] = engine.take_effects().sends[2]
-    assert isinstance(relays, Relays)
+    assert isinstance(relays, Forwards)
     [relay] = relays.items
     assert len(relay.operations) == 2
     engine.tick(0.006)
     assert [operation for operation, _ in engine.take_effects().answers] == [hasty]
     results = (Result(operations.OK, 1, 8, 0), Result(operations.OK, 2, 9, 0))
-    engine.receive(2, [RelayAnswers((RelayAnswer(relay.number, 0, 0, results),))], 0.006)
+    engine.receive(2, [ForwardReplies((ForwardReply(relay.number, 0, 0, results),))], 0.006)
     assert engine.take_effects().answers == [(patient, Result(operations.OK, 2, 9))]
 
 
@@ -100,8 +100,8 @@ class Owner:
         self.engine.submit([self.own], 0.0)
         self.asked = self.proposed()
         [ballot] = self.asked.prepare_ballots
-        relayed = RelayedOperation(1, ballot, operations.INCR, 1, None)
-        self.engine.receive(2, [Relays((RelayItem(7, key, ballot, (relayed,)),))], 0.0)
+        relayed = ForwardedOperation(1, ballot, operations.INCR, 1, None)
+        self.engine.receive(2, [Forwards((ForwardItem(7, key, ballot, (relayed,)),))], 0.0)
         self.engine.take_effects()
 
     def proposed(self) -> Proposals:
@@ -120,7 +120,7 @@ class Owner:
         self.engine.committed(2, now)
         self.engine.receive(3, [Accepted(self.asked.number, ())], now)
         effects = self.engine.take_effects()
-        return [operation for operation, _ in effects.answers], RelayAnswers in map(type, effects.sends.get(2, []))
+        return [operation for operation, _ in effects.answers], ForwardReplies in map(type, effects.sends.get(2, []))
 
 
 @pytest.mark.parametrize("is_proposed", [False, True])

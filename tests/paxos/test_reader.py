@@ -44,7 +44,7 @@ def test_a_proposed_read_of_an_owned_key_needs_its_own_accept(is_under_way: bool
     engine = cluster.engine(1)
     engine.context.in_flight += 1
     engine._propose_read(get)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     assert cluster.result(get) is None
     assert len(cluster.of(1, 2)) == sent + 1
     cluster.settle()

@@ -38,7 +38,7 @@ def join(cluster, node, sources):
     assert cluster.engine(node).caught_up
     cluster.nodes[node].disk.joining = False
     cluster.engine(node).joined(False, cluster.now)
-    cluster.turn(node)
+    cluster.end_iteration(node)
 
 
 def is_accept(message):
@@ -99,7 +99,7 @@ def replay_of_a_copy_after_its_tombstone_was_collected():
     home = cluster.engine(cluster.engine(1).context.placement.home(b"k"))
     home.tombstone_gc.offer(b"k", home.records.resident[b"k"].accepted)
     home.tombstone_gc.tick()
-    cluster.turn(home.node)
+    cluster.end_iteration(home.node)
     run(cluster, (1, 2, 4), seconds=3)
     first = read(cluster, (1, 2))
     # Node 4 checkpoints a new promise for the key and crashes before it trims its journal.

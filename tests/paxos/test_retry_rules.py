@@ -10,7 +10,7 @@ from paxoskv.core.result_table import ResultTable
 from paxoskv.core.retry import REFUSED, VALUE_UNAVAILABLE, Verdict, WriteCopies, WriteIds
 from paxoskv.core.scan import ScanOperation
 from paxoskv.paxos import register as registers
-from paxoskv.paxos.messages import Accepted, RelayAnswers
+from paxoskv.paxos.messages import Accepted, ForwardReplies
 
 ALL = (1, 2, 3)
 NOW = 1_800_000_000_000
@@ -65,7 +65,7 @@ class RetryCluster(MovingCluster):
         home = self.engine(1).context.placement.home(KEY)
         self.engine(home).tombstone_gc.offer(KEY, self.record(home).accepted)
         self.engine(home).tombstone_gc.tick()
-        self.turn(home)
+        self.end_iteration(home)
         self.run_among()
 
 
@@ -124,8 +124,8 @@ def test_a_forwarded_refusal_survives_the_owner():
     cluster.run_among(seconds=0.05)
     cluster.engine(1).proposer.forwarder.hints[KEY] = cluster.now + 1
     operation = cluster.start(1, cluster.new_write(NOW + 60_000)[0], PUT, b"refused")
-    cluster.run_among(seconds=0.01, drop=RelayAnswers)
-    cluster.put((2, 1, 3), b"new", drop=RelayAnswers)
+    cluster.run_among(seconds=0.01, drop=ForwardReplies)
+    cluster.put((2, 1, 3), b"new", drop=ForwardReplies)
     cluster.crash(2)
     assert cluster.finish(operation).status == REFUSED
 
@@ -229,7 +229,7 @@ def test_the_time_floor_survives_a_restart(checkpoint):
 
 
 @catches("R11", "paxos.move.sync:Sync._install", "page.time_floor", "0", False)
-@catches("R11", RECOVERY + "_replay_next", "message, Forgets | Copied)", "message, Forgets)", True)
+@catches("R11", RECOVERY + "_replay_next", "message, GcRequest | SyncPage)", "message, GcRequest)", True)
 @pytest.mark.parametrize("restart", [False, True])
 def test_the_time_floor_moves_with_its_slots(restart):
     cluster, first = collected()

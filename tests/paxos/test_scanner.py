@@ -81,7 +81,7 @@ def test_a_keys_only_scan_reads_only_record_headers() -> None:
     cluster.settle()
     for number in cluster.nodes:
         cluster.checkpoint(number)
-        cluster.turn(number)
+        cluster.end_iteration(number)
         assert not cluster.engine(number).records.resident
     whole = scan(cluster, 1)
     assert [(item.key, item.expires_at) for item in whole] == [(b"a", 0), (b"b", 5_000), (b"c", 0), (b"e", 0)]
@@ -132,7 +132,7 @@ def test_a_limited_page_is_cut_where_replicas_have_different_keys() -> None:
     cluster.load(1)
     theirs = Page(asks.number, b"", (b"b", b"d", b"f"), (0, 0, 0), b"f\0")
     cluster.engine(1).receive(2, [theirs], cluster.now)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     cluster.settle()
     assert [item.key for item in operation.items] == [b"a", b"c"], "b was not written after all"
     assert operation.following == b"d"
@@ -303,10 +303,10 @@ def test_a_key_evicted_during_a_scan_gets_a_normal_read() -> None:
     [asked] = cluster.nodes[1].scans
     cluster.nodes[1].scans.clear()
     cluster.checkpoint(1)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     assert b"k" not in cluster.engine(1).records.resident
     cluster.engine(1).scanned(asked.number, [], None, cluster.now)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     cluster.settle()
     assert [(item.key, item.value) for item in operation.items] == [(b"k", b"value")]
 
@@ -322,10 +322,10 @@ def test_a_key_evicted_during_a_scan_does_not_use_the_stale_stored_record() -> N
     cluster.nodes[1].scans.clear()
     read = list(cluster.nodes[1].disk.records.items())
     cluster.checkpoint(1)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     assert b"k" not in cluster.engine(1).records.resident
     cluster.engine(1).scanned(asked.number, read, None, cluster.now)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     cluster.settle()
     assert [(item.key, item.value) for item in operation.items] == [(b"k", b"new")]
 

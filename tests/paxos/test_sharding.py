@@ -9,7 +9,7 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, INCR, OK, PUT, Operation
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
-from paxoskv.paxos.messages import Accepted, Copies
+from paxoskv.paxos.messages import Accepted, SyncRequest
 from paxoskv.sim.run import Simulations, Totals
 
 KEYS = sorted(b"key %d" % number for number in range(70))
@@ -104,7 +104,7 @@ def test_data_follows_a_cluster_that_grows_and_shrinks(cache_bytes):
         for node in cluster.up:
             cluster.checkpoint(node)
         cluster.begin_move(cluster.up, members, 3)
-        assert scan_all(cluster, members[-1], drop=Copies) == [(key, key) for key in KEYS]
+        assert scan_all(cluster, members[-1], drop=SyncRequest) == [(key, key) for key in KEYS]
         cluster.finish_move(cluster.up)
         assert_stored_on_exactly_the_replicas(cluster)
 
@@ -135,7 +135,7 @@ def test_anti_entropy_fills_in_a_member_that_missed_the_move():
 def test_a_move_continues_if_its_proposer_dies_before_it_learns_the_outcome():
     cluster = MovingCluster()
     cluster.engine(1).propose_map(cluster.map(1).begin_move(map(Member, (2, 3)), 0), cluster.now)
-    cluster.turn(1)
+    cluster.end_iteration(1)
     cluster.run_among(seconds=0.05, drop=Accepted)
     cluster.crash(1)
     cluster.run_among()

@@ -5,7 +5,7 @@ from harness.cluster import Cluster, Packet
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
-from paxoskv.paxos.messages import Fetches, Relays
+from paxoskv.paxos.messages import Fetches, Forwards
 
 MEGABYTE = 1 << 20
 _STEP_S = 0.005
@@ -69,7 +69,7 @@ class Links:
             elif packet.target in cluster.up and len(packet.frame) > _LONG_BYTES and link not in amid:
                 amid.add(link)
                 cluster.engine(packet.target).record_peer_activity(packet.source, cluster.now)
-                cluster.turn(packet.target)
+                cluster.end_iteration(packet.target)
 
     def get_used_to_it(self) -> None:
         """Warm up with one large and many small writes per node, then reset the counts."""
@@ -184,7 +184,7 @@ def test_a_paused_owner_of_a_large_value_is_hardly_waited_for_however_slow_links
     relays = [cluster.engine(node).proposer.counters["relays_sent"] for node in (1, 2)]
     origin, operation, began = 1 + relays.index(1), put(b"k"), cluster.now
     cluster.submit(origin, operation)
-    assert cluster.of(origin, 3 - origin, Relays)
+    assert cluster.of(origin, 3 - origin, Forwards)
     while not operation.done:
         assert cluster.now < began + 0.25
         cluster.exchange(origin, 3)
@@ -315,7 +315,7 @@ def test_a_paused_node_does_not_consider_the_localer_backlogged() -> None:
             cluster.tick(step_s, 1)
             context.advance(cluster.now)
             found = cluster.engine(1).detector.is_backlogged(2, group)
-            cluster.turn(1)
+            cluster.end_iteration(1)
             cluster.exchange(1, 3)
         return found
 

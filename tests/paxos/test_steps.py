@@ -7,7 +7,7 @@ from paxoskv.cli.serve import serve
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot
-from paxoskv.paxos.messages import RelayedOperation, RelayItem, Relays
+from paxoskv.paxos.messages import ForwardedOperation, ForwardItem, Forwards
 
 FEW = 63
 
@@ -47,9 +47,9 @@ def test_steps_are_reserved_for_immediate_expiries(monkeypatch: pytest.MonkeyPat
     for turn in range(12):
         if is_relayed:
             numbers = range(20 * turn + 1, 20 * turn + 21)
-            puts = [RelayedOperation(number, record.promised, operations.PUT, b"v", None, 1) for number in numbers]
-            engine.receive(2, [Relays((RelayItem(turn + 1, b"k", record.promised, tuple(puts)),))], cluster.now)
-            cluster.turn(1)
+            puts = [ForwardedOperation(number, record.promised, operations.PUT, b"v", None, 1) for number in numbers]
+            engine.receive(2, [Forwards((ForwardItem(turn + 1, b"k", record.promised, tuple(puts)),))], cluster.now)
+            cluster.end_iteration(1)
         else:
             cluster.submit(1, *[Operation(operations.PUT, b"k", b"v", expiry=1) for _ in range(20)])
         cluster.settle(0.1)

@@ -62,7 +62,7 @@ class Load:
                 if self._rng.random() < 0.6 and (packets := self._due(source, target)):
                     for packet in packets:
                         cluster.receive(packet)
-                    cluster.turn(target)
+                    cluster.end_iteration(target)
             for node in self.running:
                 if self._rng.random() < 0.4:
                     while cluster.commit(node):

@@ -15,7 +15,7 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Timing
-from paxoskv.paxos.messages import Forgets
+from paxoskv.paxos.messages import GcRequest
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.recovery import FLOOR_KEY
 from paxoskv.paxos.register import Register
@@ -218,11 +218,11 @@ def forget(cluster: Cluster, key: bytes = KEY, node: int = 1) -> None:
     if not record.is_void:
         engine.tombstone_gc.offer(key, record.accepted)
     engine.tombstone_gc.tick()
-    cluster.turn(node)
+    cluster.end_iteration(node)
 
 
 def is_drop(packet: Packet) -> bool:
-    return isinstance(packet.message, Forgets) and packet.message.sure
+    return isinstance(packet.message, GcRequest) and packet.message.drop
 
 
 def agree(cluster: Cluster) -> list[Packet]:
@@ -276,7 +276,7 @@ def test_collection_is_retried_after_a_crash_between_confirmation_and_drop(clust
     for packet in list(cluster.packets):
         cluster.deliver(packet)
     # Both peers confirm. Node 2 drops the tombstone; node 3 never gets the request.
-    [to_drop] = [p for p in cluster.packets if p.target == 2 and isinstance(p.message, Forgets) and p.message.sure]
+    [to_drop] = [p for p in cluster.packets if p.target == 2 and isinstance(p.message, GcRequest) and p.message.drop]
     cluster.deliver(to_drop)
     cluster.crash(3)
     cluster.packets.clear()

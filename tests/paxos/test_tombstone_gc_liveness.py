@@ -10,7 +10,7 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Timing
-from paxoskv.paxos.messages import Forgets
+from paxoskv.paxos.messages import GcRequest
 
 
 def homes(node: int, nodes: int = 3) -> list[bytes]:
@@ -37,13 +37,13 @@ def forget(cluster: Cluster, key: bytes = KEY, home: int = 1) -> None:
     if not record.is_void:
         engine.tombstone_gc.offer(key, record.accepted)
     engine.tombstone_gc.tick()
-    cluster.turn(home)
+    cluster.end_iteration(home)
 
 
 def have_others_drop(cluster: Cluster, key: bytes = KEY, home: int = 1) -> None:
     """Run until all peers have dropped the key and their replies are in flight."""
     forget(cluster, key, home)
-    while not any(isinstance(packet.message, Forgets) and packet.message.sure for packet in cluster.packets):
+    while not any(isinstance(packet.message, GcRequest) and packet.message.drop for packet in cluster.packets):
         cluster.deliver(cluster.packets[0])
     for packet in [packet for packet in cluster.packets if packet.target != home]:
         cluster.deliver(packet)

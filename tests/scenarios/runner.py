@@ -150,7 +150,7 @@ class Transcript(Player):
         engine = self.cluster.engine(int(node))
         engine.tombstone_gc.offer(key.encode(), engine.records.resident[key.encode()].accepted)
         engine.tombstone_gc.tick()
-        self.cluster.turn(int(node))
+        self.cluster.end_iteration(int(node))
 
     def _clock(self, node: str, milliseconds: str) -> None:
         for number in self.cluster.nodes if node == "*" else [int(node)]:

@@ -9,7 +9,7 @@ from scenarios import runner
 
 
 @pytest.mark.parametrize("path", runner.files(), ids=lambda path: path.stem)
-def test_the_transcript_causes_what_it_says(path: Path) -> None:
+def test_each_transcript_produces_its_expected_output(path: Path) -> None:
     text = path.read_text(encoding="utf-8")
     now = runner.play(text)
     if os.environ.get("REWRITE"):

@@ -1,4 +1,4 @@
-"""Exhaustive search: small bounds are seen whole, and mutants are found without any luck."""
+"""Exhaustive search covers small bounds completely and catches mutants deterministically."""
 
 import dataclasses
 import pickle
@@ -65,12 +65,12 @@ def test_no_state_within_the_bounds_violates_anything(bounds: Bounds) -> None:
 @pytest.mark.parametrize(
     ("name", "other"),
     [
-        ("a first Accept leaves before the own commit", 1),
-        ("an initial ballot begins twice", 1),
-        ("initial ballots are anybody's", 2),
+        ("first Accept sent before the local commit", 1),
+        ("initial ballot reused", 1),
+        ("initial ballot used by any node", 2),
     ],
 )
-def test_search_finds_an_initial_ballot_that_is_none(name: str, other: int) -> None:
+def test_search_catches_misused_initial_ballots(name: str, other: int) -> None:
     with planted(next(mutant for mutant in PAXOS if mutant.name == name)):
         found = explore(Bounds(((1, INCR_OF_1), (other, INCR_OF_1)), crashes=1, slow_disks=True))
     assert found.violation
@@ -100,7 +100,7 @@ def test_the_same_bounds_have_the_same_states() -> None:
         ("everything revealed before its commit", READER_AND_CRASH),
     ],
 )
-def test_search_alone_finds_a_broken_cluster_and_the_way_there(name: str, bounds: Bounds) -> None:
+def test_search_finds_a_counterexample_for_paxos_mutants(name: str, bounds: Bounds) -> None:
     with planted(next(mutant for mutant in PAXOS if mutant.name == name)):
         found = explore(bounds)
     assert found.violation
@@ -122,7 +122,7 @@ def test_states_that_differ_in_batch_numbers_alone_are_one() -> None:
     assert one.identity() == other.identity()
 
 
-def test_neither_calls_nor_returns_have_an_order_among_themselves_but_one_to_each_other() -> None:
+def test_canonical_histories_keep_only_the_order_between_calls_and_returns() -> None:
     bounds = Bounds(((1, INCR), (2, INCR)))
     result = Result(operations.OK, 1, 1)
 
@@ -147,8 +147,8 @@ def test_neither_calls_nor_returns_have_an_order_among_themselves_but_one_to_eac
     ids=["a duplicate", "a loss", "a crash", "slow disks", "crowded"],
 )
 @pytest.mark.slow
-def test_what_is_left_out_of_an_identity_hides_no_outcome(bounds: Bounds) -> None:
-    """Fewer states, and from them the same histories as from states that are told apart by every byte."""
+def test_canonicalization_hides_no_outcome(bounds: Bounds) -> None:
+    """The reduced search visits fewer states and finds the same histories."""
     every, ends = _visit(bounds, _bytes)
     fewer, same = _visit(bounds, _identity)
     assert fewer < every
@@ -206,7 +206,7 @@ def _bytes(world: World) -> bytes:
     ids=["paxos", "raft"],
 )
 @pytest.mark.slow
-def test_a_step_that_is_remembered_does_what_it_would_do_if_it_were_run(bounds: Bounds) -> None:
+def test_memoized_steps_match_executed_steps(bounds: Bounds) -> None:
     first = begin(bounds)
     first.seal()
     rng = random.Random(1)
@@ -228,7 +228,7 @@ def test_a_step_that_is_remembered_does_what_it_would_do_if_it_were_run(bounds: 
     assert remembered > 100
 
 
-def test_a_copy_goes_its_own_way() -> None:
+def test_a_copied_state_is_independent() -> None:
     world = begin(Bounds(((1, INCR),)))
     before = world.identity()
     world.seal()
@@ -256,7 +256,7 @@ def test_the_bound_on_states_ends_the_search_and_says_so() -> None:
     ids=["a duplicate", "a loss", "raft: a duplicate", "raft: an election", "raft: an earlier term"],
 )
 @pytest.mark.slow
-def test_not_going_on_from_deliveries_that_change_nothing_hides_no_outcome(bounds: Bounds) -> None:
+def test_pruning_no_op_deliveries_hides_no_outcome(bounds: Bounds) -> None:
     reduced, every = explore(bounds), explore(dataclasses.replace(bounds, reduced=False))
     assert reduced.complete
     assert every.complete
@@ -279,8 +279,8 @@ def test_not_going_on_from_deliveries_that_change_nothing_hides_no_outcome(bound
     ids=["paxos", "paxos: four nodes", "paxos: crowded", "raft: elections", "raft: an operation", "raft: five nodes"],
 )
 @pytest.mark.slow
-def test_who_is_called_what_makes_no_difference(bounds: Bounds) -> None:
-    """Whatever happens to one cluster, and the same to another whose nodes have other names: they are alike."""
+def test_permuting_node_ids_gives_equivalent_states(bounds: Bounds) -> None:
+    """Two clusters take the same steps under different node ids."""
     for seed in range(30):
         rng = random.Random(seed)
         world, mirror = begin(bounds), begin(bounds)
@@ -331,7 +331,7 @@ def _renamed(text: str, names: Naming) -> str:
     ids=["a duplicate", "a loss", "a crash", "slow disks", "raft: an election", "raft: an increment and a read"],
 )
 @pytest.mark.slow
-def test_not_telling_nodes_apart_that_nobody_asks_hides_no_outcome(bounds: Bounds) -> None:
+def test_symmetry_reduction_hides_no_outcome(bounds: Bounds) -> None:
     symmetric, every = explore(bounds), explore(dataclasses.replace(bounds, symmetric=False))
     assert symmetric.complete
     assert every.complete
@@ -349,9 +349,7 @@ def test_not_telling_nodes_apart_that_nobody_asks_hides_no_outcome(bounds: Bound
     ],
 )
 @pytest.mark.slow
-def test_search_finds_it_whether_or_not_it_tells_nodes_apart_that_nobody_asks(
-    name: str, bounds: Bounds, symmetric: bool
-) -> None:
+def test_search_catches_mutants_with_and_without_symmetry_reduction(name: str, bounds: Bounds, symmetric: bool) -> None:
     with planted(next(mutant for mutant in PAXOS if mutant.name == name)):
         found = explore(dataclasses.replace(bounds, symmetric=symmetric))
     assert found.violation
@@ -378,21 +376,21 @@ def test_search_finds_it_whether_or_not_it_tells_nodes_apart_that_nobody_asks(
     ],
 )
 @pytest.mark.slow
-def test_search_alone_finds_a_broken_log_cluster_and_the_way_there(name: str, bounds: Bounds, reduced: bool) -> None:
+def test_search_finds_a_counterexample_for_raft_mutants(name: str, bounds: Bounds, reduced: bool) -> None:
     with planted(next(mutant for mutant in (*RAFT, *RAFT_RARE) if mutant.name == name)):
         found = explore(dataclasses.replace(bounds, reduced=reduced))
     assert found.violation
     assert found.trace
 
 
-def test_a_beginning_that_is_a_violation_is_said_to_be_one() -> None:
+def test_a_violation_in_the_initial_state_is_reported() -> None:
     with planted(next(mutant for mutant in RAFT if mutant.name == "entry acknowledged before its commit")):
         found = explore(Bounds((), mode="raft"))
     assert "(D1)" in found.violation
     assert found.trace == ["on the way to where the search begins"]
 
 
-def test_states_of_the_log_engine_that_differ_in_how_much_time_has_passed_are_one() -> None:
+def test_raft_states_that_differ_only_in_elapsed_time_are_equal() -> None:
     one = begin(Bounds(((1, INCR),), mode="raft"))
     other = begin(Bounds(((1, INCR),), mode="raft"))
     for world, seconds in ((one, 10.0), (other, 20.0)):
@@ -405,7 +403,7 @@ def test_states_of_the_log_engine_that_differ_in_how_much_time_has_passed_are_on
 
 
 @pytest.mark.parametrize("slow_disks", [False, True])
-def test_all_follow_the_leader_where_the_search_begins(slow_disks: bool) -> None:
-    """With slow disks its first words were dropped: an increment through a follower had two states."""
+def test_all_nodes_follow_the_leader_in_the_initial_state(slow_disks: bool) -> None:
+    """With slow disks, the leader's first messages must still be delivered."""
     world = begin(Bounds((), mode="raft", slow_disks=slow_disks))
     assert {(node.peek().election.leader, node.peek().log.last_index) for node in world.nodes.values()} == {(1, 1)}

@@ -13,11 +13,11 @@ import pytest
 from harness.mutants import (
     LEAP,
     PAXOS,
-    PAXOS_FORGETTING,
     PAXOS_JOINING,
     PAXOS_MEMORY,
     PAXOS_SCANS,
     PAXOS_STEPS,
+    PAXOS_TOMBSTONE_GC,
     Mutant,
     planted,
 )
@@ -32,10 +32,10 @@ SEEDS_MAX = 20
 SEEDS_MAX_TO_REWRITE = 2000
 # Caught by fixed schedules instead: tests/scenarios and tests/paxos/test_replacement.py.
 TOO_RARE = {
-    "a copied promise forbids what was accepted below it",
-    "a relay's late results are taken for those of any later ballot",
-    "settled by promises",
-    "what was passed has the result of its last evaluation",
+    "copied promise blocks a chosen register",
+    "late forward results credited to a later ballot",
+    "in-doubt operations resolved from promises",
+    "duplicate gets its latest tentative result",
 }
 
 
@@ -43,19 +43,19 @@ TOO_RARE = {
     "mutant",
     [
         mutant
-        for mutant in PAXOS + PAXOS_SCANS + PAXOS_STEPS + PAXOS_FORGETTING + PAXOS_JOINING + PAXOS_MEMORY
+        for mutant in PAXOS + PAXOS_SCANS + PAXOS_STEPS + PAXOS_TOMBSTONE_GC + PAXOS_JOINING + PAXOS_MEMORY
         if mutant.name not in TOO_RARE
     ],
     ids=str,
 )
 @pytest.mark.slow
-def test_the_simulator_finds_a_broken_cluster(mutant: Mutant) -> None:
+def test_the_simulator_catches_each_paxos_mutant(mutant: Mutant) -> None:
     _find(mutant, "paxos")
 
 
 @pytest.mark.parametrize("mutant", RAFT, ids=str)
 @pytest.mark.slow
-def test_the_simulator_finds_a_broken_log_cluster(mutant: Mutant) -> None:
+def test_the_simulator_catches_each_raft_mutant(mutant: Mutant) -> None:
     _find(mutant, "raft")
 
 
@@ -83,14 +83,14 @@ def _find(mutant: Mutant, mode: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_ballot_whose_steps_run_out_in_good_order_harms_nobody() -> None:
-    """What is found without the rule is found because of that."""
+def test_skipping_steps_alone_causes_no_failure() -> None:
+    """This is the control for the step overflow mutant."""
     with planted(LEAP):
         for seed in range(20):
             assert run.simulate(draw(seed)).failure is None
 
 
-def test_a_failing_universe_is_made_smaller_and_still_fails() -> None:
+def test_a_shrunk_run_is_smaller_and_still_fails() -> None:
     mutant = next(mutant for mutant in PAXOS if mutant.name == "no lineage")
     with planted(mutant):
         configuration = draw(1)

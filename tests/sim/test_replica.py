@@ -46,8 +46,8 @@ class _Sleeper:
         return Effects()
 
 
-def test_a_tick_is_not_for_ever_too_early_by_a_rounding_error() -> None:
-    """Virtual time stood still then, and the universe did not end."""
+def test_rounding_errors_do_not_stall_virtual_time() -> None:
+    """A tick that is slightly early must not be rescheduled for the same instant forever."""
     configuration = replace(draw(0, "raft", 3), turn_s=0.0, drift=1e-4)
     engine: Any = _Sleeper()
     mode = replace(mode_of("paxos"), build=lambda *_: engine, watch=Mock())

@@ -1,4 +1,4 @@
-"""Universes: the same seed is the same universe, the engine stands them, and its former bugs stay found."""
+"""Simulation runs are deterministic, both engines pass them, and regression seeds stay effective."""
 
 import gc
 import subprocess
@@ -16,11 +16,11 @@ from paxoskv.sim.trace import Trace
 
 MODES = ("paxos", "raft")
 
-# Universes in which the engine once failed, or does when what mended it is undone (`UNMENDED`).
+# Seeds that have exposed a bug.
 REGRESSIONS = (8, 92, 94, 183, 305, 318, 380, 512, 710, 1484, 2140, 2293)
 
-# What once was wrong, and the universes that find it still.
-UNMENDED = {
+# Fixed bugs as mutants, with the seeds that catch them.
+FIXED_BUGS = {
     Mutant(
         "a read is retried after its record has been evicted",
         "section 4",
@@ -31,23 +31,17 @@ UNMENDED = {
 }
 
 
-# 122: a restarted node took a snapshot over without the entries that it builds on, which no row of its journal had
-# called committed. 17: of two snapshots that asked storage in one turn, one never went on. 2630: a record that left
-# memory before its turn was in no part of a snapshot. 500: the watch did not know of entries that a checkpoint stores.
-# 73318: what a probe follows was compacted away, and no answer was taken for one to the probe any more.
-# 102221: a part of a former snapshot came late, and took back what the present one had brought (S5).
-# 109331: no fault of the engine: a node was catching up, an entry in a round trip, and was not given the time.
-# 118407: nor here: a node came to lead in a term that was past already, without what the next one had committed.
-# 460886: nor here: a node that was three entries behind refused a scan, which was not tried again as other calls are.
-# 1134, 1915: nor here: a node that refused at once while it caught up was given a tenth of the time.
+# Engine bugs: concurrent snapshot reads (17), a snapshot installed without its entries (122), an evicted record missing
+# from a snapshot (2630), a probe into a compacted log (73318) and a stale snapshot chunk (102221). The other seeds
+# exposed false alarms in the simulator's checks.
 RAFT_REGRESSIONS = (17, 122, 500, 1134, 1915, 2630, 73318, 102221, 109331, 118407, 460886)
 
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("seed", [0, 1, 2, 7])
 @pytest.mark.slow
-def test_the_same_seed_is_the_same_universe_in_another_process_too(seed: int, mode: str) -> None:
-    """Byte for byte, whatever order another process's hashes give its sets."""
+def test_a_seed_gives_the_same_run_in_another_process(seed: int, mode: str) -> None:
+    """The trace must not depend on hash randomization."""
     code = f"import sys; sys.path[:0] = {sys.path!r}\nfrom harness.digests import digest\n"
     code += f"print(digest({seed}, {mode!r}))"
     other = subprocess.run(
@@ -60,7 +54,7 @@ def test_the_same_seed_is_the_same_universe_in_another_process_too(seed: int, mo
     assert other.stdout.strip() == digest(seed, mode) == digest(seed, mode)
 
 
-def test_a_trace_is_of_what_happened_and_does_not_change_it() -> None:
+def test_tracing_does_not_change_a_run() -> None:
     lines: list[str] = []
     traced = Simulation(draw(3, operations=60), Trace(lines.append)).run()
     plain = Simulation(draw(3, operations=60)).run()
@@ -76,8 +70,8 @@ CALM_AND_CROWDED = (
 
 
 @pytest.mark.parametrize("seed", [1, 5, 6, 18, 27, 29, 31, 36, 47, 49, 52, 56])
-def test_where_nothing_fails_every_outcome_is_known_however_many_fight_for_a_key(seed: int) -> None:
-    """Each of these had some that were not: what a holder had passed was forgotten, or its answer came late."""
+def test_contention_without_faults_causes_no_unknown_outcome(seed: int) -> None:
+    """These seeds depend on remembered results of duplicates and on late forward replies."""
     report = run.simulate(run.change(draw(seed, operations=1000), CALM_AND_CROWDED))
     assert report.failure is None
     assert set(report.outcomes) == {"ok"}
@@ -86,33 +80,33 @@ def test_where_nothing_fails_every_outcome_is_known_however_many_fight_for_a_key
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("first", range(0, 100, 20))
 @pytest.mark.slow
-def test_nothing_goes_wrong_in_any_universe(first: int, mode: str) -> None:
+def test_random_runs_violate_no_property(first: int, mode: str) -> None:
     for report in run.simulate_all(run.Simulations(mode, None, 200), range(first, first + 20)):
         assert report.failure is None, f"paxoskv simulate --mode {mode} --seeds {report.seed} --ops 200"
 
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.slow
-def test_nor_in_a_swarm(mode: str) -> None:
+def test_swarm_runs_violate_no_property(mode: str) -> None:
     parts = 0
     for report in run.simulate_all(run.Simulations(mode, None, 120, swarm=True), range(30)):
         assert report.failure is None, f"paxoskv simulate --mode {mode} --seeds {report.seed} --ops 120 --swarm"
         parts += report.marks.get("parts_of_frames", 0)
-    assert parts, "no frame was a long one"
+    assert parts, "no frame arrived in parts"
 
 
 @pytest.mark.parametrize(
     ("mode", "seed"), [("paxos", seed) for seed in REGRESSIONS] + [("raft", seed) for seed in RAFT_REGRESSIONS]
 )
-def test_former_failures_stay_mended(mode: str, seed: int) -> None:
+def test_regression_seeds_pass(mode: str, seed: int) -> None:
     assert run.simulate(draw(seed, mode)).failure is None
 
 
 @pytest.mark.parametrize(
-    ("mutant", "seed"), [(mutant, seed) for mutant, seeds in UNMENDED.items() for seed in seeds], ids=str
+    ("mutant", "seed"), [(mutant, seed) for mutant, seeds in FIXED_BUGS.items() for seed in seeds], ids=str
 )
-def test_what_found_a_failure_finds_it_still(mutant: Mutant, seed: int) -> None:
-    """A seed outlives what it found: the engine changes, and it is a universe like any other."""
+def test_regression_seeds_still_catch_their_bugs(mutant: Mutant, seed: int) -> None:
+    """A change to the engine can make a seed miss the bug that it was recorded for."""
     assert seed in REGRESSIONS
     with planted(mutant):
         assert run.simulate(draw(seed)).failure is not None
@@ -143,7 +137,7 @@ MARKS_OF_BOTH = ("crashes", "stale_frames", "checkpoints", "torn_rows", "frames 
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.slow
-def test_branches_that_matter_are_reached_and_named_when_they_are_not(mode: str) -> None:
+def test_coverage_counters_report_reached_and_unreached_paths(mode: str) -> None:
     reports = [run.simulate(draw(seed, mode, operations=100)) for seed in range(40)]
     for mark in MARKS[mode] + MARKS_OF_BOTH:
         assert sum(report.marks[mark] for report in reports), mark
@@ -152,7 +146,7 @@ def test_branches_that_matter_are_reached_and_named_when_they_are_not(mode: str)
     assert reports[0].marks["overloaded"] == 0
 
 
-def test_changes_to_a_universe_are_parsed_or_refused_with_a_sentence() -> None:
+def test_overrides_are_applied_or_rejected_with_a_message() -> None:
     configuration = draw(5)
     changed = run.change(configuration, ["operations=40", "loss=0.5", "faults=0"])
     assert (changed.operations, changed.wire.loss, changed.faults) == (40, 0.5, configuration.faults[:1])
@@ -166,14 +160,14 @@ def test_changes_to_a_universe_are_parsed_or_refused_with_a_sentence() -> None:
     assert run.change(expiring, ["workload=contended", "expiring=0"]).workload == "contended"
 
 
-def test_a_universe_in_which_nothing_is_left_to_happen_is_whole() -> None:
-    """One node, whose clients are done before the faults would end: it is up, though nothing more says so."""
+def test_healing_succeeds_when_no_event_is_pending() -> None:
+    """A single idle node produces no event that would trigger the restart check."""
     assert (
         run.simulate(run.change(draw(103, operations=1500), [*CALM_AND_CROWDED, "workload=contended"])).failure is None
     )
 
 
-def test_faults_that_overlap_leave_a_whole_cluster_behind() -> None:
+def test_the_cluster_recovers_from_overlapping_faults() -> None:
     configuration = draw(0, nodes=3)
     faults = [
         Fault(kind, operation, 0.0, lasts_s, 1, 2, 0.5)
@@ -184,15 +178,15 @@ def test_faults_that_overlap_leave_a_whole_cluster_behind() -> None:
 
 
 def test_a_fault_does_not_start_a_new_node_that_has_no_configuration_yet() -> None:
-    """It ran in the first epoch, as a cluster of its own."""
+    """Otherwise it would run in the first epoch as a separate cluster."""
     faults = (Fault(REPLACE, 0, 0.0, 100.0, 2, 1, 0.0), Fault(CRASH, 5, 0.0, 0.001, 2, 2, 0.0))
-    universe = Simulation(replace(draw(2, "raft", 3, 60), faults=faults))
-    assert universe.run().failure is None
-    assert universe._members.everybody[4].disk.incarnation == 1
+    simulation = Simulation(replace(draw(2, "raft", 3, 60), faults=faults))
+    assert simulation.run().failure is None
+    assert simulation._members.everybody[4].disk.incarnation == 1
 
 
-def test_universes_leave_the_collector_of_their_process_as_it_was() -> None:
-    """What later tests left behind was hardly ever collected."""
+def test_simulations_restore_the_garbage_collector_settings() -> None:
+    """A raised threshold would delay collection in the calling process."""
     before = gc.get_threshold(), gc.get_freeze_count()
     list(run.simulate_all(run.Simulations("paxos", None, 10), range(1)))
     assert gc.get_threshold() == before[0]

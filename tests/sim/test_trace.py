@@ -1,4 +1,4 @@
-"""The trace of a universe: what failed in it, and by which calls one sees it."""
+"""A trace records a run's failure and the calls that prove it."""
 
 import json
 
@@ -20,7 +20,7 @@ def test_a_violation_names_the_calls_that_prove_it() -> None:
             report = run.simulate(draw(seed, operations=100), Trace(lines.append))
             if report.failure is not None and report.failure.kind == "illegal":
                 break
-    events = list(reading.parse((line + "\n" for line in lines), "a universe"))
+    events = list(reading.parse((line + "\n" for line in lines), "a simulation"))
     failure = events[-1]
     assert failure["e"] == "failure"
     calls = {event["call"]: event for event in events if event["e"] == "call"}
@@ -28,4 +28,4 @@ def test_a_violation_names_the_calls_that_prove_it() -> None:
     assert len({calls[number]["key"] for number in failure["calls"]}) == 1, json.dumps(failure)
     answered = [ends[number] for number in failure["calls"] if number in ends]
     assert answered == sorted(answered)
-    assert answered, "who proves something was answered"
+    assert answered, "a counterexample includes an answered call"

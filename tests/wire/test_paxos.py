@@ -54,11 +54,11 @@ def promises(draw: st.DrawFn) -> Message:
 
 
 @st.composite
-def relayed(draw: st.DrawFn) -> messages.RelayedOperation:
+def relayed(draw: st.DrawFn) -> messages.ForwardedOperation:
     kind = draw(st.integers(1, len(operations.KIND_NAMES) - 1))
     parts = st.tuples(arguments, arguments, st.none() | st.integers(-1, 2**63 - 1))
     drawn = draw(parts.filter(lambda drawn: operations.is_well_formed(kind, *drawn)))
-    return messages.RelayedOperation(draw(numbers), draw(ballots), kind, *drawn)
+    return messages.ForwardedOperation(draw(numbers), draw(ballots), kind, *drawn)
 
 
 statuses = st.sampled_from([operations.OK, operations.ABSENT, *errors.BY_STATUS])
@@ -75,19 +75,19 @@ any_message: st.SearchStrategy[Message] = st.one_of(
         st.lists(st.builds(messages.Fetched, numbers, st.integers(0, 2**60), registers()), max_size=3).map(tuple),
     ),
     st.builds(
-        messages.Relays,
+        messages.Forwards,
         st.lists(
             st.builds(
-                messages.RelayItem, numbers, keys, ballots, st.lists(relayed(), min_size=1, max_size=3).map(tuple)
+                messages.ForwardItem, numbers, keys, ballots, st.lists(relayed(), min_size=1, max_size=3).map(tuple)
             ),
             max_size=2,
         ).map(tuple),
     ),
     st.builds(
-        messages.RelayAnswers,
+        messages.ForwardReplies,
         st.lists(
             st.builds(
-                messages.RelayAnswer,
+                messages.ForwardReply,
                 numbers,
                 st.integers(0, 2**40),
                 numbers,

@@ -10,7 +10,7 @@ from typing import Final
 
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos.acceptor import Acceptor
-from paxoskv.paxos.messages import Copied, JournalEntry, MapState, Message, Proposals, Reads
+from paxoskv.paxos.messages import JournalEntry, MapState, Message, Proposals, Reads, SyncPage
 
 # Memory overhead of one uncommitted change: the record and its previous state.
 _CHANGE_BYTES: Final = 512
@@ -69,7 +69,7 @@ class PendingLoads:
 
     def _park(self, sender: int, message: Message, keys: Sequence[bytes], missing: Sequence[bytes]) -> Parked | None:
         capacity = self._capacity
-        if isinstance(message, Proposals | Copied):
+        if isinstance(message, Proposals | SyncPage):
             size = changes_bytes(message)
         else:
             size = _CHANGE_BYTES * len(missing)
@@ -136,6 +136,6 @@ def changes_bytes(message: JournalEntry) -> int:
         return size + _CHANGE_BYTES * (len(message.accept_keys) + len(message.prepare_keys))
     if isinstance(message, MapState):
         return len(message.map)
-    if isinstance(message, Copied):
+    if isinstance(message, SyncPage):
         return _CHANGE_BYTES * len(message.keys) + sum(map(len, message.registers))
     return _CHANGE_BYTES * len(message.keys)

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 from paxoskv.core.operations import Operation, value_bytes
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import RelayAnswer, RelayAnswers, RelayedOperation, RelayItem, Relays
+from paxoskv.paxos.messages import ForwardedOperation, ForwardItem, ForwardReplies, ForwardReply, Forwards
 
 ItemT = TypeVar("ItemT")
 
@@ -23,18 +23,18 @@ class ForwardOutbox:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self.items: dict[int, list[RelayItem]] = {}
-        self.answers: dict[int, list[RelayAnswer]] = {}
+        self.items: dict[int, list[ForwardItem]] = {}
+        self.answers: dict[int, list[ForwardReply]] = {}
 
     def forward(self, peer: int, number: int, key: bytes, ballot: int, operations: Iterable[Operation]) -> None:
         """Queue a request to the node that owns `key` at `ballot`."""
         forwarded = tuple(
             [
-                RelayedOperation(o.number, o.exposed, o.kind, o.argument, o.condition, o.expiry, o.retry)
+                ForwardedOperation(o.number, o.exposed, o.kind, o.argument, o.condition, o.expiry, o.retry)
                 for o in operations
             ]
         )
-        self.items.setdefault(peer, []).append(RelayItem(number, key, ballot, forwarded))
+        self.items.setdefault(peer, []).append(ForwardItem(number, key, ballot, forwarded))
 
     def answer(self, peer: int, number: int, promised: int, results: Sequence[Result]) -> None:
         """Queue the reply to a request, in parts if necessary. A nonzero `promised` means NotHolder."""
@@ -43,10 +43,10 @@ class ForwardOutbox:
         for index, result in enumerate(results):
             bytes_here = len(result.value) if type(result.value) is bytes else 0
             if index > start and size + bytes_here > MESSAGE_BYTES_MAX:
-                answers.append(RelayAnswer(number, promised, start, tuple(results[start:index])))
+                answers.append(ForwardReply(number, promised, start, tuple(results[start:index])))
                 start, size = index, 0
             size += bytes_here + 16
-        answers.append(RelayAnswer(number, promised, start, tuple(results[start:])))
+        answers.append(ForwardReply(number, promised, start, tuple(results[start:])))
 
     def forget(self, peer: int) -> None:
         """Drop everything queued for the peer's previous incarnation."""
@@ -58,12 +58,12 @@ class ForwardOutbox:
         if self.items:
             for peer, items in self.items.items():
                 for part in split_by_size(items, _item_size):
-                    self._context.send(peer, Relays(part))
+                    self._context.send(peer, Forwards(part))
             self.items = {}
         if self.answers:
             for peer, answers in self.answers.items():
                 for parts in split_by_size(answers, _answer_size):
-                    self._context.send(peer, RelayAnswers(parts))
+                    self._context.send(peer, ForwardReplies(parts))
             self.answers = {}
 
 
@@ -79,11 +79,11 @@ def split_by_size(items: Sequence[ItemT], size_of: Callable[[ItemT], int]) -> It
     yield tuple(items[start:])
 
 
-def _item_size(item: RelayItem) -> int:
+def _item_size(item: ForwardItem) -> int:
     return len(item.key) + sum([_size(operation) for operation in item.operations])
 
 
-def _answer_size(answer: RelayAnswer) -> int:
+def _answer_size(answer: ForwardReply) -> int:
     return sum([16 + (len(result.value) if type(result.value) is bytes else 0) for result in answer.results])
 
 
@@ -105,5 +105,5 @@ def count_fitting(in_doubt: Sequence[Operation], new: Sequence[Operation]) -> in
     return min(len(new), max(0 if in_doubt else 1, min(count, _OPERATIONS_MAX - len(in_doubt))))
 
 
-def _size(operation: Operation | RelayedOperation) -> int:
+def _size(operation: Operation | ForwardedOperation) -> int:
     return OPERATION_BYTES + len(operation.retry) + value_bytes(operation.argument, operation.condition)

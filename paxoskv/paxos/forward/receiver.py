@@ -11,7 +11,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import ForwardOutbox
-from paxoskv.paxos.messages import RelayItem, Relays
+from paxoskv.paxos.messages import ForwardItem, Forwards
 from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState, Phase
 from paxoskv.paxos.records import Record, Records
 
@@ -41,7 +41,7 @@ class ForwardReceiver:
         self._outbox = outbox
         self._host = host
 
-    def on_relays(self, sender: int, message: Relays) -> None:
+    def on_forwards(self, sender: int, message: Forwards) -> None:
         """Queue the requests whose key is owned, or being prepared, at exactly their ballot."""
         states, resident = self._host.states, self._records.resident
         for item in message.items:
@@ -93,7 +93,7 @@ class ForwardReceiver:
                 accept.jobs = [job for job in accept.jobs if job.origin != peer]
 
 
-def _operations_of(item: RelayItem) -> list[Operation]:
+def _operations_of(item: ForwardItem) -> list[Operation]:
     operations = []
     for entry in item.operations:
         operation = Operation(

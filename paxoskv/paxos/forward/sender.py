@@ -16,7 +16,7 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward import outbox as sizing
 from paxoskv.paxos.forward.outbox import ForwardOutbox
-from paxoskv.paxos.messages import RelayAnswer, RelayAnswers
+from paxoskv.paxos.messages import ForwardReplies, ForwardReply
 from paxoskv.paxos.propose.batch import LARGE_BYTES
 from paxoskv.paxos.propose.evaluations import remember
 from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
@@ -156,7 +156,7 @@ class ForwardSender:
         theirs, own = [lineage.get(node, (0, 0))[1] for node in (ballots.node_of(ballot), self._context.node)]
         return ballots.ballot_of(theirs) < ballot < ballots.ballot_of(own)
 
-    def on_answers(self, sender: int, message: RelayAnswers) -> None:
+    def on_answers(self, sender: int, message: ForwardReplies) -> None:
         """Handle results and NotHolder replies."""
         for answer in message.items:
             state = self._pending.get(answer.number)
@@ -170,7 +170,7 @@ class ForwardSender:
             else:
                 self._answered(state, answer)
 
-    def _answered(self, state: KeyState, answer: RelayAnswer) -> None:
+    def _answered(self, state: KeyState, answer: ForwardReply) -> None:
         answers = _pair(state.in_doubt, answer)
         self._host.finish(answers, [])
         if answer.start + len(answers) < len(state.in_doubt):
@@ -212,7 +212,7 @@ class ForwardSender:
         self._host.counters["takeovers"] += 1
         self._host.back_off(state)
 
-    def _remember_late(self, sender: int, answer: RelayAnswer) -> None:
+    def _remember_late(self, sender: int, answer: ForwardReply) -> None:
         """Keep the tentative results of an abandoned request, in case its ballot turns out to be chosen."""
         ballot, operations_ = self._given_up.get(answer.number, (0, []))
         if ballots.node_of(ballot) != sender:
@@ -293,7 +293,7 @@ def _handled_bytes(state: KeyState, forwarded: list[Operation]) -> int:
     return sizing.handled_bytes(forwarded, state.record.register if state.record else b"")
 
 
-def _pair(forwarded: list[Operation], answer: RelayAnswer) -> list[tuple[Operation, Result]]:
+def _pair(forwarded: list[Operation], answer: ForwardReply) -> list[tuple[Operation, Result]]:
     """Match results to operations, stopping at the first result that is invalid for its operation."""
     found = []
     end = answer.start + len(answer.results)

@@ -23,7 +23,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import Copied, Copies
+from paxoskv.paxos.messages import SyncPage, SyncRequest
 from paxoskv.paxos.move.merge import merge_pages
 
 _RETRY_S: Final = 1.0
@@ -42,14 +42,14 @@ class _Request:
 
 
 class Bootstrap:
-    """Copies pages while this node joins."""
+    """SyncRequest pages while this node joins."""
 
     def __init__(
         self,
         context: Context,
         acceptor: Acceptor,
-        journal: Callable[[Copied], None],
-        deliver: Callable[[Copied], None],
+        journal: Callable[[SyncPage], None],
+        deliver: Callable[[SyncPage], None],
         propose: Callable[[Operation], None],
     ) -> None:
         """`deliver` passes a merged page to `install` once its records are in memory, or drops it under backpressure.
@@ -63,9 +63,9 @@ class Bootstrap:
         self._cursor: bytes | None = b""
         """Promises are installed for all keys before this one; None: for all keys."""
         self._requests: dict[int, _Request] = {}
-        self._received: dict[int, Copied] = {}
+        self._received: dict[int, SyncPage] = {}
         """Pages that start at the cursor, by peer."""
-        self._merged: Copied | None = None
+        self._merged: SyncPage | None = None
         """The page that waits to be installed."""
         self._disputed: list[bytes] = []
         """Keys of the last merged page that still need a proposal."""
@@ -111,9 +111,9 @@ class Bootstrap:
             last = self._requests.get(node)
             if node in context.up and node not in self._received and (last is None or last.retry_at <= context.now):
                 self._requests[node] = _Request(start, 0 if last is None else last.attempt + 1, context.now)
-                context.send(node, Copies(context.next_batch(), start))
+                context.send(node, SyncRequest(context.next_batch(), start))
 
-    def on_copied(self, sender: int, page: Copied) -> None:
+    def on_sync_page(self, sender: int, page: SyncPage) -> None:
         """Collect a peer's page, and merge the pages once a quorum has answered."""
         request = self._requests.get(sender)
         # Matched by start key: a previous incarnation of this node may have used the same request number.
@@ -129,7 +129,7 @@ class Bootstrap:
                 self._deliver(merged)
         self._request_pages()
 
-    def install(self, page: Copied) -> None:
+    def install(self, page: SyncPage) -> None:
         """Store and journal the merged page. Its records must be in memory."""
         if page is not self._merged:
             return  # A retry has delivered it twice.

@@ -54,7 +54,7 @@ class GcScheduler:
         self._expiry = ExpiryScheduler(context, acceptor.records, self._expiry_of, get, pace)
         self._tombstones = TimerWheel(_SLOT_S * pace, context.capacity.timer_wheel_bytes)
         self._promises = promises
-        self._sweep = Sweep(pages, self.look, pace)
+        self._sweep = Sweep(pages, self.inspect_page, pace)
 
     def accepted(self, records: Iterable[Record]) -> None:
         """Schedule records that were deleted or given an expiry in this iteration."""
@@ -70,7 +70,7 @@ class GcScheduler:
             elif is_author:
                 self._tombstones.add(record.key, context.now + _AUTHOR_S * self._pace)
 
-    def look(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Findings:
+    def inspect_page(self, keys: list[bytes], blobs: dict[bytes, bytes]) -> Findings:
         """Schedule the cleanup that one page of the sweep needs."""
         expired = 0
         expiring = False

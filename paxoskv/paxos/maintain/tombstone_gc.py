@@ -15,7 +15,7 @@ from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import Forgets, Forgotten
+from paxoskv.paxos.messages import GcReply, GcRequest
 
 _KEYS_MAX: Final = 2048
 """Tombstones per round. Dropping this many takes a few milliseconds."""
@@ -36,7 +36,7 @@ class _Round:
 
     __slots__ = ("exceptions", "group", "is_home", "message", "missing", "too_recent", "wake")
 
-    def __init__(self, message: Forgets, group: ReplicaSet, is_home: bool, wake: float) -> None:
+    def __init__(self, message: GcRequest, group: ReplicaSet, is_home: bool, wake: float) -> None:
         self.message = message
         self.group = group
         self.is_home = is_home
@@ -62,7 +62,7 @@ class TombstoneCollector:
         self,
         context: Context,
         acceptor: Acceptor,
-        own: Callable[[Forgets], None],
+        own: Callable[[GcRequest], None],
         renew: Callable[[bytes, int], None],
     ) -> None:
         """`own` sends to the local acceptor. `renew` proposes a tombstone again for replicas that lack it."""
@@ -92,7 +92,7 @@ class TombstoneCollector:
     def tick(self) -> None:
         """Time out the current round, or start one if there is work and all replicas are reachable."""
         context = self._context
-        self._look_for_checkpoint()
+        self._check_checkpoint_due()
         if self._round is not None and self._round.wake <= context.now:
             self._round = None
         if self._round is not None:
@@ -123,37 +123,37 @@ class TombstoneCollector:
             self._ask(group, is_home, False, tuple(keys), tuple(versions))
 
     def _ask(
-        self, group: ReplicaSet, is_home: bool, sure: bool, keys: tuple[bytes, ...], versions: tuple[int, ...]
+        self, group: ReplicaSet, is_home: bool, drop: bool, keys: tuple[bytes, ...], versions: tuple[int, ...]
     ) -> None:
         context = self._context
-        message = Forgets(context.next_batch(), sure, keys, versions, context.epoch)
+        message = GcRequest(context.next_batch(), drop, keys, versions, context.epoch)
         self._round = _Round(message, group, is_home, context.now + context.timeout(_TIMEOUT_S))
         for node in group.nodes:
             if node != context.node:
                 context.send(node, message)
-        if not sure or len(group.nodes) == 1:
+        if not drop or len(group.nodes) == 1:
             self._own(message)
 
-    def on_forgotten(self, sender: int, message: Forgotten) -> None:
+    def on_gc_reply(self, sender: int, message: GcReply) -> None:
         """Handle a replica's reply."""
         current = self._round
         if current is None or message.number != current.message.number or sender not in current.missing:
             return
         current.missing.discard(sender)
         asked = current.message
-        if asked.sure and sender == self._context.node:
+        if asked.drop and sender == self._context.node:
             self._round = None
             self.tick()
             return
         current.exceptions.update(message.exceptions)
         current.too_recent.update(message.too_recent)
         keys, versions = current.rest()
-        if asked.sure:
+        if asked.drop:
             if current.missing != {self._context.node}:
                 return
             # All peers have dropped them durably, except for keys that they have promised since.
             if keys:
-                self._own(Forgets(asked.number, True, keys, versions, asked.epoch))
+                self._own(GcRequest(asked.number, True, keys, versions, asked.epoch))
             else:
                 self._round = None
                 self.tick()
@@ -167,7 +167,7 @@ class TombstoneCollector:
                 current.wake = self._context.now + self._context.timing.forget_s
             self.tick()
 
-    def _look_for_checkpoint(self) -> None:
+    def _check_checkpoint_due(self) -> None:
         """Request a checkpoint if tombstones need one to enter or leave storage. An idle node takes none itself."""
         acceptor = self._acceptor
         if acceptor.dropped or acceptor.tombstones >= self._offers_min:

@@ -4,11 +4,11 @@ from collections.abc import Mapping
 
 from paxoskv.cluster.placement import Placement
 from paxoskv.cluster.quorum import majority
-from paxoskv.paxos.messages import Copied
+from paxoskv.paxos.messages import SyncPage
 from paxoskv.paxos.register import EMPTY
 
 
-def merge_pages(placement: Placement, node: int, pages: Mapping[int, Copied]) -> tuple[Copied, list[bytes]]:
+def merge_pages(placement: Placement, node: int, pages: Mapping[int, SyncPage]) -> tuple[SyncPage, list[bytes]]:
     """Merge pages, by sender, up to the end of the shortest. Return what `node` must store, and the disputed keys.
 
     The senders must include a majority of each key's old replicas. A register is stored only if such a majority reports
@@ -36,7 +36,7 @@ def merge_pages(placement: Placement, node: int, pages: Mapping[int, Copied]) ->
         # A replica that stays usually has the record already, and need not load it.
         if (version, promised, register, node) not in reported:
             rows.append((key, promised, version, register))
-    merged = Copied(
+    merged = SyncPage(
         shortest.number,
         shortest.start,
         tuple([row[0] for row in rows]),

@@ -5,12 +5,12 @@ from collections.abc import Callable, Mapping, Sequence
 from paxoskv.core.scan import LocalPages
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import Copied, Copies, Message
+from paxoskv.paxos.messages import Message, SyncPage, SyncRequest
 from paxoskv.paxos.records import parse
 
 
 class PageSource:
-    """Answers `Copies`. `load` requests records from storage, and `reply` sends to a peer or to this node."""
+    """Answers `SyncRequest`. `load` requests records from storage, and `reply` sends to a peer or to this node."""
 
     def __init__(
         self,
@@ -26,7 +26,7 @@ class PageSource:
         self._load = load
         self._reply = reply
 
-    def on_copies(self, sender: int, request: Copies) -> None:
+    def on_sync_request(self, sender: int, request: SyncRequest) -> None:
         """Read a page and send the records that the sender needs."""
 
         def found(keys: Sequence[bytes], blobs: Mapping[bytes, bytes], following: bytes | None) -> None:
@@ -45,8 +45,13 @@ class PageSource:
         return [key for key in keys if placement.replicas(key) in groups]
 
     def _build(
-        self, sender: int, request: Copies, keys: Sequence[bytes], blobs: Mapping[bytes, bytes], following: bytes | None
-    ) -> Copied:
+        self,
+        sender: int,
+        request: SyncRequest,
+        keys: Sequence[bytes],
+        blobs: Mapping[bytes, bytes],
+        following: bytes | None,
+    ) -> SyncPage:
         records = self._acceptor.records
         wanted = self._select(sender, keys)
         # A record that was evicted during the scan ends this page, and is loaded for the next.
@@ -68,7 +73,7 @@ class PageSource:
             if promised:
                 rows.append((key, promised, version, register))
                 room -= len(key) + len(register) + 24
-        return Copied(
+        return SyncPage(
             request.number,
             request.start,
             tuple([row[0] for row in rows]),

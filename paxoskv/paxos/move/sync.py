@@ -21,7 +21,7 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.pending_loads import PendingLoads
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
-from paxoskv.paxos.messages import Copied, Copies
+from paxoskv.paxos.messages import SyncPage, SyncRequest
 from paxoskv.paxos.move.merge import merge_pages
 from paxoskv.paxos.move.store import MapStore
 from paxoskv.paxos.move.throttle import Throttle
@@ -41,7 +41,7 @@ class Sync:
         acceptor: Acceptor,
         durability: Durability,
         pending_loads: PendingLoads,
-        read_own: Callable[[Copies], None],
+        read_own: Callable[[SyncRequest], None],
         propose: Callable[[Operation], None],
     ) -> None:
         """`read_own` requests a page from the local acceptor. `propose` runs a get through the proposer."""
@@ -68,8 +68,8 @@ class Sync:
         ]
         self._cursor = self._store.latest.cursor if self._sources else None
         """Start of the current page, or None when there is nothing left to do."""
-        self._received: dict[int, Copied] = {}
-        self._merged: Copied | None = None
+        self._received: dict[int, SyncPage] = {}
+        self._merged: SyncPage | None = None
         self._is_installed = False
         self._disputed: dict[bytes, Operation | None] = {}
         """The current page's unresolved keys, each with its proposal if one is in flight."""
@@ -110,14 +110,14 @@ class Sync:
             nodes = [node for node in old if node == context.node or node in context.up]
             nodes.sort(key=lambda node: (node != context.node, node not in self._responsive))
             asked.update(nodes[: majority(old)] if self._attempt == 1 else nodes)
-        request = Copies(context.next_batch(), start, epoch=context.epoch)
+        request = SyncRequest(context.next_batch(), start, epoch=context.epoch)
         for node in sorted(asked.difference(self._received)):
             if node == context.node:
                 self._read_own(request)
             else:
                 context.send(node, request)
 
-    def on_copied(self, sender: int, page: Copied) -> None:
+    def on_sync_page(self, sender: int, page: SyncPage) -> None:
         """Collect a source's page, or continue with the merged page now that its records are loaded."""
         context = self._context
         if page is self._merged:
@@ -131,7 +131,7 @@ class Sync:
                 self._responsive, self._received = set(self._received), {}
                 self._install(merged)
 
-    def _install(self, page: Copied) -> None:
+    def _install(self, page: SyncPage) -> None:
         context, acceptor = self._context, self._acceptor
         if self._is_installed or self._durability.is_stalled or acceptor.records.is_under_memory_pressure:
             return
