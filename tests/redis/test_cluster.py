@@ -77,6 +77,7 @@ def test_a_cluster_client_routes_to_all_nodes(port, protocol):
         assert client.pipeline(transaction=True).incr("key1").incr("key1").execute() == [3, 4]
         assert set(client.scan_iter()) == set(client.keys()) == VALUES.keys()
         assert client.dbsize() == len(client.keys()) == len(VALUES)
+        assert sorted(client.scan_iter(target_nodes=client.RANDOM)) == sorted(VALUES)
         client.flushdb()
         assert client.dbsize() == 0
 

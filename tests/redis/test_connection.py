@@ -526,9 +526,9 @@ async def test_a_scan_looks_for_its_pattern_page_by_page(server: Server, monkeyp
     asked: list[int] = []
     scan = host.scan
 
-    def note(operation: ScanOperation) -> None:
+    def note(operation: ScanOperation, session: object) -> None:
         asked.append(looked_at)
-        scan(operation)
+        scan(operation, session)
 
     monkeypatch.setattr(host, "scan", note)
     async with redis.asyncio.Redis(port=server.port) as client:

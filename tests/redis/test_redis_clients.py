@@ -148,7 +148,7 @@ def test_a_scan_finds_every_key_once_a_page_at_a_time(redis_client: redis.Redis)
     assert redis_client.randomkey() is not None
     assert redis_client.flushall()
     assert redis_client.dbsize() == 0
-    with pytest.raises(redis.ResponseError, match="invalid cursor: this node has not given it"):
+    with pytest.raises(redis.ResponseError, match="invalid cursor: it has expired"):
         redis_client.execute_command("SCAN", 12345)
 
 
