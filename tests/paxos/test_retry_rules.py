@@ -320,17 +320,18 @@ def test_a_key_with_one_writer_grows_by_at_most_48_bytes():
     assert 0 < len(cluster.record(1).register) - len(plain.record(1).register) <= 48
 
 
-@pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "paused"])
-def test_a_forwarded_write_completes_within_50_virtual_ms_of_losing_its_owner(is_killed):
+@pytest.mark.parametrize("fault", ["killed", "paused", "hung disk"])
+def test_a_forwarded_write_completes_within_50_virtual_ms_of_a_fault_on_its_owner(fault):
     cluster = RetryCluster()
     cluster.put((2, 1, 3), b"0")
     cluster.engine(1).proposer.forwarder.hints[KEY] = cluster.now + 1
     began = cluster.now
     operation = cluster.start(1, cluster.new_write()[0])
     assert cluster.engine(1).proposer.counters["relays_sent"] == 1
-    if is_killed:
+    if fault == "killed":
         cluster.crash(2)
-    assert cluster.finish(operation, (1, 3)).value == 1
+    cluster.commit = lambda node: node != 2 and RetryCluster.commit(cluster, node)
+    assert cluster.finish(operation, ALL if fault == "hung disk" else (1, 3)).value == 1
     assert cluster.now - began < 0.05
 
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.engine import Effects
 from paxoskv.paxos.messages import Message
 from paxoskv.sim.configuration import draw
@@ -55,7 +56,8 @@ def test_rounding_errors_do_not_stall_virtual_time() -> None:
     rng = random.Random("clock")
     network = Network(timeline, rng, configuration.wire, lambda *_: None)
     replica = Replica(1, configuration, mode, timeline, network, rng, None)
+    replica.set_membership(1, ClusterMap.of((1,)), {})
     replica.start()
-    # Two steps for a tick: its time has come, and the turn. Four, where that was a little too early.
+    # A tick takes two steps, the timer and the iteration, or four if the timer fires early.
     timeline.run(float("inf"), lambda: engine.ticks >= _TICKS or timeline.steps > 4 * _TICKS)
     assert engine.ticks == _TICKS
