@@ -3,19 +3,22 @@
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from itertools import cycle
 from typing import BinaryIO, Final, NamedTuple
 
 from paxoskv.backup import file, versions
-from paxoskv.backup.retrying import TRANSIENT
+from paxoskv.backup.retrying import TRANSIENT, with_retries
 from paxoskv.client.calls import call
 from paxoskv.client.client import Client
-from paxoskv.core.errors import OutcomeUnknown, StorageError
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.errors import NotReached, OutcomeUnknown, StorageError
 from paxoskv.wire import backup as wire
 
 # The blocks of a batch are sent concurrently, and progress is saved after each batch.
-_BATCH_BLOCKS: Final = 8
+_BATCH_BLOCKS: Final = 6
 _BATCH_BYTES: Final = 4 << 20
-_CALL_TIMEOUT_S: Final = 30.0
+_CALL_TIMEOUT_S: Final = 15.0
 
 
 class Restored(NamedTuple):
@@ -38,6 +41,8 @@ class Restore:
         self._stream = stream
         self._name = name
         self._report = report
+        self._nodes: list[int] = []
+        """The members that get blocks. They are probed again after a failure."""
         self.contents = file.Reader(stream, name)
         for _ in self.contents.blocks():
             report(f"verified {stream.tell() // 10**6:,} MB")
@@ -60,11 +65,7 @@ class Restore:
         digest, expired = self.contents.digest, 0
         reader = file.Reader(self._stream, self._name)
         for batch in _batches(reader.blocks(), done):
-            calls = [_call(kv, wire.RESTORE_BLOCK, wire.RestoreBlock(digest, block)) for block in batch]
-            for result in await asyncio.gather(*calls, return_exceptions=True):
-                if isinstance(result, BaseException):
-                    raise result
-                expired += result
+            expired += await with_retries(partial(self._send_batch, kv, batch))
             done += sum(map(len, batch))
             await _call(kv, wire.SAVE_PROGRESS, wire.RestoreProgress(digest, done))
             self._report(f"restored {done:,} of {self.contents.trailer.keys:,} keys")
@@ -73,9 +74,37 @@ class Restore:
         await _call(kv, wire.SAVE_PROGRESS, wire.RestoreProgress(digest, done, finished=True))
         return expired
 
+    async def _send_batch(self, kv: Client, batch: list[list[wire.Entry]]) -> int:
+        """Spread the blocks over the members, and return how many entries had expired.
 
-async def _call(kv: Client, name: str, request: object) -> int:
-    return await call(kv, name, request, int, timeout=_CALL_TIMEOUT_S)
+        Each call names its node. Failing over from a node that is merely busy would make two compete for the same keys.
+        """
+        self._nodes = self._nodes or await _reachable_members(kv)
+        calls = [
+            _call(kv, wire.RESTORE_BLOCK, wire.RestoreBlock(self.contents.digest, block), node)
+            for block, node in zip(batch, cycle(self._nodes))
+        ]
+        expired = 0
+        for result in await asyncio.gather(*calls, return_exceptions=True):
+            if isinstance(result, BaseException):
+                self._nodes = []
+                raise result
+            expired += result
+        return expired
+
+
+async def _reachable_members(kv: Client) -> list[int]:
+    members = ClusterMap.decode(await call(kv, "map", None, bytes)).ids
+    replies = await asyncio.gather(
+        *[call(kv, "map", None, bytes, node=node) for node in members], return_exceptions=True
+    )
+    if reachable := [node for node, reply in zip(members, replies, strict=True) if isinstance(reply, bytes)]:
+        return reachable
+    raise NotReached("no member answers")
+
+
+async def _call(kv: Client, name: str, request: object, node: int | None = None) -> int:
+    return await call(kv, name, request, int, node=node, timeout=_CALL_TIMEOUT_S)
 
 
 def _batches(blocks: Iterable[list[wire.Entry]], skip: int) -> Iterator[list[list[wire.Entry]]]:

@@ -20,6 +20,8 @@ from paxoskv.wire import backup as wire
 
 _OPERATION_S: Final = 10.0
 _IF_ABSENT: Final = 0
+_CONCURRENT_PUTS: Final = 256
+"""For each block. Keeps engine iterations short, so that the node stays responsive."""
 
 
 async def read_progress(dispatcher: Dispatcher) -> tuple[wire.RestoreProgress | None, int]:
@@ -74,7 +76,8 @@ class RestoreCalls:
                 raise errors.BadRequest("a restore cannot write the cluster's own records")
             if not 0 < expires_at <= now_ms:
                 puts.append(Operation(operations.PUT, key, value, _IF_ABSENT, deadline, expiry=expires_at or None))
-        await asyncio.gather(*map(self._dispatcher.execute, puts))
+        for start in range(0, len(puts), _CONCURRENT_PUTS):
+            await asyncio.gather(*map(self._dispatcher.execute, puts[start : start + _CONCURRENT_PUTS]))
         return len(request.entries) - len(puts)
 
     async def _save_progress(self, caller: Caller, request: wire.RestoreProgress) -> int:

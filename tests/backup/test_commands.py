@@ -140,12 +140,14 @@ def test_compact_frees_deleted_values_and_a_backup_still_covers_their_versions(c
 
 
 @pytest.mark.slow
-def test_a_dead_node_is_reported_by_compact_and_tolerated_by_backup(sharded, tmp_path):
+def test_a_dead_node_is_reported_by_compact_and_tolerated_by_backup_and_restore(sharded, tmp_path):
     with connect(clear(sharded)) as kv:
         expected = {b"%d" % number: (b"v", kv.put(b"%d" % number, "v"), 0) for number in range(20)}
     sharded.kill(2)
     try:
         run(sharded, "backup", tmp_path / "backup", "--timeout", 3)
+        run(clear(sharded), "restore", tmp_path / "backup", "--timeout", 3)
+        assert contents(sharded).keys() == expected.keys()
         result = run(sharded, "compact", "--node", 2, "--node", 3, "--timeout", 3, code=3)
     finally:
         sharded.start(2)
