@@ -5,7 +5,7 @@ condition, which proves that the write was not applied, so it takes effect at mo
 
 Jobs of one node never conflict with each other: those on one key queue up and commit in batches. Between nodes, the
 loser of a conflict has the advantage in the next round. It skips the read, because the failed write returns the current
-state, and it halves its batch to finish sooner.
+state, and it halves its batch to finish sooner. A node that keeps winning sees no conflict, so it pauses regularly.
 """
 
 import asyncio
@@ -28,7 +28,9 @@ _BATCH_BYTES: Final = 1024 * 1024
 _QUEUED_BYTES_MAX: Final = 256 * 1024 * 1024
 _GRACE_S: Final = 1.0
 """Extra time for an attempt that starts just before a deadline."""
-_YIELD_S_MAX: Final = 0.05
+_YIELD_INTERVAL_S: Final = 0.25
+"""After using a key continuously for this long, a node pauses for about two attempts of another node."""
+_YIELD_S_MAX: Final = 0.1
 _TIMED_OUT: Final = Result(errors.Overloaded.status, b"the key or the script worker is busy; nothing was changed", 0)
 _FULL: Final = Result(errors.Overloaded.status, b"too many scripts and transactions are waiting", 0)
 _STOPPING: Final = Result(errors.ShuttingDown.status, b"the node is stopping; use another one", 0)
@@ -82,14 +84,20 @@ class Executor:
 
     async def _drain(self, host: Host, key: bytes) -> None:
         queue = self._queues[key]
+        busy_since = host.now()
         try:
             while queue:
+                started_at = host.now()
                 batch = _Batch(host, self._worker, _next_batch(queue))
                 results = await batch.commit()
                 for result in results:
                     self._finish(queue.popleft(), result)
-                if batch.yield_s:
-                    await asyncio.sleep(batch.yield_s)
+                pause_s = batch.yield_s
+                if key and started_at - busy_since > _YIELD_INTERVAL_S:
+                    pause_s = 2 * (host.now() - started_at)
+                if pause_s:
+                    await asyncio.sleep(min(pause_s, _YIELD_S_MAX))
+                    busy_since = host.now()
         finally:
             del self._queues[key]
 
@@ -149,7 +157,7 @@ class _Batch:
             if current.status != CONDITION_FAILED:
                 return results if current.status < ERROR_STATUS_MIN else [current] * len(results)
             del self._jobs[(len(results) + 1) // 2 :]
-            self.yield_s = min(host.now() - started_at, _YIELD_S_MAX)
+            self.yield_s = host.now() - started_at
         return [_TIMED_OUT]
 
     async def _evaluate(self, current: Result) -> Response:
