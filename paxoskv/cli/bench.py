@@ -175,7 +175,7 @@ def bench(
 ) -> None:
     """Measure the throughput, latency and errors of a running cluster. Ctrl-C stops early.
 
-    The benchmark overwrites keys that start with --prefix.
+    The benchmark overwrites keys that start with --prefix. It connects only to --endpoints, so list every node.
 
     \b
     Examples:

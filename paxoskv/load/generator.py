@@ -18,7 +18,8 @@ from paxoskv.client.connection import UNSENT, Connection, find_leader
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.identity import ClusterPin, explain_unverified
 from paxoskv.client.linger import Linger
-from paxoskv.core import operations
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.core import features, operations
 from paxoskv.core.errors import BadRequest, NotReached, OutOfLimits, PaxosKVError, Unavailable
 from paxoskv.core.operations import Argument
 from paxoskv.core.scan import next_limit, prefix_end
@@ -38,6 +39,7 @@ _SWEEP_S_MAX: Final = 1.0
 _LOAD_IN_FLIGHT: Final = 512
 # Operations that an open loop lets pile up before it counts new ones as not sent.
 _OPEN_LOOP_IN_FLIGHT_MAX: Final = 100_000
+_MAP_CHECK_S: Final = 0.25
 _VALUES: Final = 64
 
 
@@ -53,7 +55,8 @@ class Generator:
         self.started_at = 0.0
         """When the measurement, or the warm-up, began; 0 before."""
         self._rng = random.Random(plan.seed)
-        # In the client library's order, so that a key's node is the same one.
+        self._map_epoch = -1
+        # Without a cluster map, this order picks the same coordinator for a key as the client library.
         self._endpoints = sorted(parse_endpoints(plan.endpoints))
         self._addresses = list(map(str, self._endpoints))
         self._connections: list[Connection | None] = [None] * len(self._endpoints)
@@ -91,6 +94,7 @@ class Generator:
             if self.plan.load:
                 await self._load()
             sweeping = asyncio.get_running_loop().create_task(self._sweep())
+            following = asyncio.get_running_loop().create_task(self._follow_map())
             try:
                 if ready is not None:
                     await ready()
@@ -99,6 +103,7 @@ class Generator:
                     await self._finish()
             finally:
                 sweeping.cancel()
+                following.cancel()
         finally:
             await self._close()
         if all(self._mismatches):
@@ -184,6 +189,33 @@ class Generator:
                 f"keys of {len(self._keys.names[-1])} bytes; this cluster takes {hello.key_bytes_max} at most"
             )
         self._values = [self._rng.randbytes(self.plan.value_size) for _ in range(_VALUES)]
+        await self._fetch_map()
+
+    async def _fetch_map(self) -> None:
+        """Route by the cluster map, if a responsive node has announced a newer one."""
+        greeted = [(index, each, each.hello) for index, each in enumerate(self._connections) if each and each.hello]
+        for _, connection, hello in greeted:
+            if (
+                connection.suspect
+                or features.CLUSTER_MAP not in hello.capabilities
+                or hello.map_epoch <= self._map_epoch
+            ):
+                continue
+            with contextlib.suppress(PaxosKVError, TimeoutError, ValueError):
+                async with asyncio.timeout(_CONNECT_S):
+                    found = ClusterMap.decode(await connection.call("map", None, bytes))
+                listed = {
+                    each.id: self._addresses.index(each.client)
+                    for each in found.members
+                    if each.client in self._addresses
+                }
+                self._keys.follow(found, listed | {greeting.node: index for index, _, greeting in greeted})
+                self._map_epoch = found.epoch
+
+    async def _follow_map(self) -> None:
+        while True:
+            await asyncio.sleep(_MAP_CHECK_S)
+            await self._fetch_map()
 
     async def _open_verified(self, index: int) -> Connection:
         """Connect to a node of the pinned cluster. Raises NotReached, or BadRequest for a node of another cluster."""

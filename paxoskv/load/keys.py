@@ -4,10 +4,11 @@ import bisect
 import itertools
 import os
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
-from paxoskv.cluster.placement import home_index
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.placement import Placement, ReplicaSet, home_index
 from paxoskv.load.plan import Plan
 
 # YCSB's constant.
@@ -22,6 +23,8 @@ class Keys:
         """`nodes` is the number of coordinators that share the keys."""
         self._prefix = os.fsencode(plan.prefix)
         self._nodes = nodes
+        self._placement: Placement | None = None
+        self._coordinators: dict[ReplicaSet, list[int]] = {}
         self.names = [
             self._prefix + b"%d" % number for number in range(1 if plan.distribution == "one-key" else plan.keys)
         ]
@@ -31,10 +34,23 @@ class Keys:
         self.draw = self._drawer(plan, rng)
         """Draws a key index from the plan's distribution."""
 
+    def follow(self, cluster_map: ClusterMap, coordinators: Mapping[int, int]) -> None:
+        """Send each key to one of its replicas. `coordinators` has the index of each node that is an endpoint."""
+        self._placement = Placement(cluster_map)
+        self._coordinators = {
+            group: [coordinators[node] for node in group.new if node in coordinators]
+            for group in self._placement.groups
+        }
+        self.homes = [self._home(name) for name in self.names]
+
+    def _home(self, name: bytes) -> int:
+        replicas = [] if self._placement is None else self._coordinators[self._placement.replicas(name)]
+        return replicas[home_index(name, len(replicas))] if replicas else home_index(name, self._nodes)
+
     def insert(self) -> int:
         """Add a new key and return its index."""
         self.names.append(self._prefix + b"%d" % next(self._inserts))
-        self.homes.append(home_index(self.names[-1], self._nodes))
+        self.homes.append(self._home(self.names[-1]))
         return len(self.names) - 1
 
     def _drawer(self, plan: Plan, rng: random.Random) -> Callable[[], int]:

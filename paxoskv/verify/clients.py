@@ -135,7 +135,7 @@ async def _perform(
 
 
 class Clients:
-    """Closed-loop clients, spread over all coordinators."""
+    """Closed-loop clients. They resend writes as by default, but prefer different nodes, so that proposers contend."""
 
     def __init__(
         self,

@@ -5,6 +5,8 @@ from collections import Counter
 
 import pytest
 
+from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.cluster.placement import Placement
 from paxoskv.load.keys import Keys
 from paxoskv.load.plan import Plan
 
@@ -40,3 +42,11 @@ def test_processes_divide_keys_in_sequence_and_new_ones() -> None:
 def test_every_key_is_drawn(distribution: str) -> None:
     drawn = keys(distribution)
     assert {drawn.draw() for _ in range(20_000)} == set(range(100))
+
+
+def test_keys_go_to_their_home_in_a_sharded_cluster():
+    cluster_map = ClusterMap.initial(map(Member, range(1, 7)), 3)
+    keys = Keys(Plan([], keys=200), random.Random(0), 6)
+    keys.follow(cluster_map, {node: 6 - node for node in cluster_map.ids})
+    keys.insert()
+    assert [6 - index for index in keys.homes] == list(map(Placement(cluster_map).home, keys.names))

@@ -207,7 +207,7 @@ def test_a_port_in_use_is_named_before_anything_is_started(tmp_path: Path, offse
 def test_a_foreign_address_is_not_reported_as_in_use(tmp_path: Path) -> None:
     path = prepare(tmp_path, 1, free_base_port(1), None).path
     path.write_text(path.read_text().replace("127.0.0.1", "192.0.2.1"))
-    with pytest.raises(ConfigurationError, match=r"192\.0\.2\.1:\d+, cannot be used: Cannot assign \w+ \w+; begin"):
+    with pytest.raises(ConfigurationError, match=r"192\.0\.2\.1:\d+, cannot be used: Cannot assign \w+ \w+; create"):
         LocalCluster(config.load(path)).check_ports()
 
 
