@@ -1,4 +1,4 @@
-"""`paxoskv demo`: kill a node under load and check the result."""
+"""`paxoskv demo`: pause and kill nodes under load and check the result."""
 
 import contextlib
 import json
@@ -32,7 +32,7 @@ _VERDICTS = {
 }
 
 
-@click.command(short_help="Kill a node under load and check that no write is lost.")
+@click.command(short_help="Pause and kill nodes under load, and count lost writes.")
 @click.option("--nodes", type=click.IntRange(1, 9), metavar="N", default=3, show_default=True, help="Number of nodes.")
 @click.option(
     "--clients",
@@ -83,10 +83,10 @@ def demo(
     out: Path | None,
     as_json: bool,
 ) -> None:
-    """Start a local cluster, kill one node under load, restart it and check the result.
+    """Start a local cluster, pause a node under load, later kill one, and check the result.
 
-    Every key is read back through every node. The recorded history is checked for linearizability and shown in
-    report.html.
+    Prints the errors and the slowest call that the clients saw. Every key is read back through every node. The
+    recorded history is checked for linearizability and shown in report.html.
 
     Exits with 0 if every acknowledged write was applied exactly once and the history is linearizable, otherwise with 3.
 
@@ -94,7 +94,7 @@ def demo(
     Examples:
         paxoskv demo
         paxoskv demo --nodes 5 --clients 100 --seconds 30
-        paxoskv demo --mode raft     # kills the leader
+        paxoskv demo --mode raft     # pauses and kills the leader
     """
 
     def say(text: str) -> None:
@@ -113,27 +113,27 @@ def demo(
         finally:
             cluster.stop_all()
         result, page = _check(report, out, say)
-        rows = [*_rows(report), *_judged(result, page)]
+        rows = [*_rows(report), *_checker_rows(result, page)]
         if as_json:
             click.echo(json.dumps({key: value for key, _, value in rows}))
         else:
             _print(rows)
             click.echo(f"report: {page}")
-        if complaints := complaints_about(report.verdict, result):
-            click.echo("\n".join(complaints), err=True)
+        if problems := list_problems(report.verdict, result):
+            click.echo("\n".join(problems), err=True)
             raise SystemExit(DEFINITE_ERROR)
 
 
-def complaints_about(found: demonstration.Verdict, judged: Result) -> list[str]:
+def list_problems(found: demonstration.Verdict, checked: Result) -> list[str]:
     """Return a message for each problem found."""
-    complaints = found.sentences[:_SENTENCES_MAX]
-    wrong = [f"{quote(key.key)}: {key.sentence}" for key in judged.keys if key.sentence]
-    complaints += wrong[:_SENTENCES_MAX]
+    problems = found.sentences[:_SENTENCES_MAX]
+    wrong = [f"{quote(key.key)}: {key.sentence}" for key in checked.keys if key.sentence]
+    problems += wrong[:_SENTENCES_MAX]
     if not found.intact:
-        complaints.append("acknowledged writes are missing or doubled")
-    if judged.verdict is not Verdict.OK:
-        complaints.append(f"the history is {_VERDICTS[judged.verdict]}")
-    return complaints
+        problems.append("acknowledged writes are missing or doubled")
+    if checked.verdict is not Verdict.OK:
+        problems.append(f"the history is {_VERDICTS[checked.verdict]}")
+    return problems
 
 
 def _check(report: demonstration.Report, out: Path, say: Callable[[str], None]) -> tuple[Result, Path]:
@@ -176,14 +176,16 @@ def _rows(report: demonstration.Report) -> list[tuple[str, str, object]]:
         ("nodes", "nodes", report.nodes),
         ("clients", "clients", report.clients),
         ("seconds", "seconds of load", round(report.seconds, 1)),
-        ("node_killed", "node killed and started again", report.killed),
-        ("restart_seconds", "seconds until it was back", round(report.restart_s, 2)),
+        ("node_paused", "node paused and resumed", report.paused),
+        ("node_killed", "node killed and restarted", report.killed),
+        ("restart_seconds", "restart time (s)", round(report.restart_s, 2)),
         ("operations", "operations", operations),
         ("operations_by_kind", "", dict(sorted(ledger.operations.items()))),
         ("operations_per_second", "operations/s", round(operations / report.seconds)),
         ("p50_ms", "latency p50 (ms)", round(report.percentile_ms(0.5), 2)),
         ("p99_ms", "latency p99 (ms)", round(report.percentile_ms(0.99), 2)),
         ("longest_gap_ms", "longest gap, survivors' clients (ms)", round(report.longest_gap_s * 1000, 1)),
+        ("slowest_call_ms", "slowest call (ms)", round(report.slowest_call_s * 1000, 1)),
         ("errors", "errors", dict(sorted(ledger.errors.items()))),
         ("writes_unknown", "writes of unknown outcome", sum(map(len, ledger.unknown.values()))),
         ("writes_acknowledged", "writes acknowledged", ledger.acknowledged_writes),
@@ -193,11 +195,11 @@ def _rows(report: demonstration.Report) -> list[tuple[str, str, object]]:
     ]
 
 
-def _judged(result: Result, page: Path) -> list[tuple[str, str, object]]:
+def _checker_rows(result: Result, page: Path) -> list[tuple[str, str, object]]:
     return [
         ("history_operations", "operations in the history", result.operations),
-        ("verdict", "its verdict", result.verdict.value),
-        ("check_seconds", "seconds to check it", round(result.seconds, 2)),
+        ("verdict", "verdict", result.verdict.value),
+        ("check_seconds", "check time (s)", round(result.seconds, 2)),
         ("report", "", str(page)),
     ]
 

@@ -1,16 +1,17 @@
-"""The demonstration: a real cluster, a mixed load through all coordinators, one node killed in the middle of it.
+"""Runs a mixed load on a real cluster while one node is paused and, later, one is killed.
 
-What is counted is what a user would count: writes that were acknowledged and are not there afterwards. Beside that,
-every call is recorded, so that the checker can judge all answers, reads included.
+Acknowledged writes are compared with the final state, and every call is recorded for the linearizability checker.
 """
 
 import asyncio
 import contextlib
 import random
+import signal
 import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeVar
 
 import paxoskv
@@ -22,6 +23,10 @@ from paxoskv.net import collector
 T = TypeVar("T")
 
 _LISTS = 64
+# Healthy, paused, healthy, killed, healthy.
+_PHASES = 5
+# Exported credentials are meant for some other cluster.
+_connect = partial(paxoskv.connect, tls=False, user="")
 
 
 @dataclass(slots=True)
@@ -47,6 +52,8 @@ class Ledger:
     latencies_s: list[float] = field(default_factory=list)
     operations: Counter[str] = field(default_factory=Counter)
     errors: Counter[str] = field(default_factory=Counter)
+    slowest_call_s: float = 0.0
+    """Over all clients, including calls that failed."""
     acknowledged_writes: int = 0
     last_put: dict[bytes, bytes] = field(default_factory=dict)
     """By key, which only one client writes: the last value that was acknowledged."""
@@ -68,7 +75,7 @@ class Verdict:
 
     @property
     def intact(self) -> bool:
-        """Whether everything is as clients were told."""
+        """Whether every acknowledged write was applied exactly once."""
         return not (self.lost or self.applied_twice)
 
 
@@ -79,9 +86,11 @@ class Report:
     nodes: int
     clients: int
     seconds: float
+    paused: int
     killed: int
     restart_s: float
     longest_gap_s: float
+    slowest_call_s: float
     ledger: Ledger
     verdict: Verdict
 
@@ -103,10 +112,10 @@ class _Load:
         self._seed = seed
 
     async def run(self) -> None:
-        """Until `stopping`."""
+        """Run all clients until `stopping` is set."""
         numbers = list(self.cluster.config.nodes)
         endpoints = self.cluster.endpoints
-        connections = [paxoskv.connect(endpoints, prefer=endpoint, timeout=5.0) for endpoint in endpoints]
+        connections = [_connect(endpoints, prefer=endpoint, timeout=5.0) for endpoint in endpoints]
         try:
             for connection in connections:
                 await connection
@@ -152,32 +161,32 @@ class _Load:
 
         async def put() -> None:
             key = b"own/%d/%d" % (index, rng.randrange(20))
-            with _told(begin(client=client, kind="put", key=key, value=token)) as call:
+            with _record(ledger, begin(client=client, kind="put", key=key, value=token)) as call:
                 call.returned(version=await self._write(key, token, kv.put(key, token)))
             ledger.last_put[key] = token
 
         async def incr() -> None:
             key = b"counter/%d" % rng.randrange(4)
-            with _told(begin(client=client, kind="incr", key=key)) as call:
+            with _record(ledger, begin(client=client, kind="incr", key=key)) as call:
                 counter = await self._write(key, token, kv.incr(key))
                 call.returned(counter.value, version=counter.version)
             ledger.acknowledged[key].add(token)
 
         async def append() -> None:
             key = b"list/%d/%d" % (rng.randrange(_LISTS), count // 50)
-            with _told(begin(client=client, kind="append", key=key, value=token + b" ")) as call:
+            with _record(ledger, begin(client=client, kind="append", key=key, value=token + b" ")) as call:
                 appended = await self._write(key, token, kv.append(key, token + b" "))
                 call.returned(appended.length, version=appended.version)
             ledger.acknowledged[key].add(token)
 
         async def cas() -> None:
             key = b"shared/%d" % rng.randrange(8)
-            seen = (await _read(kv, ledger.history, client, key)).value
-            with _told(begin(client=client, kind="cas", key=key, value=token, expected=seen)) as call:
+            seen = (await _read(kv, ledger, client, key)).value
+            with _record(ledger, begin(client=client, kind="cas", key=key, value=token, expected=seen)) as call:
                 call.returned(version=await self._write(key, token, kv.cas(key, seen, token)))
 
         async def get() -> None:
-            await _read(kv, ledger.history, client, b"own/%d/%d" % (rng.randrange(self.clients), rng.randrange(20)))
+            await _read(kv, ledger, client, b"own/%d/%d" % (rng.randrange(self.clients), rng.randrange(20)))
 
         mix = ((0.4, "put", put), (0.6, "incr", incr), (0.75, "append", append), (0.85, "cas", cas), (1.0, "get", get))
         return next((name, operation) for share, name, operation in mix if dice < share)
@@ -197,8 +206,9 @@ class _Load:
 
 
 @contextlib.contextmanager
-def _told(call: Call) -> Iterator[Call]:
-    """Record a failed call as definite or unknown, according to its error."""
+def _record(ledger: Ledger, call: Call) -> Iterator[Call]:
+    """Time a call, and record a failure as definite or unknown according to its error."""
+    began = time.monotonic()
     with call:
         try:
             yield call
@@ -209,17 +219,19 @@ def _told(call: Call) -> Iterator[Call]:
             if error.definite:
                 call.failed()
             raise
+        finally:
+            ledger.slowest_call_s = max(ledger.slowest_call_s, time.monotonic() - began)
 
 
-async def _read(kv: paxoskv.Client, history: Recorder, client: str, key: bytes) -> paxoskv.Entry:
-    with _told(history.call(client=client, kind="get", key=key)) as call:
+async def _read(kv: paxoskv.Client, ledger: Ledger, client: str, key: bytes) -> paxoskv.Entry:
+    with _record(ledger, ledger.history.call(client=client, kind="get", key=key)) as call:
         entry = await kv.get(key)
         call.returned(entry.value, version=entry.version)
     return entry
 
 
 async def run(cluster: LocalCluster, clients: int, seconds: float, seed: int, say: Callable[[str], None]) -> Report:
-    """Load a running cluster for `seconds`; kill one node a third into it, start it again after two thirds."""
+    """Load a cluster for `seconds`, pausing a node in the second fifth and killing one in the fourth."""
     with collector.suspended():
         return await _run(cluster, _Load(cluster, clients, seed), seconds, say)
 
@@ -228,38 +240,60 @@ async def _run(cluster: LocalCluster, load: _Load, seconds: float, say: Callable
     began = time.monotonic()
     task = asyncio.create_task(load.run())
     say(f"{load.clients} clients write and read through all {len(cluster.nodes)} coordinators")
-    await _sleep_or_fail(task, seconds / 3)
-    victim, words = await _victim(cluster)
+    await _sleep_or_fail(task, seconds / _PHASES)
+    paused, words = await _choose_victim(cluster)
+    with load.ledger.history.fault("pause", paused, f"node {paused} paused with SIGSTOP"):
+        cluster.signal(paused, signal.SIGSTOP)
+        try:
+            say(f"{words} paused with SIGSTOP; the load continues")
+            await _sleep_or_fail(task, seconds / _PHASES)
+        finally:
+            cluster.signal(paused, signal.SIGCONT)
+    say(f"node {paused} resumed")
+    await _sleep_or_fail(task, seconds / _PHASES)
+    victim, words = await _choose_victim(cluster)
     with load.ledger.history.fault("kill", victim, f"node {victim} killed with SIGKILL"):
         pid = cluster.nodes[victim].process.pid
         await asyncio.to_thread(cluster.kill, victim)
-        say(f"{words} killed with SIGKILL (pid {pid}); the load goes on")
-        await _sleep_or_fail(task, seconds / 3)
+        say(f"{words} killed with SIGKILL (pid {pid}); the load continues")
+        await _sleep_or_fail(task, seconds / _PHASES)
         restarted_at = time.monotonic()
         cluster.start(victim)
         await asyncio.to_thread(cluster.wait_ready, victim)
         restart_s = time.monotonic() - restarted_at
-    say(f"node {victim} started again, ready after {restart_s:.2f} s")
-    await _sleep_or_fail(task, seconds / 3)
+    say(f"node {victim} restarted, ready after {restart_s:.2f} s")
+    await _sleep_or_fail(task, seconds / _PHASES)
     load.stopping = True
     await task
-    elapsed = time.monotonic() - began
+    # The final reads are sent all at once, so their latency is left out.
+    elapsed, slowest_s = time.monotonic() - began, load.ledger.slowest_call_s
     say("load stopped; reading every key back, through every node")
     if not load.ledger.acknowledged_writes:
-        raise Unavailable("no write was acknowledged, so there is nothing to be found again; see the nodes' logs")
+        raise Unavailable("no write was acknowledged, so there is nothing to verify; see the nodes' logs")
     verdict = await compare(cluster.endpoints, load.ledger)
-    gaps = [log.longest_gap_s for log in load.logs if log.coordinator != victim]
+    gaps = [log.longest_gap_s for log in load.logs if log.coordinator not in (paused, victim)]
     return Report(
-        len(cluster.nodes), load.clients, elapsed, victim, restart_s, max(gaps, default=0.0), load.ledger, verdict
+        len(cluster.nodes),
+        load.clients,
+        elapsed,
+        paused,
+        victim,
+        restart_s,
+        max(gaps, default=0.0),
+        slowest_s,
+        load.ledger,
+        verdict,
     )
 
 
-async def _victim(cluster: LocalCluster) -> tuple[int, str]:
-    """Choose the node to kill, the leader if there is one. Returns its id and description."""
-    async with paxoskv.connect(cluster.endpoints) as kv:
-        for node in await kv.status():
-            if node.get("raft", {}).get("role") == "leader":
-                return int(node["node"]), f"node {node['node']}, the leader,"
+async def _choose_victim(cluster: LocalCluster) -> tuple[int, str]:
+    """Choose the node to fail, the leader if there is one. Returns its id and description."""
+    async with _connect(cluster.endpoints) as kv:
+        leaders = [node for node in await kv.status() if node.get("raft", {}).get("role") == "leader"]
+    if leaders:
+        # A leader that has just resumed may not know yet that it was deposed.
+        leader = max(leaders, key=lambda node: node["raft"]["term"])["node"]
+        return leader, f"node {leader}, the leader,"
     number = sorted(cluster.nodes)[len(cluster.nodes) // 2]
     return number, f"node {number}"
 
@@ -277,8 +311,8 @@ async def compare(endpoints: list[str], ledger: Ledger) -> Verdict:
     verdict.keys = len(keys)
     found: dict[bytes, bytes | None] = {}
     for number, endpoint in enumerate(endpoints, 1):
-        async with paxoskv.connect(endpoints, prefer=endpoint, timeout=10.0) as kv:
-            entries = await asyncio.gather(*[_read(kv, ledger.history, f"reader {number}", key) for key in keys])
+        async with _connect(endpoints, prefer=endpoint, timeout=10.0) as kv:
+            entries = await asyncio.gather(*[_read(kv, ledger, f"reader {number}", key) for key in keys])
             for key, entry in zip(keys, entries, strict=True):
                 if found.setdefault(key, entry.value) != entry.value:
                     verdict.lost += 1

@@ -1,4 +1,4 @@
-"""`paxoskv demo` succeeds, and can fail: what it compares is broken on purpose."""
+"""`paxoskv demo` passes on a correct cluster and detects injected data loss."""
 
 import json
 import subprocess
@@ -13,14 +13,16 @@ from harness.processes import started
 import paxoskv
 from paxoskv.check import History, Operation, Recorder, check, read
 from paxoskv.check import Verdict as Judgement
-from paxoskv.cli.demo import complaints_about
+from paxoskv.cli.demo import list_problems
 from paxoskv.local import demo
 from paxoskv.local.demo import Ledger, Verdict
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 
 
 @pytest.mark.slow
-def test_a_node_is_killed_under_load_and_nothing_is_lost(tmp_path: Path) -> None:
+def test_a_pause_and_a_kill_cause_no_errors_and_lose_nothing(tmp_path, monkeypatch):
+    for name in ("PAXOSKV_TLS_CA", "PAXOSKV_USER", "PAXOSKV_PASSWORD"):
+        monkeypatch.setenv(name, "of-another-cluster")
     done = program("demo", "--seconds", "2.5", "--clients", "12", "--json", "--dir", str(tmp_path / "demo"))
     assert done.returncode == 0, done.stderr.decode()
     found = json.loads(done.stdout)
@@ -28,13 +30,14 @@ def test_a_node_is_killed_under_load_and_nothing_is_lost(tmp_path: Path) -> None
     assert found["writes_acknowledged"] > 100
     assert found["keys_read_back"] > 50
     assert found["operations_by_kind"].keys() == {"append", "cas", "get", "incr", "put"}
-    assert found["node_killed"] == 2
+    assert (found["node_paused"], found["node_killed"], found["errors"]) == (2, 2, {})
+    assert found["slowest_call_ms"] > found["p50_ms"]
     assert b"node 2 killed with SIGKILL" in done.stderr
     assert found["verdict"] == "ok"
     assert Path(found["report"]) == tmp_path / "demo" / "report.html"
     page = reading_reports.read(Path(found["report"]))
     assert page.data["operations"] == page.data["operations_shown"] == found["history_operations"]
-    assert [fault["kind"] for fault in page.data["faults"]] == ["kill"]
+    assert [fault["kind"] for fault in page.data["faults"]] == ["pause", "kill"]
     with (tmp_path / "demo" / "history.jsonl").open("rb") as file:
         history = read(file)
     # Every operation that succeeded, and every key through every node.
@@ -54,7 +57,7 @@ def test_a_failed_start_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.
     assert [path.name for path in tmp_path.iterdir()] == ["occupant"]
 
 
-def test_a_reader_that_has_seen_enough_leaves_no_folder_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_closed_output_pipe_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     command = [*PROGRAM, "demo", "--seconds", "1", "--clients", "3", "--out", str(tmp_path / "out")]
     with started(command, stdout=subprocess.PIPE) as process:
@@ -103,7 +106,7 @@ SABOTAGE: dict[str, tuple[Sabotage, int, int]] = {
 
 
 @pytest.mark.parametrize("what", SABOTAGE)
-async def test_the_comparison_finds_what_was_broken_on_purpose(cluster: LocalCluster, what: str) -> None:
+async def test_the_comparison_detects_lost_and_duplicated_writes(cluster: LocalCluster, what: str) -> None:
     """An acknowledged write that vanishes between its acknowledgement and the reading back, and the like."""
     sabotage, lost, applied_twice = SABOTAGE[what]
     async with paxoskv.connect(cluster.endpoints) as kv:
@@ -148,14 +151,14 @@ async def _compare_after(kv: paxoskv.Client, cluster: LocalCluster, sabotage: Sa
     return await demo.compare(cluster.endpoints, ledger)
 
 
-def test_whatever_is_wrong_is_said_wherever_it_is() -> None:
+def test_problems_on_any_key_are_listed() -> None:
     operations = [Operation(at, 1, "put", b"own/%d" % at, 0.0, 1.0, "ok", b"v") for at in range(50)]
-    assert complaints_about(Verdict(), check(History(operations))) == []
+    assert list_problems(Verdict(), check(History(operations))) == []
     operations.append(Operation(50, 1, "get", b"own/49", 2.0, 3.0, "ok", None, None, b"w"))
-    about_key, in_all = complaints_about(Verdict(), check(History(operations)))
+    about_key, in_all = list_problems(Verdict(), check(History(operations)))
     assert about_key.startswith('"own/49": Get by client 1')
     assert in_all == "the history is NOT linearizable"
-    assert complaints_about(Verdict(lost=1, sentences=["it is gone"]), check(History(operations[:50]))) == [
+    assert list_problems(Verdict(lost=1, sentences=["it is gone"]), check(History(operations[:50]))) == [
         "it is gone",
         "acknowledged writes are missing or doubled",
     ]
