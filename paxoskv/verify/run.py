@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+import paxoskv
 from paxoskv import __version__, check
 from paxoskv.check.formats import jsonl
 from paxoskv.check.history import Fault, History
@@ -24,6 +25,7 @@ from paxoskv.verify import nemesis, proxy
 from paxoskv.verify.availability import Availability, availability
 from paxoskv.verify.clients import CallRecorder, Clients
 from paxoskv.verify.nemesis import Incident, Nemesis
+from paxoskv.verify.watchers import watching
 
 HISTORY_NAME: Final = "history.jsonl"
 REPORT_NAME: Final = "report.html"
@@ -162,13 +164,14 @@ async def record(plan: Plan, say: Callable[[str], None]) -> Recording:
     loaded_at, ran_s = time.monotonic(), time.process_time()
     until = loaded_at + plan.duration_s
     try:
-        with collector.suspended():
-            async with asyncio.TaskGroup() as group:
-                group.create_task(adversary.run(until))
-                group.create_task(clients.run(until))
-        say("all faults healed; reading every key through every node")
-        await asyncio.sleep(_CALM_S)
-        unread = await clients.read_everything()
+        async with watching(paxoskv.connect(list(endpoints.values())), clients.workload.keys, recorder):
+            with collector.suspended():
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(adversary.run(until))
+                    group.create_task(clients.run(until))
+            say("all faults healed; reading every key through every node")
+            await asyncio.sleep(_CALM_S)
+            unread = await clients.read_everything()
     except asyncio.CancelledError:
         interrupted = True
         say("interrupted; checking what was recorded so far")

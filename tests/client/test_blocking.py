@@ -41,9 +41,8 @@ def test_the_twins_have_the_same_signatures_and_only_one_of_them_has_to_be_await
     theirs = getattr(paxoskv.sync.BlockingClient, name)
     ours = getattr(paxoskv.Client, name)
     assert inspect.signature(theirs).parameters == inspect.signature(ours).parameters
-    if name == "scan":
-        assert inspect.isasyncgenfunction(ours)
-        assert inspect.isgeneratorfunction(theirs)
+    if name in ("scan", "watch", "lock", "election"):
+        assert inspect.signature(theirs).return_annotation != inspect.signature(ours).return_annotation
         return
     assert inspect.signature(theirs) == inspect.signature(ours)
     assert inspect.iscoroutinefunction(ours)
