@@ -22,13 +22,14 @@ EDITABLE := --config-settings editable_mode=compat --editable
 SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder --maxfail 10
 
 LOWEST_VENV := $(VENV)/lowest
+ESLINT := tests/eslint/node_modules/.bin/eslint
 
 .PHONY: help bytecode install demo test test-all test-slow test-lowest lint types pytest fuzz sim verify agreement bench \
-	compare can-compile compiled test-compiled clean
+	lint-js compare can-compile compiled test-compiled clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
-	@echo "make demo          run three nodes under load, kill one, and check that nothing is lost"
+	@echo "make demo          run three nodes under load, pause one, kill one, and check that nothing is lost"
 	@echo "make test          run lint, type checks and the quick tests"
 	@echo "make test-all      run make test, then the long searches and soaks (alone: make test-slow)"
 	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
@@ -64,6 +65,13 @@ test: lint types pytest
 lint: $(INSTALLED)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
+
+# Needs Node.js 20.19 or later, so it is not part of `make test`.
+lint-js: $(ESLINT)
+	$(ESLINT) -c tests/eslint/eslint.config.js paxoskv/monitoring/static
+
+$(ESLINT): tests/eslint/package-lock.json
+	cd tests/eslint && npm ci --no-audit --no-fund
 
 types: $(INSTALLED)
 	$(BIN)/mypy

@@ -301,7 +301,7 @@ class Connection(asyncio.Protocol):
             if waited_s > _PAUSE_S:
                 requests = self._without_expired(requests, waited_s)
             if requests:
-                self._transport.write(wire.pack_requests(requests))
+                self._transport.write((wire.pack_legacy_requests if self._is_legacy else wire.pack_requests)(requests))
 
     def _without_expired(self, requests: list[wire.Request], waited_s: float) -> list[wire.Request]:
         """Fail the expired requests as UNSENT and return the rest."""

@@ -276,6 +276,11 @@ def pack_requests(requests: Sequence[Request]) -> bytes:
     return framing.pack((REQUESTS, requests))
 
 
+def pack_legacy_requests(requests: Sequence[Request]) -> bytes:
+    """Encode a REQUESTS frame for a version 3 node, which rejects the `retry` field."""
+    return framing.pack((REQUESTS, [astuple(request)[:-1] for request in requests]))
+
+
 def pack_answers(answers: Sequence[Answer]) -> bytes:
     """Encode an ANSWERS frame. The caller keeps it within the frame limit."""
     return framing.pack((ANSWERS, answers))

@@ -69,7 +69,7 @@ def failed(cluster, node, fault):
     finally:
         if fault == "kill":
             cluster.start(node)
-            cluster.wait_ready([node])
+            cluster.wait_ready(node)
         else:
             cluster.signal(node, signal.SIGCONT)
 
@@ -321,7 +321,7 @@ def test_the_watch_command_prints_events_until_interrupted(cluster):
     ):
         assert as_text.stdout.readline() == "c/k\n"
         version = kv.put("c/k", "a\nb")
-        assert as_text.stdout.readline() == "c/k\ta\\nb\n"
+        assert as_text.stdout.readline() == "c/k\ta\\x0ab\n"
         assert json.loads(as_json.stdout.readline()) == {"key": "c/k", "value": "a\nb", "version": version}
         for process in (as_json, as_text):
             process.send_signal(signal.SIGINT)
@@ -369,6 +369,8 @@ kv.incr(key)
 waiter.join()
 
 child = os.fork()
+if not child and "eventlet" in sys.modules:
+    eventlet.hubs.use_hub()  # As gunicorn does, or both processes would share one epoll set.
 workers = [threading.Thread(target=lambda: [kv.incr(key) for _ in range(10)]) for _ in range(10)]
 [worker.start() for worker in workers]
 [worker.join() for worker in workers]
