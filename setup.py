@@ -30,6 +30,7 @@ GROUPS = {
         "paxoskv/server/peer_listener.py",
         "paxoskv/server/node.py",
         "paxoskv/server/peers.py",
+        "paxoskv/server/request_policy.py",
         "paxoskv/server/tracing.py",
         "paxoskv/storage/journal.py",
         "paxoskv/storage/writer.py",

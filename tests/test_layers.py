@@ -11,6 +11,7 @@ import pytest
 PACKAGE = Path(__file__).parents[1] / "paxoskv"
 
 # What each package may import of ours, besides itself.
+ENGINES = {"core", "cluster", "records", "paxos", "raft"}
 ALLOWED = {
     "core": set(),
     "cluster": {"core"},
@@ -19,22 +20,26 @@ ALLOWED = {
     "raft": {"core", "cluster", "records"},
     "watch": {"core", "records"},
     "check": set(),
-    "wire": {"core", "cluster", "paxos", "raft"},
+    "net": set(),
+    "security": {"core", "net"},
+    "scripting": {"core"},
+    "wire": {"core", "cluster", "paxos", "raft", "security"},
     "storage": {"core", "cluster"},
     "workload": {"core"},
     "trace": {"core"},
-    "sim": {"watch", "core", "cluster", "records", "paxos", "raft", "check", "wire", "storage", "workload", "trace"},
-    "net": set(),
-    "redis": {"core", "net"},
-    "server": {"core", "cluster", "records", "paxos", "raft", "net", "redis", "wire", "storage", "trace"},
-    "client": {"core", "cluster", "net", "wire"},
+    "monitoring": {"core", "wire"},
+    "sim": {*ENGINES, "watch", "check", "wire", "storage", "workload", "trace"},
+    "redis": {"core", "cluster", "net", "scripting", "security"},
+    "server": {*ENGINES, "watch", "net", "redis", "wire", "storage", "trace", "security", "monitoring"},
+    "client": {"core", "cluster", "net", "wire", "security", "watch"},
+    "backup": {*ENGINES, "client", "wire", "storage", "server"},
     "load": {"core", "cluster", "client", "net"},
-    "verify": {"core", "local", "client", "check", "server", "workload", "trace", "net", ""},
+    "verify": {"core", "local", "client", "check", "server", "workload", "trace", "net", "wire", ""},
     "film": {"core", "cluster", "check", "sim", "trace", "workload"},
-    "local": {"core", "cluster", "client", "storage", "wire", "check", "server", "net", ""},
+    "local": {"core", "cluster", "client", "storage", "wire", "check", "server", "net", "security", ""},
     "sync": {"client"},
 }
-# Nothing here may know what time it is, draw by chance unless it was given a generator, or touch the world.
+# These packages use no clock, global randomness or I/O.
 PURE = ("core", "cluster", "records", "paxos", "raft", "watch")
 # What may be imported there of others' modules: all of it, or these names.
 HARMLESS = {
