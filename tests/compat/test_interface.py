@@ -20,11 +20,18 @@ def is_accepted_value(line):
     return False
 
 
+def is_relaxed_requirement(line, current):
+    """Return whether a command that required some parameters now requires none."""
+    name, found, _ = line.partition(" requires ")
+    return bool(found) and f"{name} requires ()" in current
+
+
 @pytest.mark.interpreted
 def test_the_released_interface_is_kept():
     current = set(subprocess.check_output(command("list_interface"), text=True).splitlines())
     released = (DATA / "interface.txt").read_text().splitlines()
-    assert [line for line in released if line not in current and not is_accepted_value(line)] == []
+    changed = [line for line in released if line not in current]
+    assert [line for line in changed if not is_accepted_value(line) and not is_relaxed_requirement(line, current)] == []
 
 
 def test_the_recorded_interface_is_that_of_the_release(release):
