@@ -116,7 +116,7 @@ class NotReached(PaxosKVError):
 
 
 class ClientClosed(NotReached):
-    """The client is closed or was created before a fork; create a new one. The operation was not sent."""
+    """The client is closed, or is an asyncio client from before a fork. The operation was not sent."""
 
     code, retryable = "client-closed", False
 

@@ -41,12 +41,14 @@ def test_the_readme_links_to_every_page() -> None:
 
 
 def test_example_commands_use_existing_options() -> None:
-    lines = re.findall(r"^(?: {4,}| *\$ )paxoskv (\w.*)$", "\n".join(map(read_page, PAGES)), re.M)
+    lines = re.findall(r"^(?: {4,}| *\$ )paxoskv (\w.*)$", "\n".join(map(read_page, PAGES)).replace("\\\n", ""), re.M)
     assert lines
     context = click.Context(main)
     for line in lines:
         name, *arguments = shlex.split(line, comments=True)
         command = main.get_command(context, name)
+        if isinstance(command, click.Group):
+            command = command.get_command(context, arguments[0])
         assert command is not None, line
         known = {flag for option in command.params for flag in (*option.opts, *option.secondary_opts)}
-        assert {argument for argument in arguments if argument.startswith("--")} <= known, line
+        assert {argument.partition("=")[0] for argument in arguments if argument.startswith("--")} <= known, line

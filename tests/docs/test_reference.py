@@ -54,7 +54,8 @@ def test_every_client_method_is_listed() -> None:
 
 
 def test_every_paxos_message_is_listed() -> None:
-    assert {message.__name__ for message in get_args(Message)} <= quoted_names("docs/internals/protocol.md")
+    listed = [quoted_names(f"docs/internals/{page}.md") for page in ("protocol", "sharding", "watch")]
+    assert {message.__name__ for message in get_args(Message)} <= set().union(*listed)
 
 
 def test_the_example_configuration_loads(tmp_path: Path) -> None:
