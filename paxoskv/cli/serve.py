@@ -284,8 +284,11 @@ def serve(
 async def _ask_to_join(endpoints: Sequence[str], request: members.JoinRequest) -> members.JoinReply:
     """Send a join request. TLS settings and credentials come from the client's environment variables."""
     from paxoskv import connect
-    from paxoskv.client.members import request_join
+    from paxoskv.client.members import request_join, resume_join
 
+    async with connect(list(endpoints), user="", discover=False) as anonymous:
+        if (reply := await resume_join(anonymous, request.candidate)).admission:
+            return reply
     async with connect(list(endpoints)) as kv:
         return await request_join(kv, request)
 

@@ -26,6 +26,11 @@ async def request_join(kv: Client, request: wire.JoinRequest) -> wire.JoinReply:
     return await call(kv, wire.JOIN, request, wire.JoinReply, timeout=_CHANGE_TIMEOUT_S)
 
 
+async def resume_join(kv: Client, candidate: wire.Candidate) -> wire.JoinReply:
+    """Fetch an admission whose reply was lost. This needs neither a login nor a quorum."""
+    return await call(kv, wire.RESUME_JOIN, candidate, wire.JoinReply)
+
+
 async def begin_change(
     kv: Client, change: wire.Change, dry_run: bool = False, on_busy: Callable[[str], None] = lambda _: None
 ) -> wire.ChangeReply:

@@ -30,7 +30,8 @@ from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire.members import Admission, Candidate, JoinReply, JoinRequest
 
-_RETRY_S: Final = 0.25
+_RETRY_S_MIN: Final = 0.2
+_RETRY_S_MAX: Final = 1.0
 
 Ask = Callable[[Sequence[str], JoinRequest], Awaitable[JoinReply]]
 """Sends a join request to one of these client addresses. Raises PaxosKVError."""
@@ -81,7 +82,7 @@ def _set_aside_database(directory: Path) -> None:
 
 
 async def _wait_for_admission(ask: Ask, endpoints: Sequence[str], request: JoinRequest, log: NodeLog) -> Admission:
-    logged = ""
+    logged, retry_s = "", _RETRY_S_MIN
     while True:
         try:
             reply = await ask(endpoints, request)
@@ -94,7 +95,8 @@ async def _wait_for_admission(ask: Ask, endpoints: Sequence[str], request: JoinR
         if reply.reason != logged:
             logged = reply.reason
             log.warning("waiting to join", reason=reply.reason)
-        await asyncio.sleep(_RETRY_S)
+        await asyncio.sleep(retry_s)
+        retry_s = min(1.5 * retry_s, _RETRY_S_MAX)
 
 
 async def _create_member(own: NodeConfig, disk: str, admission: Admission) -> None:

@@ -28,6 +28,7 @@ class MemberCalls:
         calls.register(wire.LIST, type(None), self._list, Access.STATUS)
         calls.register(wire.CHANGE, wire.ChangeRequest, self._change, Access.ADMIN)
         calls.register(wire.JOIN, wire.JoinRequest, self._join, Access.ADMIN)
+        calls.register(wire.RESUME_JOIN, wire.Candidate, self._resume_join, Access.ANYONE)
 
     def _check_informed(self) -> None:
         if self._storage.membership.joining and not self._cluster.id:
@@ -91,6 +92,14 @@ class MemberCalls:
             except Unavailable as error:
                 return wire.JoinReply(reason=str(error))
         return wire.JoinReply(self._admission(candidate))
+
+    async def _resume_join(self, caller: Caller, candidate: wire.Candidate) -> wire.JoinReply:
+        """Repeat the admission of the node that the current move adds. Its random disk name is the credential.
+
+        Checking a login needs a quorum, and a single node that is growing has none until the new node runs.
+        """
+        admission, move = self._admission(candidate), self._context.cluster_map.move
+        return wire.JoinReply(admission if admission and move and admission.node in move.joining else None)
 
     def _admission(self, candidate: wire.Candidate) -> wire.Admission | None:
         current, config = self._context.cluster_map, self._context.config

@@ -9,6 +9,7 @@ from paxoskv.cluster.map import NODE_ID_MAX
 LIST: Final = "member.list"
 CHANGE: Final = "member.change"
 JOIN: Final = "member.join"
+RESUME_JOIN: Final = "member.resume-join"
 
 Zone = Annotated[str, Meta(pattern=r"\A[\w.:/-]{0,64}\Z")]
 MemberState = Literal["active", "joining", "leaving", "syncing", "purging"]
@@ -136,7 +137,7 @@ class Admission(Struct, frozen=True):
 
 
 class JoinReply(Struct, frozen=True):
-    """The reply to JOIN: an admission, or the reason to ask again later."""
+    """The reply to JOIN and RESUME_JOIN: an admission, or the reason to ask again later."""
 
     admission: Admission | None = None
     reason: str = ""

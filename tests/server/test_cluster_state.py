@@ -164,7 +164,8 @@ async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypat
     raising = asyncio.create_task(nodes[0].members.raise_version_floor(1 << 45))
     await until(lambda: len(requests) >= 6)  # One for each heartbeat of node 1.
     assert [node.context.cluster_map.epoch for node in nodes] == [0, 0, 0]
-    monkeypatch.undo()
+    # The mutant without the rule proposes at once, so nothing else was holding the map back.
+    monkeypatch.setattr(nodes[0].members, "_has_pinned_majority", lambda: True)
     await raising
     result = await nodes[1].dispatcher.execute(
         operations.Operation(operations.PUT, b"k", b"v", deadline=nodes[1].context.now() + 30)

@@ -22,10 +22,14 @@ from harness.members import (
 import paxoskv
 from paxoskv import check
 from paxoskv.client import members
+from paxoskv.client.calls import call
+from paxoskv.local import launcher
 from paxoskv.local.launcher import prepare
+from paxoskv.security.users import Rights
 from paxoskv.server import config, node_files
 from paxoskv.server.standby import StandbyProtocol
 from paxoskv.verify.clients import CallRecorder
+from paxoskv.wire import users
 from paxoskv.wire.members import Candidate, JoinRequest, Remove, SetReplicas
 from paxoskv.workload import Workload
 
@@ -195,6 +199,40 @@ async def test_edited_replicas_take_effect_only_through_a_move(tmp_path):
 
 
 @pytest.mark.slow
+async def test_a_join_resumes_although_logins_need_the_joining_node(tmp_path, monkeypatch):
+    with growable_cluster(tmp_path, 1) as cluster:
+        async with paxoskv.connect(cluster.endpoints, timeout=60) as kv:
+            await call(kv, users.ADD, users.UserChange("root", "root-secret", Rights(admin=True)), type(None))
+            with pytest.raises(paxoskv.AuthenticationFailed):
+                await members.begin_change(kv, SetReplicas(1))
+        monkeypatch.setenv("PAXOSKV_USER", "root")
+        monkeypatch.setenv("PAXOSKV_PASSWORD", "root-secret")
+        async with paxoskv.connect(cluster.endpoints, timeout=60) as kv:
+            await admit_without_starting(kv, cluster, 2)
+            cluster.stop(1)
+            await restart(cluster, 1)
+            cluster.join(2)
+            await settled(kv, 1, 2)
+
+
+@pytest.mark.slow
+async def test_the_launcher_replaces_a_lost_node_of_a_sharded_cluster(tmp_path):
+    with growable_cluster(tmp_path, 4, replicas=3) as cluster:
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            await settled(kv, 1, 2, 3, 4)
+            expected = await write_keys(kv)
+        cluster.stop_all()
+        lose_disk(cluster, 2)
+        assert launcher.replace(tmp_path, [2]) == {2: 5}
+        cluster.config = prepare(tmp_path, None, None, None)
+        cluster.start_all()
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            await settled(kv, 1, 3, 4, 5)
+            cluster.kill(3)
+            assert await read_keys(kv) == expected
+
+
+@pytest.mark.slow
 async def test_a_joined_node_publishes_its_new_address(tmp_path):
     with growable_cluster(tmp_path, 1) as cluster:
         cluster.join(2)
@@ -239,5 +277,5 @@ async def test_clients_see_no_error_from_1_to_3_6_9_and_4_nodes(tmp_path, mode):
             assert await exit_code(cluster, 1) == 0
             done.set()
             assert await read_keys(kv) == expected
-    assert not [call for call in recorder.history if call.outcome in ("unknown", "failed")]
+    assert not [each for each in recorder.history if each.outcome in ("unknown", "failed")]
     assert check.check(recorder.history).verdict is check.Verdict.OK
