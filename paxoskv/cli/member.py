@@ -3,7 +3,7 @@
 import json
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Any, Final, cast
 
 import click
 import msgspec
@@ -100,7 +100,7 @@ def replace(node: int, standby: str, endpoints: str, timeout: float, dry_run: bo
 
 
 def _parse_replicas(context: click.Context, parameter: click.Parameter, text: str) -> int:
-    return 0 if text.strip().lower() == "all" else int(_NODE_ID.convert(text, parameter, context))
+    return 0 if text.strip().lower() == "all" else int(_NODE_ID(cast(Any, text), parameter, context))
 
 
 @member.command("set-replicas", short_help="Change how many nodes store each key.")

@@ -7,6 +7,7 @@ from paxoskv.paxos import records as paxos_records
 from paxoskv.paxos.recovery import FLOOR_KEY
 from paxoskv.raft import entry as raft_entry
 from paxoskv.raft.checkpoint import BASE_KEY
+from paxoskv.raft.configuration import POSITION_BITS
 from paxoskv.storage.contract import Storage
 from paxoskv.wire.backup import Versions
 
@@ -18,7 +19,7 @@ async def read_versions(storage: Storage, start: bytes, version_floor: int) -> V
     if storage.identity.mode == "raft":
         base = (await storage.load([BASE_KEY]))[BASE_KEY]
         index = raft_entry.unpack(base)[0] if base else 0
-        return Versions(version_floor + (index + 1 << raft_entry.POSITION_BITS), None)
+        return Versions(version_floor + (index + 1 << POSITION_BITS), None)
     highest = version_floor
     for _ in range(_PAGES_PER_CALL):
         records, last = await storage.scan(start, None, b"", heads=True)
