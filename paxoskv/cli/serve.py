@@ -211,7 +211,8 @@ def serve(
     Examples:
         paxoskv serve --config cluster.toml --node 2
         PAXOSKV_CONFIG=cluster.toml PAXOSKV_NODE=2 paxoskv serve
-        paxoskv serve --join 127.0.0.1:7401 --data node-4 --listen-client 127.0.0.1:7404 --listen-peer 127.0.0.1:7504
+        paxoskv serve --join 127.0.0.1:7401 --data node-4 \\
+            --listen-client 127.0.0.1:7404 --listen-peer 127.0.0.1:7504
         paxoskv serve --data node-4
 
     Every option has an environment variable: --cache-bytes 1g is PAXOSKV_CACHE_BYTES=1g.

@@ -114,7 +114,8 @@ def verify(
     Examples:
         paxoskv verify
         paxoskv verify --seed 7 --faults kill,partition --out verify-7
-        paxoskv verify --nodes 7 --replicas 3 --faults membership,kill,pause,partition
+        paxoskv verify --nodes 7 --replicas 3 \\
+            --faults membership,kill,pause,partition
         paxoskv verify --endpoints 127.0.0.1:7401,127.0.0.1:7402 --faults none
 
     kill is SIGKILL followed by a restart, and pause is SIGSTOP. Proxies between the nodes add delays, resets and

@@ -3,7 +3,8 @@
 1. Store a ticket with a random name for the directory.
 2. Ask until a chosen map lists that name. Asking again after a crash yields the same member.
 3. Create the database with that map, and save the node's settings.
-4. Delete the ticket. Only then may the node vote, so a lost database is never recreated under the same name.
+4. Delete the ticket. Only then may the node connect to its peers, who from then on know it by its storage UUID
+   and refuse a restored copy of the ticket.
 """
 
 import asyncio
@@ -66,7 +67,7 @@ async def join(startup: Startup, ask: Ask, log: NodeLog) -> None:
             admission = await _wait_for_admission(ask, endpoints, request, log)
     finally:
         locking.unlock(lock)
-    await _create_member(own, candidate.disk, admission)
+    await _create_member(own, candidate.disk, admission, startup.node if startup.file else 0)
     log.info("admitted", id=admission.node, cluster=admission.cluster)
 
 
@@ -99,13 +100,13 @@ async def _wait_for_admission(ask: Ask, endpoints: Sequence[str], request: JoinR
         retry_s = min(1.5 * retry_s, _RETRY_S_MAX)
 
 
-async def _create_member(own: NodeConfig, disk: str, admission: Admission) -> None:
+async def _create_member(own: NodeConfig, disk: str, admission: Admission, file_id: int) -> None:
     identity = Identity(admission.cluster, admission.node, admission.mode, admission.founders)
     storage = await SqliteStorage.open(own.data, identity)
     try:
         await store_cluster_state(storage, admission.cluster_id, admission.features)
         await storage.remember(lambda membership: membership.admitted(admission.cluster_map, admission.founders, disk))
-        node_files.write(own.data / node_files.SETTINGS, _settings(own, admission))
+        node_files.write(own.data / node_files.SETTINGS, _settings(own, admission, file_id))
         (own.data / node_files.TICKET).unlink(missing_ok=True)
         datafile.sync(own.data)
     except OSError as error:
@@ -114,7 +115,7 @@ async def _create_member(own: NodeConfig, disk: str, admission: Admission) -> No
         await storage.close()
 
 
-def _settings(own: NodeConfig, admission: Admission) -> SavedSettings:
+def _settings(own: NodeConfig, admission: Admission, file_id: int) -> SavedSettings:
     addresses = {name: str(getattr(own, name)) for name in ("client", "peer", "listen_client", "listen_peer")}
     document = {
         "cluster": admission.cluster,
@@ -123,4 +124,6 @@ def _settings(own: NodeConfig, admission: Admission) -> SavedSettings:
         "nodes": [{"id": admission.node, **addresses}],
     }
     flags = {"tls_dir": str(own.tls_dir.absolute())} if own.tls_dir else {}
-    return SavedSettings(admission.node, document, str(own.data.absolute() / node_files.SETTINGS), flags)
+    return SavedSettings(
+        admission.node, document, str(own.data.absolute() / node_files.SETTINGS), flags, file_id=file_id
+    )

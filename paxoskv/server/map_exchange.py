@@ -32,7 +32,7 @@ class MapExchange:
         on_pinned: Callable[[], None],
     ) -> None:
         self.first_map = context.cluster_map
-        self.disk = storage.membership.disk or storage.uuid
+        self._disk_names = {storage.uuid, storage.membership.disk} - {""}
         self._context = context
         self._storage = storage
         self._driver = driver
@@ -80,7 +80,7 @@ class MapExchange:
     def _learn(self, hello: peer.PeerHello, chosen: ClusterMap) -> None:
         own, membership = self._context.id, self._storage.membership
         members = {member.id: member for member in chosen.members}
-        has_own_disk = own in members and members[own].disk == self.disk
+        has_own_disk = own in members and members[own].disk in self._disk_names
         if not has_own_disk and not (self._cluster.id and self._cluster.id == hello.cluster_id):
             raise ProtocolError(f"the cluster of node {hello.node} does not know the data directory of node {own}")
         if hello.nodes == membership.nodes:

@@ -79,16 +79,19 @@ class MemberCalls:
         self._check_informed()
         candidate = request.candidate
 
-        def plan(current: ClusterMap) -> move_plan.Target | None:
+        def replaced(current: ClusterMap) -> int:
             previous = [member.id for member in current.members if request.rejoin and member.peer == candidate.peer]
-            return move_plan.with_candidate(current, candidate, max(previous, default=request.replaces))
+            return max(previous, default=request.replaces)
 
         if self._admission(candidate) is None:
             try:
                 await _check_reachable(self._context, candidate)
                 if request.standby:
                     return wire.JoinReply(reason=f"run `paxoskv member replace ID --with {candidate.peer}`")
-                await self._members.begin(plan)
+                current = self._context.cluster_map
+                if current.move and replaced(current) in current.move.joining and self._admission(candidate) is None:
+                    await self._members.abort(current.epoch, dry_run=False)  # It waits for a disk that is gone.
+                await self._members.begin(lambda newest: move_plan.with_candidate(newest, candidate, replaced(newest)))
             except Unavailable as error:
                 return wire.JoinReply(reason=str(error))
         return wire.JoinReply(self._admission(candidate))
@@ -105,6 +108,11 @@ class MemberCalls:
         current, config = self._context.cluster_map, self._context.config
         for member in current.members:
             if member.disk == candidate.disk:
+                if member.id in self._storage.peers or member.id == self._context.id:
+                    raise BadRequest(
+                        f"this data directory is an old copy of node {member.id}, and lacks its votes; empty it, "
+                        f"and join with --replace {member.id}"
+                    )
                 return wire.Admission(
                     member.id,
                     config.cluster,

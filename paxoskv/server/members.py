@@ -93,8 +93,8 @@ class Members:
             return None
         self._check_idle([member.id for member in target.members])
         # With the disks in the map, members that join later also refuse a node that has lost its own.
-        disks = {**self._storage.peers, self._context.id: self._peers.maps.disk}
-        members = [replace(member, disk=member.disk or disks.get(member.id, "")) for member in target.members]
+        disks = {**self._storage.peers, self._context.id: self._storage.uuid}
+        members = [replace(member, disk=disks.get(member.id, member.disk)) for member in target.members]
         try:
             joint = current.begin_move(members, target.replicas)
         except ValueError as error:
@@ -112,7 +112,7 @@ class Members:
     def _check_idle(self, staying: Collection[int]) -> None:
         current = self._context.cluster_map
         if current.move is not None:
-            raise Busy("another move is in progress")
+            raise Busy("another move is in progress; `paxoskv member abort` cancels it")
         if self._storage.membership.joining or not self._cluster.has_stored_id or self._driver.draining:
             raise Busy(f"node {self._context.id} is starting or stopping")
         if features.CLUSTER_MAP not in self._cluster.features:
@@ -120,6 +120,10 @@ class Members:
                 "online changes begin once all members have run this release together; upgrade them, and replace a "
                 "dead node through cluster.toml (docs/guides/replace-a-node.md)"
             )
+        # A node that cluster.toml added can copy its data only at map epoch 0.
+        unproven = set(current.ids).intersection(staying) - self._peers.registry.voters - {self._context.id}
+        if unproven and not current.epoch:
+            raise Busy(f"node {min(unproven)} has not joined yet; start it, or remove it")
         for node in sorted(set(self._peers.reachable()).intersection(staying)):
             progress = self.progress_of(node)
             if node not in self._peers.reachable_voters():

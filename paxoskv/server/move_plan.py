@@ -86,17 +86,22 @@ def with_addresses(current: ClusterMap, own: Member) -> Target | None:
     return None if tuple(members) == current.members else Target(members, current.replicas)
 
 
-def from_file(current: ClusterMap, config: ClusterConfig, disks: Mapping[int, str]) -> Target | None:
-    """Return the target of a cluster.toml with a raised epoch. `disks` has the new nodes that run. Raises Busy too."""
+def from_file(
+    current: ClusterMap, config: ClusterConfig, disks: Mapping[int, str], listed: Collection[int]
+) -> Target | None:
+    """Return the target of a cluster.toml with a raised epoch. Raises Busy too.
+
+    `disks` has the new nodes that are running. The file may replace only members that an earlier file `listed`.
+    """
     if config.epoch <= current.config_epoch:
         return None
     known = {member.id: member for member in current.members}
     new = sorted(config.nodes.keys() - known.keys())
     if new and new[0] <= current.last_id:
         raise BadRequest(f"node {new[0]} has left, and ids are never reused; give it an id above {current.last_id}")
-    if len(config.nodes) < len(_staying(current)):
-        missing = named(sorted(known.keys() - config.nodes.keys()))
-        raise BadRequest(f"the file omits the members {missing}; list them, or use `paxoskv member remove`")
+    omitted = [member.id for member in _staying(current) if member.id not in config.nodes]
+    if len(omitted) > len(new) or any(node not in listed for node in omitted):
+        raise BadRequest(f"the file omits the members {named(omitted)}; list them, or use `paxoskv member remove`")
     if absent := [node for node in new if node not in disks]:
         raise Busy(f"the new node {absent[0]} is not running yet")
     members = [

@@ -63,7 +63,7 @@ class Node:
         self.driver = Driver(context, storage, engine, self)
         self.peers = Peers(context, storage, self.driver, self.cluster, self._on_map_change)
         self.members = Members(context, storage, self.driver, self.peers, self.cluster)
-        self._reconciler = Reconciler(context, self.peers, self.members, self._release_clients)
+        self._reconciler = Reconciler(context, storage, self.peers, self.members, self._release_clients)
         self.dispatcher = Dispatcher(context, self.driver, self.cluster, self)
         self.users = UserStore(context, storage, self.cluster, self.dispatcher)
         UserCalls(context, self.dispatcher, self.users).register()

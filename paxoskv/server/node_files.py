@@ -26,6 +26,8 @@ class SavedSettings(Struct, frozen=True):
     overrides: dict[str, str]
     departed: tuple[int, ...] = ()
     """The nodes in `config` that have left the cluster. Includes this one once it is no longer needed."""
+    file_id: int = 0
+    """The id of this node's entry in cluster.toml, or 0. It differs from `node` after a rejoin."""
 
 
 class Ticket(Struct, frozen=True):

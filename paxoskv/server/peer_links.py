@@ -44,10 +44,14 @@ class PeerLinks:
         if not self._is_started:
             self.by_node = {node: link for node, link in self.by_node.items() if node in recorded}
 
-    def open(self, node: int, advertised: str) -> None:
-        """Open or redirect the link to a node, if it has a valid address. One in cluster.toml takes precedence."""
+    def open(self, node: int, advertised: str, overrides_file: bool = False) -> None:
+        """Open or redirect the link to a node, if it has a valid address.
+
+        One in cluster.toml takes precedence, unless the cluster chose the node's id: the file may mean another node.
+        """
         context, config = self._context, self._context.config
-        text = str(config.nodes[node].peer) if node in config.nodes and not config.is_copy else advertised
+        is_listed = node in config.nodes and not (config.is_copy or overrides_file)
+        text = str(config.nodes[node].peer) if is_listed else advertised
         try:
             address = Address.parse(context.options.peer_routes.get(text, text))
         except ValueError:

@@ -3,6 +3,7 @@
 A node cannot tell that its own disk was replaced or restored from a copy, and has therefore lost votes. Its peers can.
 """
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
@@ -38,6 +39,7 @@ class PeerRegistry:
         """Ids up to this one that are not members belong to removed nodes."""
         self._others = frozenset(own.nodes) - {own.node}
         self._uuids = dict(uuids)
+        self._listed_disks: dict[int, str] = {}
         self._nonces: dict[int, int] = {}
         self._previous_nonces: dict[int, int] = {}
         """The nonce of each peer's previous process."""
@@ -51,7 +53,16 @@ class PeerRegistry:
     def follow(self, cluster_map: ClusterMap) -> None:
         """Take the members and their disks from a chosen map."""
         self._members, self._last_id = cluster_map.ids, cluster_map.last_id if cluster_map.epoch else 0
-        self._uuids.update({member.id: member.disk for member in cluster_map.members if member.disk})
+        self._listed_disks.update({member.id: member.disk for member in cluster_map.members if member.disk})
+
+    def encode_commits(self) -> str:
+        """Return the peers' commit counts for storage, each with the process that reported it."""
+        return json.dumps([[node, self._nonces[node], count] for node, count in sorted(self.commits.items()) if count])
+
+    def restore_commits(self, encoded: str) -> None:
+        """Load the result of `encode_commits`, so that an old copy of a disk is still refused after a restart."""
+        for node, nonce, count in json.loads(encoded):
+            self._nonces[node], self.commits[node] = nonce, count
 
     def check_cluster(self, hello: peer.PeerHello) -> None:
         """Raise ProtocolError unless the peer has this cluster's name, mode and limits."""
@@ -85,7 +96,7 @@ class PeerRegistry:
             raise ProtocolError(f"another process runs as node {own.node}; every node needs an id of its own")
         if hello.node not in self._members and not is_removed:
             raise ProtocolError(f"node {hello.node} is not in this node's cluster.toml")
-        self._check_disk(hello)
+        self.check_disk(hello)
         if hello.layout != own.layout and not (hello.map_epoch or own.map_epoch):
             raise ProtocolError(
                 f"nodes {hello.node} and {own.node} place keys differently; start a new cluster with the same "
@@ -94,8 +105,6 @@ class PeerRegistry:
 
     def _check_configuration(self, hello: peer.PeerHello) -> None:
         own = self.own
-        if own.pinned and hello.joining:
-            self._check_disk(hello)  # A lost disk is the real problem if the file has also changed.
         if hello.epoch != own.epoch and not (hello.pinned or own.pinned):
             raise ProtocolError(
                 f"its configuration has epoch {hello.epoch}, this node's {own.epoch}; give both the same cluster.toml"
@@ -107,9 +116,11 @@ class PeerRegistry:
                 f"{format_nodes(own.nodes)}; give both the same"
             )
 
-    def _check_disk(self, hello: peer.PeerHello) -> None:
+    def check_disk(self, hello: peer.PeerHello) -> None:
+        """Raise ProtocolError if the peer's disk is not the known one, or is an older copy of it."""
         number = hello.node
-        known = self._uuids.get(number)
+        listed = self._listed_disks.get(number)
+        known = self._uuids.get(number) if listed in (None, hello.storage_uuid, hello.ticket) else listed
         if known is not None and known != hello.storage_uuid:
             raise peer.IdTaken(
                 f"node {number} has a different disk from the one this cluster knows (storage {hello.storage_uuid}, "

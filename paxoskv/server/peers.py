@@ -26,6 +26,8 @@ from paxoskv.server.peer_registry import PeerRegistry
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
 
+_COMMITS: Final = "peer_commits"
+_STORE_COMMITS_S: Final = 10.0
 _SWEEP_S: Final = 1.0
 
 
@@ -59,7 +61,8 @@ class Peers:
             node=context.id,
             incarnation=storage.incarnation,
             process_nonce=random.getrandbits(63),
-            storage_uuid=self.maps.disk,
+            storage_uuid=storage.uuid,
+            ticket=storage.membership.disk,
             commits=storage.boundary(),
             founding=storage.membership.founding,
             nodes=storage.membership.nodes,
@@ -70,6 +73,7 @@ class Peers:
             layout=layout_digest(context.cluster_map),
         )
         self.registry = PeerRegistry(self._hello, storage.peers, storage.membership.voters)
+        self.registry.restore_commits(storage.metadata.get(_COMMITS, "[]"))
         self.clocks = Clocks(context.log)
         self.listener = PeerListener(context, self)
         self._links = PeerLinks(context, self)
@@ -105,7 +109,15 @@ class Peers:
         """Start connecting to all peers."""
         self._links.start()
         self._context.spawn(self._forget_departed())
+        self._context.spawn(self._store_commits())
         self._enable_features()
+
+    async def _store_commits(self) -> None:
+        while True:
+            await asyncio.sleep(_STORE_COMMITS_S)
+            encoded = self.registry.encode_commits()
+            if encoded != self._storage.metadata.get(_COMMITS, "[]"):
+                await self._storage.save_metadata({_COMMITS: encoded})
 
     async def _forget_departed(self) -> None:
         while True:
@@ -217,12 +229,15 @@ class Peers:
         """Learn a peer's map and address, and check its cluster, configuration and disk. Raises ProtocolError."""
         self._cluster.check_peer(hello, hello.cluster_id, hello.features)
         self.registry.check_cluster(hello)
+        if hello.map_epoch or self._storage.membership.pinned:
+            # Before its map is installed: copies of a majority's disks can choose maps of their own.
+            self.registry.check_disk(hello)
         if not self._context.stopped:
             self.maps.record_hello(hello)
             self.follow_map()
         self.registry.own = self.hello()
         self.registry.check(hello, expected)
-        self._links.open(hello.node, hello.address)
+        self._links.open(hello.node, hello.address, overrides_file=bool(hello.ticket))
         if hello.node not in self.links:
             raise ProtocolError(f"node {hello.node} advertises no valid peer address")
 

@@ -14,7 +14,9 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.exits import Removed
 from paxoskv.server.members import Members
 from paxoskv.server.peers import Peers
+from paxoskv.storage.contract import Storage
 
+_LISTED: Final = "listed_nodes"
 _INTERVAL_S: Final = 0.1
 _RETRY_S: Final = 0.5
 
@@ -23,9 +25,17 @@ class Reconciler:
     """`release_clients` sends the node's clients to other nodes."""
 
     def __init__(
-        self, context: NodeContext, peers: Peers, members: Members, release_clients: Callable[[], None]
+        self,
+        context: NodeContext,
+        storage: Storage,
+        peers: Peers,
+        members: Members,
+        release_clients: Callable[[], None],
     ) -> None:
         self._context = context
+        self._storage = storage
+        self._listed = {*storage.membership.nodes, *map(int, storage.metadata.get(_LISTED, "").split())}
+        """The members that some cluster.toml of this node has listed."""
         self._peers = peers
         self._members = members
         self._release_clients = release_clients
@@ -42,6 +52,7 @@ class Reconciler:
         self._warn_of_ignored_settings()
         while context.id in context.cluster_map.ids:
             self._map_changed.clear()
+            self._record_listed_members()
             if zones := context.cluster_map.shared_zones():
                 self._warn("replicas share a zone", f"too few zones; several copies of a key are in {', '.join(zones)}")
             if all([await self._apply_file(), await self._publish_addresses()]):
@@ -49,6 +60,12 @@ class Reconciler:
             else:
                 await asyncio.sleep(_RETRY_S)
         await self._leave()
+
+    def _record_listed_members(self) -> None:
+        context = self._context
+        if new := (context.config.nodes.keys() & context.cluster_map.ids) - self._listed:
+            self._listed |= new
+            context.spawn(self._storage.save_metadata({_LISTED: " ".join(map(str, sorted(self._listed)))}))
 
     def _warn(self, event: str, reason: str) -> None:
         if self._logged.get(event) != reason:
@@ -73,7 +90,9 @@ class Reconciler:
         try:
             for node in maps.applicants().keys() - self._context.cluster_map.ids:
                 await standby.probe(self._context, config.node(node).peer)
-            await self._members.begin(lambda current: move_plan.from_file(current, config, maps.applicants()))
+            await self._members.begin(
+                lambda current: move_plan.from_file(current, config, maps.applicants(), self._listed)
+            )
         except PaxosKVError as error:
             self._warn("cluster.toml not applied", str(error))
             return False

@@ -49,6 +49,12 @@ async def serve(startup: Startup, options: Options, ask: join.Ask) -> int:
             continue
         config, settings = startup.resolve()
         log = NodeLog(settings.node, options.log_level)
+        if startup.file and settings.node != startup.node and settings.node in startup.file.nodes:
+            log.warning(
+                "node id in use",
+                reason=f"node {startup.node} rejoined as node {settings.node}, but cluster.toml lists both",
+                effect="the other entry is ignored; give it an unused id",
+            )
         try:
             if isinstance(await _serve_with(log, config, settings, options, stop), Removed):
                 break

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from msgspec import structs
+
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import config, node_files
 from paxoskv.server.config import ClusterConfig, NodeConfig
@@ -62,18 +64,15 @@ class Startup:
         flags = {name: value for name, value in self.overrides.items() if name != "data"}
         if self.file is None:
             saved = self._require(saved)
-            settings = SavedSettings(
-                saved.node, saved.config, saved.config_path, saved.overrides | flags, saved.departed
-            )
+            settings = structs.replace(saved, overrides=saved.overrides | flags)
         else:
-            has_rejoined = self.rejoin and saved is not None and saved.node not in self.file.nodes
+            has_rejoined = saved is not None and saved.file_id == self.node != saved.node
             number = self._require(saved).node if has_rejoined else self.node
-            tables = [
-                each | {"id": number} if each["id"] == self.node else each for each in self.file.document["nodes"]
-            ]
-            document = self.file.document | {"nodes": tables}
+            tables = {each["id"]: each for each in self.file.document["nodes"]}
+            tables[number] = tables.pop(self.node) | {"id": number}
+            document = self.file.document | {"nodes": [tables[node] for node in sorted(tables)]}
             settings = SavedSettings(
-                number, document, str(self.file.path.absolute()), flags, saved.departed if saved else ()
+                number, document, str(self.file.path.absolute()), flags, saved.departed if saved else (), self.node
             )
         try:
             cluster = config.from_document(settings.config, Path(settings.config_path))

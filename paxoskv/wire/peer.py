@@ -111,6 +111,8 @@ class PeerHello(Extensible, frozen=True):
     map_epoch: Number = 0
     cluster_map: bytes = b""
     """The node's current map, from epoch 1 on."""
+    ticket: _Name = ""
+    """The disk name under which `serve --join` admitted the node. The next move replaces it with the storage UUID."""
 
     def header_for(self, recipient_incarnation: int) -> Header:
         """Return the header of this node's frames."""

@@ -8,10 +8,12 @@ from typing import Any
 
 import pytest
 from harness.members import close_server, until
+from msgspec.structs import replace
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core import errors, operations
 from paxoskv.local.launcher import free_base_port, prepare
+from paxoskv.server import move_plan
 from paxoskv.server.config import Options
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES
@@ -171,3 +173,25 @@ async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypat
         operations.Operation(operations.PUT, b"k", b"v", deadline=nodes[1].context.now() + 30)
     )
     assert result.version > 1 << 45
+
+
+async def test_the_map_of_a_copied_disk_is_not_installed(cluster):
+    for number in (1, 2):
+        await cluster.create_voter(number, cluster_id="ours")
+    one, two = await cluster.start(1), await cluster.start(2)
+    await until(lambda: 2 in one.peers.heartbeats)
+    first = one.context.cluster_map
+    forked = first.begin_move(first.members[1:], 0).finish_move()
+    with pytest.raises(errors.ProtocolError, match="restored from a copy"):
+        one.peers.check_hello(replace(two.peers.hello(), process_nonce=1, map_epoch=2, cluster_map=forked.encode()))
+    assert one.driver.engine.cluster_map.epoch == 0
+
+
+async def test_the_first_move_waits_for_a_listed_node_that_has_never_voted(cluster):
+    for number in (1, 2):
+        await cluster.create_voter(number, cluster_id="ours", features="cluster-map")
+    one, _ = [await cluster.start(number, "cluster-map") for number in (1, 2)]
+    await until(one.peers.has_quorum)
+    with pytest.raises(move_plan.Busy, match="node 3 has not joined"):
+        one.members.preview(lambda current: move_plan.with_version_floor(current, 1))
+    assert one.members.preview(lambda current: move_plan.without_nodes(current, [3]))

@@ -113,7 +113,13 @@ async def test_a_lost_disk_is_replaced_at_the_same_address(tmp_path, mode):
                 cluster.start(3, pod)
                 await settled(kv, 1, 2, new)
             cluster.kill(3)
+            with cluster.config.path.open("a") as file:  # The operator does not know that id 5 is taken.
+                client, peer = (
+                    f"{host}:{port + 2}" for host, port in (cluster.config.node(3).client, cluster.config.node(3).peer)
+                )
+                file.write(f'[[nodes]]\nid = 5\nclient = "{client}"\npeer = "{peer}"\n')
             cluster.start(3, pod)
+            await until_logged(cluster, 3, "node id in use")
             await until_logged(cluster, 3, "node=5 event=ready")
             await settled(kv, 1, 2, 5)
 
@@ -138,8 +144,13 @@ async def test_an_aborted_join_removes_the_new_node(tmp_path, mode):
             aborted = await member_command(cluster, "abort", "--json")
             assert aborted.returncode == 0, aborted.stderr
             assert [member["id"] for member in json.loads(aborted.stdout)["members"]] == [1, 2, 3]
-            cluster.join(4)
-            await settled(kv, 1, 2, 3, 5)
+
+            # A node that loses its disk right after its admission ends that move itself.
+            shutil.rmtree(tmp_path / "node-4")
+            await admit_without_starting(kv, cluster, 4)
+            shutil.rmtree(tmp_path / "node-4")
+            cluster.join(4, "--rejoin")
+            await settled(kv, 1, 2, 3, 6)
 
 
 @MODES
@@ -230,6 +241,21 @@ async def test_the_launcher_replaces_a_lost_node_of_a_sharded_cluster(tmp_path):
             await settled(kv, 1, 3, 4, 5)
             cluster.kill(3)
             assert await read_keys(kv) == expected
+
+
+@pytest.mark.slow
+async def test_a_restored_ticket_is_not_admitted_again(tmp_path):
+    with growable_cluster(tmp_path, 1) as cluster:
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            await write_keys(kv, 1)
+            await admit_without_starting(kv, cluster, 2)
+            shutil.copytree(tmp_path / "node-2", tmp_path / "snapshot")
+            cluster.join(2)
+            await settled(kv, 1, 2)
+        lose_disk(cluster, 2)
+        (tmp_path / "snapshot").rename(tmp_path / "node-2")
+        with pytest.raises(paxoskv.ConfigurationError, match="old copy of node 2"):
+            await restart(cluster, 2)
 
 
 @pytest.mark.slow

@@ -41,19 +41,26 @@ def test_fully_replicated_data_is_sharded_only_by_a_move(epoch):
     file = file_of(1, 2, 3, 4, replicas=3, epoch=epoch)
     found = first_map(file, NEW_DISK.joined(True))
     assert [each.old for each in found.ranges] == [(1, 2, 3, 4)]
-    assert (move_plan.from_file(found, file, {}) is not None) == (epoch == 2)
+    assert (move_plan.from_file(found, file, {}, SHARDED.ids) is not None) == (epoch == 2)
 
 
 def test_a_raised_epoch_with_new_addresses_needs_no_move():
-    assert move_plan.from_file(SHARDED, file_of(1, 2, 3, 4, epoch=2, port=7), {}) is None
+    assert move_plan.from_file(SHARDED, file_of(1, 2, 3, 4, epoch=2, port=7), {}, SHARDED.ids) is None
 
 
 def test_a_stale_file_cannot_remove_members_or_revive_an_id():
     with pytest.raises(BadRequest, match="omits the members 4"):
-        move_plan.from_file(SHARDED, file_of(1, 2, 3, epoch=2), {})
+        move_plan.from_file(SHARDED, file_of(1, 2, 3, epoch=2), {}, SHARDED.ids)
     smaller = SHARDED.begin_move(SHARDED.members[:3], 3).finish_move()
     with pytest.raises(BadRequest, match="never reused"):
-        move_plan.from_file(smaller, file_of(1, 2, 3, 4, epoch=2), {4: "disk"})
+        move_plan.from_file(smaller, file_of(1, 2, 3, 4, epoch=2), {4: "disk"}, SHARDED.ids)
+
+
+def test_a_file_replaces_only_members_that_an_earlier_file_listed():
+    file = file_of(1, 2, 3, 5, epoch=2)
+    assert move_plan.from_file(SHARDED, file, {5: "disk"}, listed=(1, 2, 3, 4))
+    with pytest.raises(BadRequest, match="omits the members 4"):
+        move_plan.from_file(SHARDED, file, {5: "disk"}, listed=(1, 2, 3))
 
 
 def test_a_replacement_takes_the_zone_and_exactly_the_slots_of_its_predecessor():

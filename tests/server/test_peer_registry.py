@@ -109,3 +109,20 @@ def test_the_map_identifies_the_disks_of_members_that_were_never_connected(known
     for empty in (hello(4, storage_uuid="empty"), hello(3, joining=True)):
         with pytest.raises(IdTaken):
             known.check(empty)
+
+
+def test_a_ticket_admits_only_one_database(known):
+    known.follow(ClusterMap.of((1, 2, 3)).begin_move([Member(1), Member(2), Member(4, disk="ticket")], 0))
+    meet(known, hello(4, ticket="ticket"))
+    with pytest.raises(IdTaken):
+        known.check(hello(4, ticket="ticket", storage_uuid="recreated"))
+
+
+def test_an_old_copy_is_still_refused_after_a_restart(known):
+    meet(known, hello(2))
+    known.record_heartbeat(2, 5, votes=True, founder=True)
+    restarted = PeerRegistry(OWN, {}, ())
+    restarted.restore_commits(known.encode_commits())
+    restarted.check(hello(2))
+    with pytest.raises(ProtocolError, match="has lost votes"):
+        restarted.check(hello(2, incarnation=2, process_nonce=7, commits=4))
