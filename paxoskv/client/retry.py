@@ -11,6 +11,7 @@ and starts over, until its deadline.
 """
 
 import asyncio
+import contextlib
 from typing import Any, Final
 
 from paxoskv.client import answers
@@ -20,7 +21,7 @@ from paxoskv.client.link import Link, node_timeout_ms
 from paxoskv.client.requests import Request
 from paxoskv.client.routing import Router
 from paxoskv.core import operations, retry
-from paxoskv.core.errors import OutcomeUnknown, PaxosKVError, Unavailable, ValueUnavailable
+from paxoskv.core.errors import OutcomeUnknown, OutOfLimits, PaxosKVError, Unavailable, ValueUnavailable
 from paxoskv.core.operations import CONDITION_FAILED, ERROR_STATUS_MIN
 from paxoskv.core.results import Result
 from paxoskv.core.retry import Verdict, WriteCopies
@@ -284,7 +285,9 @@ class Call:
         elif all([attempt.link.has_stopped(now) for attempt in attempts]) or (
             len(attempts) < _ATTEMPTS_IN_FLIGHT_MAX and router.hedging.take_token(now)
         ):
-            self._send(link, now)
+            # While limits are being changed, nodes differ. That error would be definite, but a copy is in flight.
+            with contextlib.suppress(OutOfLimits):
+                self._send(link, now)
 
     def _can_carry(self, link: Link) -> bool:
         """Whether the node would recognize a copy. During an upgrade, some enable operation ids before others."""

@@ -177,6 +177,7 @@ class PaxosEngine:
         self._effects: Effects[Message] = Effects()
         self._tick_at = _NEVER
         """Cached result of `_next_tick`."""
+        self._is_loading_map = False
         self._incarnations: dict[int, int] = {}
         self._handlers: dict[type, Callable[[int, Any], None]] = {
             Proposals: self.service.on_proposals,
@@ -256,6 +257,9 @@ class PaxosEngine:
             self.intake.loaded(self.records.admit(key, blob))
         self.reader.loaded()
         self.handoff.loaded()
+        if self._is_loading_map and MAP_KEY in records:
+            self._is_loading_map = False
+            self._refresh_map()
         self.orphan_promises.loaded(records)
         for waited in self.pending_loads.loaded(records):
             if isinstance(waited.message, Reads):
@@ -373,6 +377,9 @@ class PaxosEngine:
         record = self.records.resident.get(MAP_KEY)
         if record is not None and record.accepted:
             self.mover.refresh()
+        elif record is None and self.gc_scheduler is not None and not self.records.stored.lacks(MAP_KEY):
+            self._is_loading_map = True
+            self._load([MAP_KEY])
 
     # Peer messages.
 
@@ -597,9 +604,8 @@ class PaxosEngine:
         if self.trimmer is not None:
             soonest = min(soonest, max(self.trimmer.deadline(), self.context.now))
         soonest = min(soonest, self.subscriber.deadline())
-        if self.context.epoch:
-            moves = min(self.sync.deadline(), self.purge.deadline(), self.mover.deadline())
-            soonest = min(soonest, max(moves, self.context.now))
+        moves = min(self.sync.deadline(), self.purge.deadline(), self.mover.deadline())
+        soonest = min(soonest, max(moves, self.context.now))
         if (
             self.proposer.waiting
             or self.intake.waiting

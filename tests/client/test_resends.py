@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 import paxoskv
 from paxoskv.client import hedging
@@ -74,6 +75,14 @@ async def test_a_swap_whose_old_value_is_gone_says_that_it_took_effect(nodes, kv
     nodes[1].answer_as = lambda identifier: wire.Answer(identifier, retry.VALUE_UNAVAILABLE, b"\0", 7)
     with pytest.raises(paxoskv.ValueUnavailable, match="took effect once, at version 7"):
         await kv.swap("k", "v")
+
+
+async def test_a_node_with_smaller_limits_does_not_make_the_error_definite(nodes, kv):
+    nodes[0].hang = True
+    connection = kv._router.links[1].connection
+    connection.hello = replace(connection.hello, value_bytes_max=1)
+    with pytest.raises(paxoskv.OutcomeUnknown):
+        await kv.put("k", "too long", timeout=0.4)
 
 
 async def test_closing_the_client_leaves_a_sent_write_in_doubt(nodes, kv):

@@ -142,6 +142,21 @@ def test_a_move_continues_if_its_proposer_dies_before_it_learns_the_outcome():
     assert cluster.map(2).ids == (2, 3)
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_map_that_was_chosen_unnoticed_takes_effect_without_waiting_for_a_failure(restarts):
+    cluster = MovingCluster(sweeps=True)
+    cluster.engine(1).propose_map(cluster.map(1).begin_move(map(Member, (1, 2)), 0), cluster.now)
+    cluster.end_iteration(1)
+    cluster.run_among(seconds=0.5 if restarts else 5.005, drop=Accepted)
+    assert cluster.map(1).epoch == 0
+    if restarts:
+        for step in (cluster.checkpoint, cluster.crash, cluster.restart):
+            for node in (1, 2, 3):
+                step(node)
+    cluster.run_among()
+    assert cluster.map(2).ids == (1, 2)
+
+
 def test_simulated_moves_under_faults_break_no_invariant():
     totals = Totals()
     for seed in range(12):

@@ -21,6 +21,8 @@ from paxoskv.paxos.move.store import MapStore
 from paxoskv.paxos.move.sync import Sync
 
 _TIMEOUT_S: Final = 5.0
+# A reachable node gets a longer grace period, since one page can wait for a checkpoint or a contended key.
+_REACHABLE_FACTOR: Final = 6
 
 
 class MoveCoordinator:
@@ -48,6 +50,8 @@ class MoveCoordinator:
         """By node: the pages that it has synced in the current epoch, and when that number last changed."""
         self._is_busy = False
         """An operation on the map's register is in flight."""
+        self._is_unsure = False
+        """The last such operation failed, so a newer map may be chosen without any node knowing."""
         self._wake = 0.0
 
     # Choosing.
@@ -70,7 +74,7 @@ class MoveCoordinator:
             self._submit(operation)
 
     def _on_result(self, operation: Operation, result: Result) -> None:
-        self._is_busy = False
+        self._is_busy, self._is_unsure = False, result.status >= operations.ERROR_STATUS_MIN
         is_swapped = operation.kind == operations.CAS and result.status == operations.OK
         chosen = operation.argument if is_swapped else result.value
         if result.status in (operations.OK, operations.CONDITION_FAILED) and isinstance(chosen, bytes):
@@ -133,6 +137,8 @@ class MoveCoordinator:
     def deadline(self) -> float:
         """Return when the next tick is needed."""
         context = self._context
+        if self._is_unsure:
+            return self._wake
         return self._wake if context.epoch and (context.placement.map.move is not None or self._uninformed()) else inf
 
     def tick(self) -> None:
@@ -147,6 +153,8 @@ class MoveCoordinator:
             self._record_progress(context.node, self._sync.is_complete, self._sync.pages)
             if not self._awaits_member() and self._is_synced():
                 self.propose(context.placement.map.finish_move())
+        if self._is_unsure:
+            self.refresh()
 
     # Finishing.
 
@@ -158,5 +166,9 @@ class MoveCoordinator:
         """Whether a node that gains slots is still copying. Finishing without it is safe, but leaves fewer copies."""
         context = self._context
         gaining = {node for group in context.placement.groups for node in group.new if node not in group.old}
-        progress = [self._progress.setdefault(node, (0, context.now)) for node in sorted(gaining - self._synced)]
-        return any([context.now < changed_at + context.timing.sync_grace_s for _, changed_at in progress])
+        waits = False
+        for node in sorted(gaining - self._synced):
+            _, changed_at = self._progress.setdefault(node, (0, context.now))
+            factor = _REACHABLE_FACTOR if node in context.up or node == context.node else 1
+            waits = waits or context.now < changed_at + factor * context.timing.sync_grace_s
+        return waits

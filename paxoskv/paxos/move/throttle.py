@@ -24,6 +24,6 @@ class Throttle:
     def next_page_at(self) -> float:
         """End a page and return when the next may start."""
         context = self._context
-        is_idle = context.requests == self._requests
+        is_idle = context.requests == self._requests or not context.serving
         self._requests = context.requests
         return context.now + (0.0 if is_idle else min(_PAUSE_FACTOR * (context.now - self._began_at), _PAUSE_S_MAX))
