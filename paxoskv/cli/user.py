@@ -19,13 +19,14 @@ from paxoskv.wire import users as wire
 
 ResultT = TypeVar("ResultT")
 Prefixes = tuple[str, ...]
+_READS = (wire.LIST, wire.IS_LOGIN_REQUIRED)
 
 
 @click.group(short_help="Manage users and their rights.")
 def user() -> None:
     """Manage users, and their read and write rights by key prefix.
 
-    The first user must be an admin. From then on, every client must log in.
+    The first user must be an admin. From then on, every client must log in, unless you pass --allow-anonymous.
 
     \b
     Examples:
@@ -55,8 +56,13 @@ def _rights_options(command: F) -> F:
 
 @user.command(short_help="Add a user.")
 @_rights_options
+@click.option(
+    "--allow-anonymous",
+    is_flag=True,
+    help="With the first user: let clients without a login use all keys until `paxoskv user require-login`.",
+)
 @_change_options
-def add(name: str, admin: bool, read: Prefixes, write: Prefixes, **options: Any) -> None:
+def add(name: str, admin: bool, read: Prefixes, write: Prefixes, allow_anonymous: bool, **options: Any) -> None:
     """Add a user. The password comes from a prompt, or from the first line of standard input.
 
     \b
@@ -64,7 +70,22 @@ def add(name: str, admin: bool, read: Prefixes, write: Prefixes, **options: Any)
         paxoskv user add root --admin
         paxoskv user add shop --read shop/ --write shop/ < password.txt
     """
-    _change(wire.ADD, wire.UserChange(name, _read_password(), _rights(admin, read, write)), **options)
+    _change(wire.ADD, wire.UserChange(name, _read_password(), _rights(admin, read, write), allow_anonymous), **options)
+
+
+@user.command("require-login", short_help="End anonymous access.")
+@endpoints_option
+@timeout_option
+@json_option("Print the result as JSON.")
+def require_login(endpoints: str, timeout: float, as_json: bool) -> None:
+    """End the access that `user add --allow-anonymous` left open, on open connections too. This cannot be undone.
+
+    \b
+    Examples:
+        paxoskv user require-login
+    """
+    _call(endpoints, timeout, wire.REQUIRE_LOGIN, None, type(None))
+    say(json.dumps({"login_required": True}) if as_json else "every client must now log in")
 
 
 @user.command("list", short_help="Show users and their rights.")
@@ -79,18 +100,21 @@ def list_users(endpoints: str, timeout: float, as_json: bool) -> None:
         paxoskv user list
     """
     users = _call(endpoints, timeout, wire.LIST, None, dict[str, Rights])
+    is_login_required = _call(endpoints, timeout, wire.IS_LOGIN_REQUIRED, None, bool)
     if as_json:
         entries = [
             {"name": name, "admin": rights.admin, "read": _texts(rights.read), "write": _texts(rights.write)}
             for name, rights in users.items()
         ]
-        say(json.dumps({"users": entries}))
+        say(json.dumps({"users": entries, "login_required": is_login_required}))
     elif not users:
         say("no users: every client has all rights")
     else:
         width = max(map(len, users))
         for name, rights in users.items():
             say(f"{name:{width}}  {_describe(rights)}")
+        if not is_login_required:
+            say("anonymous clients may use all keys until you run `paxoskv user require-login`")
 
 
 @user.command(short_help="Remove a user.")
@@ -187,6 +211,6 @@ def _change(name: str, change: wire.UserChange, endpoints: str, timeout: float, 
 def _call(endpoints: str, timeout: float, name: str, request: object, result_type: type[ResultT]) -> ResultT:
     async def connected() -> ResultT:
         async with connect(endpoints, timeout=timeout) as kv:
-            return await call(kv, name, request, result_type)
+            return await call(kv, name, request, result_type, is_write=name not in _READS)
 
     return run_until_sigterm(connected())

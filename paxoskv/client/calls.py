@@ -5,7 +5,7 @@ from typing import Final, Protocol, TypeVar
 
 from paxoskv.client.link import Link
 from paxoskv.client.routing import Router
-from paxoskv.core.errors import NotReached, PaxosKVError, Unavailable
+from paxoskv.core.errors import NotReached, OutcomeUnknown, PaxosKVError, ShuttingDown, Unavailable
 
 ResultT = TypeVar("ResultT")
 
@@ -29,8 +29,31 @@ async def call(
     *,
     node: int | None = None,
     timeout: float | None = None,
+    is_write: bool = False,
 ) -> ResultT:
-    """Run a call on the node with this id, or on any responsive node. Raises CallsUnsupported for an old release."""
+    """Run a call on the node with this id, or on any responsive node. Raises CallsUnsupported for an old release.
+
+    With `is_write`, every failure after an attempt that may have taken effect raises OutcomeUnknown.
+    """
+    in_doubt: list[Link] = []
+    try:
+        return await _repeat(kv, name, request, result_type, node, timeout, in_doubt)
+    except PaxosKVError as error:
+        if is_write and in_doubt and error.definite:
+            raise OutcomeUnknown(f"the change sent to {in_doubt[0].address} may have taken effect ({error})") from None
+        raise
+
+
+async def _repeat(
+    kv: Caller,
+    name: str,
+    request: object,
+    result_type: type[ResultT],
+    node: int | None,
+    timeout: float | None,
+    in_doubt: list[Link],
+) -> ResultT:
+    """Try until the deadline. Adds the link of each attempt to `in_doubt`, unless its node refused the call."""
     kv._start()
     router, seconds = kv._router, kv._timeout if timeout is None else timeout
     tried: set[Link] = set()
@@ -47,9 +70,13 @@ async def call(
                     continue
                 tried.add(link)
                 router.has_sent = True
+                in_doubt.append(link)
                 try:
                     return await link.call(name, request, result_type, fails_over=node is None)
                 except PaxosKVError as error:
+                    # These two also end calls that are already running.
+                    if error.definite and not isinstance(error, NotReached | ShuttingDown):
+                        in_doubt.pop()
                     if error.definite and not error.retryable:
                         raise
                     failure = error

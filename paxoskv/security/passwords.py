@@ -2,6 +2,7 @@
 
 import hashlib
 import hmac
+import re
 import secrets
 from typing import Final
 
@@ -10,6 +11,7 @@ from msgspec import Struct
 PASSWORD_BYTES_MAX: Final = 1024
 _COST: Final = 2**15
 _BLOCK_SIZE: Final = 8
+_ENCODED_HASH: Final = re.compile(r'(?<=\\"password\\":\[)\\"[\w+/]{22}==\\",\\"[\w+/]{43}=\\"')
 
 
 class PasswordHash(Struct, frozen=True, array_like=True):
@@ -35,6 +37,11 @@ class PasswordHash(Struct, frozen=True, array_like=True):
 
 NO_PASSWORD: Final = PasswordHash(bytes(16), b"")
 """Matches nothing. It is checked for unknown users, so that response times do not reveal which names exist."""
+
+
+def redact_hashes(line: str) -> str:
+    """Remove the salts and digests from every user table that a line of JSON contains as a string."""
+    return _ENCODED_HASH.sub("redacted", line) if "password" in line else line
 
 
 def _scrypt(password: bytes, salt: bytes, cost: int) -> bytes:

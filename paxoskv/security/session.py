@@ -10,6 +10,7 @@ from paxoskv.security.passwords import PasswordHash
 from paxoskv.security.users import Rights, User, UserTable
 
 _ALL_RIGHTS: Final = Rights(True, (b"",), (b"",))
+_ALL_KEYS: Final = Rights(False, (b"",), (b"",))
 _REFRESH_WAIT_S: Final = 0.5
 
 
@@ -27,9 +28,14 @@ class AccessControl:
         self._sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 
     @property
+    def has_users(self) -> bool:
+        """Whether the cluster has users, or may have."""
+        return self.table is None or bool(self.table.users)
+
+    @property
     def requires_login(self) -> bool:
         """Whether anonymous clients are refused."""
-        return self.table is None or bool(self.table.users)
+        return self.has_users and not (self.table and self.table.allows_anonymous)
 
     def open_session(self, address: str) -> "Session":
         """Create an anonymous session for a client at this IP address."""
@@ -63,7 +69,7 @@ class Session:
         """The cluster id that the client has pinned, if any."""
         self.user = ""
         self.is_authenticated = False
-        """True for every session while the cluster has no users."""
+        """True for every session while the cluster requires no login."""
         self.is_admin = False
         self.is_logging_in = False
         self.rights = Rights()
@@ -96,7 +102,8 @@ class Session:
         else:
             self.user = ""
             self.is_authenticated = not self._access.requires_login
-            self.rights = _ALL_RIGHTS if self.is_authenticated else Rights()
+            anonymous = _ALL_KEYS if self._access.has_users else _ALL_RIGHTS
+            self.rights = anonymous if self.is_authenticated else Rights()
         self.is_admin = self.rights.admin
 
     def may_read(self, key: bytes) -> bool:

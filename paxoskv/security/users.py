@@ -56,6 +56,8 @@ class UserTable(Struct, frozen=True):
 
     users: dict[str, User] = {}
     recent_changes: tuple[int, ...] = ()
+    allows_anonymous: bool = False
+    """Whether clients without a login may still use all keys, while credentials are handed out."""
 
     @classmethod
     def decode(cls, encoded: bytes | str) -> "UserTable":
@@ -72,45 +74,52 @@ class UserTable(Struct, frozen=True):
             return self
         return replace(change(self), recent_changes=(*self.recent_changes, change_id)[-_RECENT_CHANGES_MAX:])
 
-    def add(self, name: str, password: PasswordHash, rights: Rights) -> "UserTable":
-        """Add a user."""
+    def add(self, name: str, password: PasswordHash, rights: Rights, allow_anonymous: bool = False) -> "UserTable":
+        """Add a user. Only the first can leave the cluster open to anonymous clients."""
+        if allow_anonymous and self.users:
+            raise BadRequest("--allow-anonymous applies only to the first user")
         if not _NAME.fullmatch(name):
             raise BadRequest("a user name has 1 to 64 letters, digits and _ . @ -, and does not start with . @ or -")
         if name in self.users:
             raise BadRequest(f"user {name!r} already exists")
         if not self.users and not rights.admin:
             raise BadRequest("the first user must be an admin; add --admin")
-        return _checked({**self.users, name: User(password, Rights().plus(rights))})
+        table = self._with_users({**self.users, name: User(password, Rights().plus(rights))})
+        return replace(table, allows_anonymous=self.allows_anonymous or allow_anonymous)
+
+    def require_login(self) -> "UserTable":
+        """End anonymous access."""
+        if not self.users:
+            raise BadRequest("the cluster has no users; add an admin first")
+        return replace(self, allows_anonymous=False)
 
     def remove(self, name: str) -> "UserTable":
         """Remove a user."""
         self._find(name)
-        return _checked({other: user for other, user in self.users.items() if other != name})
+        return self._with_users({other: user for other, user in self.users.items() if other != name})
 
     def set_password(self, name: str, password: PasswordHash) -> "UserTable":
         """Replace a user's password."""
-        return _checked({**self.users, name: replace(self._find(name), password=password)})
+        return self._with_users({**self.users, name: replace(self._find(name), password=password)})
 
     def grant(self, name: str, rights: Rights) -> "UserTable":
         """Add to a user's rights."""
         user = self._find(name)
-        return _checked({**self.users, name: replace(user, rights=user.rights.plus(rights))})
+        return self._with_users({**self.users, name: replace(user, rights=user.rights.plus(rights))})
 
     def revoke(self, name: str, rights: Rights) -> "UserTable":
         """Take rights from a user."""
         user = self._find(name)
-        return _checked({**self.users, name: replace(user, rights=user.rights.minus(rights))})
+        return self._with_users({**self.users, name: replace(user, rights=user.rights.minus(rights))})
 
     def _find(self, name: str) -> User:
         if name not in self.users:
             raise BadRequest(f"there is no user {name!r}")
         return self.users[name]
 
-
-def _checked(users: dict[str, User]) -> UserTable:
-    if not any(user.rights.admin for user in users.values()):
-        raise BadRequest("this user is the last admin; grant the admin right to another user first")
-    table = UserTable(users)
-    if len(table.encode()) > TABLE_BYTES_MAX:
-        raise BadRequest(f"users and rights would exceed {TABLE_BYTES_MAX >> 10} KiB; remove some first")
-    return table
+    def _with_users(self, users: dict[str, User]) -> "UserTable":
+        if not any(user.rights.admin for user in users.values()):
+            raise BadRequest("this user is the last admin; grant the admin right to another user first")
+        if len(UserTable(users).encode()) > TABLE_BYTES_MAX:
+            raise BadRequest(f"users and rights would exceed {TABLE_BYTES_MAX >> 10} KiB; remove some first")
+        return replace(self, users=users)

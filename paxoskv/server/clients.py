@@ -116,7 +116,7 @@ class ProtocolDetector(asyncio.Protocol):
             self._refuse()
         elif excess > 0:
             self._timer = asyncio.get_running_loop().call_later(_EXCESS_GRACE_S, self._refuse)
-        elif self._dispatcher.requires_login:
+        elif self._dispatcher.access.requires_login:
             self._timer = asyncio.get_running_loop().call_later(LOGIN_S_MAX, self.close)
 
     def connection_lost(self, exc: Exception | None) -> None:

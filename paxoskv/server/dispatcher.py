@@ -139,7 +139,7 @@ class Dispatcher:
     @property
     def requires_login(self) -> bool:
         """Whether the cluster has users."""
-        return self.access.requires_login
+        return self.access.has_users
 
     def open_session(self, address: str) -> Session:
         """Create an anonymous session for a client at this IP address."""

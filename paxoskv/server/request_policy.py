@@ -67,6 +67,8 @@ class RequestPolicy:
         if needed is not Access.STATUS and self._context.uptime_s() > self._access.valid_until:
             return _STALE_USERS
         if needed is Access.ADMIN and not session.is_admin:
+            if not session.user:
+                return _NO_LOGIN
             return refusal(errors.PermissionDenied, f"user {session.user} lacks the admin right")
         return None
 

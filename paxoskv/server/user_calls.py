@@ -30,6 +30,8 @@ class UserCalls:
         calls.register(wire.GRANT, UserChange, self._grant, Access.ADMIN)
         calls.register(wire.REVOKE, UserChange, self._revoke, Access.ADMIN)
         calls.register(wire.SET_PASSWORD, UserChange, self._set_password, Access.USER)
+        calls.register(wire.REQUIRE_LOGIN, type(None), self._require_login, Access.ADMIN)
+        calls.register(wire.IS_LOGIN_REQUIRED, type(None), self._is_login_required, Access.ADMIN)
 
     async def _log_in(self, caller: Caller, credentials: tuple[str, str]) -> None:
         await self._dispatcher.log_in(caller, credentials[0], credentials[1].encode())
@@ -40,8 +42,18 @@ class UserCalls:
     async def _add(self, caller: Caller, request: UserChange) -> None:
         password = await self._dispatcher.authenticator.hash_password(request.password.encode())
         await self._change(
-            "user added", caller, request, lambda users: users.add(request.name, password, request.rights)
+            "user added",
+            caller,
+            request,
+            lambda users: users.add(request.name, password, request.rights, request.allow_anonymous),
         )
+
+    async def _require_login(self, caller: Caller, _request: None) -> None:
+        await self._change("anonymous access ended", caller, UserChange("anonymous"), UserTable.require_login)
+
+    async def _is_login_required(self, _caller: Caller, _request: None) -> bool:
+        table = await self._store.read()
+        return bool(table.users) and not table.allows_anonymous
 
     async def _remove(self, caller: Caller, request: UserChange) -> None:
         await self._change("user removed", caller, request, lambda users: users.remove(request.name))

@@ -5,6 +5,8 @@
 2. A node with it polls the table by quorum reads. It serves data only for VALID_S after a successful read began, which
    bounds how long a partitioned node honours revoked rights.
 3. The last table is also kept in the node's metadata, so that users can log in and see the status without a quorum.
+4. If the table's replica set has no quorum but another one has, the last table stays valid. Otherwise the loss of one
+   replica set would stop all shards.
 """
 
 import asyncio
@@ -15,9 +17,11 @@ from typing import Final
 
 import msgspec
 
+from paxoskv.cluster.map import ClusterMap, Range
 from paxoskv.core import features, operations
 from paxoskv.core.errors import BadRequest, PaxosKVError, Unavailable
 from paxoskv.core.operations import Operation
+from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.security.users import UserTable
 from paxoskv.server.cluster_state import ClusterState
@@ -27,8 +31,20 @@ from paxoskv.storage.contract import Storage
 
 POLL_S: Final = 0.25
 VALID_S: Final = 10.0
+_READ_S_MAX: Final = 4.0  # Two reads can fail before the table expires.
 _ENABLE_S_MAX: Final = 3.0
 _METADATA_NAME: Final = "users"
+
+
+def may_serve_unconfirmed(table: UserTable | None, cluster_map: ClusterMap, reachable: set[int]) -> bool:
+    """Whether rule 4 applies. It never does to an empty table, which would make every client an admin."""
+
+    def has_quorum(slots: Range) -> bool:
+        return all([2 * len(reachable.intersection(nodes)) > len(nodes) for nodes in (slots.old, slots.new)])
+
+    if table is None or not table.users:
+        return False
+    return not has_quorum(cluster_map.range_of(key_slot(USERS_KEY))) and any(map(has_quorum, cluster_map.ranges))
 
 
 class UserStore:
@@ -42,10 +58,11 @@ class UserStore:
         self._access = dispatcher.access
         self._encoded = storage.metadata.get(_METADATA_NAME)
         self._changed = asyncio.Event()
+        self._is_unconfirmed = False
         if self._may_have_users():
             self._access.valid_until = -math.inf
         if features.LOGIN in cluster.features:
-            self._access.install(self._saved_table())
+            self._install(self._saved_table())
 
     def _may_have_users(self) -> bool:
         # A node that replaces another through cluster.toml learns the features only together with the cluster id.
@@ -81,12 +98,31 @@ class UserStore:
         try:
             encoded, _ = await self._read()
         except PaxosKVError:
+            self._extend_last_table()
             return
+        if self._is_unconfirmed:
+            self._is_unconfirmed = False
+            self._context.log.info("users confirmed")
         if encoded != self._encoded:
             self._encoded = encoded
-            self._access.install(UserTable.decode(encoded))
+            self._install(UserTable.decode(encoded))
             self._changed.set()
         self._access.valid_until = valid_until
+
+    def _extend_last_table(self) -> None:
+        context, access = self._context, self._access
+        if context.uptime_s() < _READ_S_MAX:
+            return  # The links to healthy replicas may not be up yet.
+        if may_serve_unconfirmed(access.table, context.cluster_map, self._dispatcher.reachable_nodes()):
+            access.valid_until = context.uptime_s() + VALID_S
+            if not self._is_unconfirmed:
+                self._is_unconfirmed = True
+                context.log.warning("serving with the last known users", reason="their replica set has no quorum")
+
+    def _install(self, table: UserTable | None) -> None:
+        self._access.install(table)
+        if table is not None and table.allows_anonymous:
+            self._context.log.warning("anonymous clients may use all keys", until="paxoskv user require-login")
 
     async def _save_changes(self) -> None:
         """Runs apart from polling, which must continue while the disk is full."""
@@ -95,7 +131,8 @@ class UserStore:
             await self._storage.save_metadata({_METADATA_NAME: self._encoded or ""})
 
     async def _read(self) -> tuple[str, int]:
-        result = await self._dispatcher.execute(Operation(operations.GET, USERS_KEY))
+        deadline = self._context.now() + _READ_S_MAX
+        result = await self._dispatcher.execute(Operation(operations.GET, USERS_KEY, deadline=deadline))
         return result.value.decode() if isinstance(result.value, bytes) else "", result.version
 
     async def read(self) -> UserTable:

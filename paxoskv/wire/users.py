@@ -16,6 +16,8 @@ REMOVE: Final = "user.remove"
 SET_PASSWORD: Final = "user.passwd"
 GRANT: Final = "user.grant"
 REVOKE: Final = "user.revoke"
+REQUIRE_LOGIN: Final = "user.require-login"
+IS_LOGIN_REQUIRED: Final = "user.is-login-required"
 
 
 class UserChange(Struct, frozen=True):
@@ -24,5 +26,6 @@ class UserChange(Struct, frozen=True):
     name: Annotated[str, Meta(max_length=256)]
     password: str = ""
     rights: Rights = Rights()
+    allow_anonymous: bool = False
     change_id: int = field(default_factory=lambda: secrets.randbits(63))
     """Lets the cluster recognize a resent call."""

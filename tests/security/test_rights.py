@@ -45,7 +45,8 @@ ARGUMENTS = {
     op.SETRANGE: (op.range_argument(0, b"1"),),
 }
 # A new call must be listed here or need the admin right.
-NON_ADMIN_CALLS = {"login", "map", "user.passwd", "member.list", "backup.source", "backup.versions", "watch"}
+ANONYMOUS_CALLS = {"login", "member.resume-join"}
+NON_ADMIN_CALLS = {*ANONYMOUS_CALLS, "map", "user.passwd", "member.list", "backup.source", "backup.versions", "watch"}
 
 
 @pytest.fixture(scope="module")
@@ -100,7 +101,7 @@ def test_every_call_needs_a_login_and_most_need_the_admin_right(connect, served)
     calls = served[0].dispatcher.calls.by_name
     assert {name for name, call in calls.items() if call.access is not Access.ADMIN} == NON_ADMIN_CALLS
     anonymous, user = connect(), connect("both")
-    for name in calls.keys() - {users.LOGIN}:
+    for name in calls.keys() - ANONYMOUS_CALLS:
         assert anonymous.try_call(name).status == NO_LOGIN, name
     for name in calls.keys() - NON_ADMIN_CALLS:
         assert user.try_call(name).status == DENIED, name

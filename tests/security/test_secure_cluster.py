@@ -1,5 +1,6 @@
 """Secured clusters of real processes, used through the commands and clients."""
 
+import asyncio
 import json
 import shlex
 import subprocess
@@ -8,18 +9,22 @@ import sys
 import pytest
 import redis
 from click.testing import CliRunner
-from harness.native import NativeConnection, wait_until
+from harness.native import NativeConnection, node_in_thread, wait_until
 from harness.processes import running_cluster, started
 
 import paxoskv
 import paxoskv.sync
 from paxoskv.cli import main
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
 from paxoskv.core.address import Address
+from paxoskv.core.slots import key_slot
+from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.local import launcher
 from paxoskv.security.tls import client_context
 from paxoskv.security.users import Rights
 from paxoskv.server import config
+from paxoskv.server.user_store import UserStore
 from paxoskv.wire import client as wire
 from paxoskv.wire import users
 
@@ -141,3 +146,56 @@ def test_no_node_stays_open_after_the_first_user_is_added(tmp_path, mode):
             assert b"confirm users and rights" in alone.run(operations.GET, b"k").value
             restart(3)
             wait_until(lambda: alone.run(operations.PUT, b"k", b"v").status == operations.OK)
+
+
+def test_credentials_can_be_handed_out_before_logins_are_required(tmp_path, monkeypatch):
+    root = {"PAXOSKV_USER": "root", "PAXOSKV_PASSWORD": "pw"}
+    with node_in_thread(tmp_path) as (_, address), NativeConnection(address) as anonymous:
+        monkeypatch.setenv("PAXOSKV_ENDPOINTS", str(Address(*address)))
+        assert run("user add root --admin --allow-anonymous", "pw").exit_code == 0
+        assert run("user add shop --read shop/", "pw", **root).exit_code == 0
+        assert anonymous.run(operations.PUT, b"shop/k", b"v").status == operations.OK
+        assert "authentication required" in run("user add other --admin", "pw").output
+        assert "admin right" in run("user passwd root", "other").output
+        assert "anonymous clients may use all keys" in run("user list", **root).output
+        with redis.Redis(*address, username="shop", password="pw") as shop:
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                shop.get("other")
+            assert run("user require-login", **root).exit_code == 0
+            wait_until(lambda: anonymous.run(operations.GET, b"k").status == errors.AuthenticationFailed.status)
+            assert shop.get("shop/k") == b"v"
+        assert json.loads(run("user list --json", **root).stdout)["login_required"]
+
+
+@pytest.mark.parametrize("fault", ["no reply", "resend refused"])
+def test_an_applied_change_never_reports_a_definite_error(tmp_path, monkeypatch, fault):
+    async def update_then_fail(store, change):
+        await update(store, change)
+        if fault == "no reply":
+            await asyncio.Event().wait()
+        raise errors.OutcomeUnknown("the reply was lost")
+
+    update = UserStore.update
+    monkeypatch.setattr(UserStore, "update", update_then_fail)
+    with node_in_thread(tmp_path) as (_, address):
+        monkeypatch.setenv("PAXOSKV_ENDPOINTS", str(Address(*address)))
+        assert "bad-request" in run("user add root --json", "pw").output
+        assert "outcome-unknown" in run("user add root --admin --json --timeout 2", "pw").output
+
+
+@pytest.mark.slow
+def test_other_shards_serve_while_the_replica_set_of_the_users_is_down(tmp_path):
+    with running_cluster(tmp_path, 2, replicas=1) as cluster:
+        with NativeConnection(cluster.config.node(1).client) as first:
+            layout = ClusterMap.decode(first.call("map"))
+            wait_until(lambda: first.try_call(users.ADD, ROOT).status != errors.Unavailable.status)
+        [holder] = layout.range_of(key_slot(USERS_KEY)).new
+        [survivor] = set(layout.ids) - {holder}
+        key = next(key for key in "abcdefgh" if survivor in layout.range_of(key_slot(key.encode())).new)
+        put = f"put {key} v --endpoints {cluster.config.node(survivor).client}"
+        assert run(put, PAXOSKV_USER="root", PAXOSKV_PASSWORD="pw").exit_code == 0
+        cluster.stop_all()
+        cluster.start(survivor)  # After a restart, the table has already expired.
+        cluster.wait_ready(survivor)
+        assert run(put, PAXOSKV_USER="root", PAXOSKV_PASSWORD="pw").exit_code == 0
+        assert "authentication required" in run(put).output

@@ -7,14 +7,18 @@ import threading
 
 import pytest
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded
 from paxoskv.core.scan import Item, ScanOperation
+from paxoskv.core.slots import key_slot
+from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.security import passwords
 from paxoskv.security.login import FAILURES_MAX, Authenticator
 from paxoskv.security.passwords import NO_PASSWORD, PasswordHash
 from paxoskv.security.scan_filter import ScanFilter
 from paxoskv.security.session import AccessControl
 from paxoskv.security.users import Rights, UserTable
+from paxoskv.server.user_store import may_serve_unconfirmed
 
 ADMIN = Rights(admin=True)
 TABLE = UserTable().add("root", NO_PASSWORD, ADMIN).add("app", NO_PASSWORD, Rights(read=(b"a/",)))
@@ -22,6 +26,8 @@ INVALID_CHANGES = [
     ("must be an admin", lambda: UserTable().add("app", NO_PASSWORD, Rights())),
     ("last admin", lambda: TABLE.remove("root")),
     ("last admin", lambda: TABLE.revoke("root", ADMIN)),
+    ("only to the first user", lambda: TABLE.add("new", NO_PASSWORD, ADMIN, allow_anonymous=True)),
+    ("add an admin first", lambda: UserTable().require_login()),
     ("already exists", lambda: TABLE.add("app", NO_PASSWORD, ADMIN)),
     ("a user name has", lambda: TABLE.add("a\n", NO_PASSWORD, ADMIN)),
     ("no user 'x'", lambda: TABLE.grant("x", ADMIN)),
@@ -38,6 +44,16 @@ def test_invalid_changes_are_refused(message, change):
 
 def test_an_admin_can_be_removed_once_there_is_another():
     assert list(UserTable.decode(TABLE.grant("app", ADMIN).remove("root").encode()).users) == ["app"]
+
+
+def test_an_unconfirmed_table_serves_only_if_it_has_users_and_other_shards_have_a_quorum():
+    nodes = {1, 2, 3, 4, 5, 6}
+    sharded = ClusterMap.of(nodes, 3)
+    survivors = nodes - set(sharded.range_of(key_slot(USERS_KEY)).new[:2])
+    assert may_serve_unconfirmed(TABLE, sharded, survivors)
+    for table, reachable in ((None, survivors), (UserTable(), survivors), (TABLE, nodes), (TABLE, {1})):
+        assert not may_serve_unconfirmed(table, sharded, reachable)
+    assert not may_serve_unconfirmed(TABLE, ClusterMap.of(nodes), {1, 2, 3})
 
 
 @pytest.fixture
