@@ -5,20 +5,20 @@ BIN := $(VENV)/bin
 # Which engine demo, sim and verify run: paxos or raft.
 MODE ?= paxos
 INSTALLED := $(VENV)/.installed
-# The compiled build lives in a virtual environment of its own and is made again when a source has changed.
+# The compiled build has its own virtual environment and is rebuilt when a source changes.
 COMPILED_VENV ?= .venv-compiled
 COMPILED := $(COMPILED_VENV)/.installed
-# The Python that .venv has, if there is one, so that the two builds differ in nothing else.
+# Use the same Python as .venv, if it exists, so that the two builds are comparable.
 COMPILED_PYTHON = $(if $(wildcard $(BIN)/python),$(BIN)/python,$(PYTHON))
 WHICH_PYTHON := import sys; print(sys.base_prefix, sys.version)
-# An environment that is made over another Python's keeps half of it.
+# Start clean: files from another Python version would otherwise remain.
 MAKE_VENV = -m venv $(if $(wildcard $(1)/pyvenv.cfg),--clear) $(1)
 
-# By its path. An import finder, as setuptools would have it, comes after the working directory, and there a clone's folder
-# has the package's name.
+# Install by path. The setuptools import finder ranks below the working directory, where a clone named paxoskv
+# would shadow the package.
 EDITABLE := --config-settings editable_mode=compat --editable
-# More than four processes would fight over the disk. A file's tests share clusters, so they stay together. Ten failures say
-# what is wrong; hundreds, as on a full disk, only push that out of a log.
+# More than four workers contend for the disk. Tests in one file share clusters, so they share a worker. Stopping
+# after ten failures keeps the log readable.
 SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder --maxfail 10
 
 LOWEST_VENV := $(VENV)/lowest
@@ -51,7 +51,7 @@ $(INSTALLED): pyproject.toml
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '.[dev]'
 	@touch $@
 
-# As pip does for what it installs. With PYTHONDONTWRITEBYTECODE, which many containers set, every node would do it at each start.
+# Precompile bytecode. With PYTHONDONTWRITEBYTECODE, which many containers set, every node would compile at each start.
 bytecode: $(INSTALLED)
 	@$(BIN)/python -m compileall -q paxoskv bench comparison
 
@@ -87,7 +87,7 @@ test-all: test test-slow
 test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)
 
-# By the compiled build, if there is one of these sources: the same simulations, in half the time. `make compiled` makes one.
+# Use the faster compiled build (`make compiled`) if it is up to date.
 sim: $(INSTALLED)
 	@if $(MAKE) --question --no-print-directory $(COMPILED) 2>/dev/null; then \
 		$(COMPILED_VENV)/bin/paxoskv simulate --mode $(MODE) --seeds 0:2000; \
@@ -116,12 +116,12 @@ can-compile:
 	@command -v $${CC:-cc} >/dev/null && $(COMPILED_PYTHON) -c 'import os, sysconfig; raise SystemExit(not os.path.exists(sysconfig.get_path("include") + "/Python.h"))' \
 		|| { echo "compiling needs a C compiler and Python's headers; on Debian: apt-get install gcc libc6-dev python3-dev"; exit 1; }
 
-# Made again when the Python is another one, too.
+# Also rebuilt when the Python version changes.
 compiled:
 	@[ "$$($(COMPILED_VENV)/bin/python -c '$(WHICH_PYTHON)' 2>/dev/null)" = "$$($(COMPILED_PYTHON) -c '$(WHICH_PYTHON)')" ] || rm -f $(COMPILED)
 	@$(MAKE) --no-print-directory $(COMPILED)
 
-# With a cache of its own, since `make types` may run meanwhile.
+# Use a separate mypy cache, because `make types` may run concurrently.
 $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 	@$(MAKE) --no-print-directory can-compile
 	@rm -rf build
@@ -135,7 +135,7 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 	@touch $@
 	@$(COMPILED_VENV)/bin/paxoskv --version
 
-# PYTHONSAFEPATH: what is installed is tested, and not what lies in the working directory.
+# PYTHONSAFEPATH makes the tests import the installed build instead of the working directory.
 test-compiled: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
 	PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(SIDE_BY_SIDE) tests/server tests/wire tests/redis \

@@ -1,7 +1,6 @@
-"""The build: plain Python; or, with PAXOSKV_COMPILE=1 in the environment, what is hot compiled by mypyc.
+"""Builds the package as pure Python or, with PAXOSKV_COMPILE=1, with the hot modules compiled by mypyc.
 
-The same sources, compiled from their annotations. `make compiled` makes such a build in a
-virtual environment of its own, where no binary can outlive the sources that it came from.
+`make compiled` installs the compiled build in a separate virtual environment, so stale binaries cannot shadow edits.
 """
 
 import os
@@ -10,9 +9,9 @@ from pathlib import Path
 
 from setuptools import setup
 
-# Extensions that are built side by side. Whatever is not named stays interpreted, and may be mixed freely with the
-# rest: what is not hot; the checker, whose recursive types mypyc 2.5 does not survive; the client, whose cancelled
-# calls hang; and the load generator, which awaits while an exception is on its way (mypyc hands that to other tasks).
+# Extensions, built in parallel. All other modules stay interpreted. With mypyc 2.5 these must: the checker (recursive
+# types), the client (cancelled calls hang) and the load generator (it awaits while handling an exception, which mypyc
+# leaks to other tasks).
 GROUPS = {
     "paxos": ["paxoskv/core", "paxoskv/cluster", "paxoskv/records", "paxoskv/paxos"],
     "raft": ["paxoskv/raft"],
@@ -53,9 +52,8 @@ GROUPS = {
         "paxoskv/workload.py",
     ],
 }
-# numbers.py: mypyc folds its constant of 16,384 bits into C. errors.py: it assigns several attributes at once in the
-# bodies of its classes, which mypyc does not know; nothing in it is hot. The others are classes of msgspec,
-# which reads their annotations.
+# numbers.py has a 16,384-bit constant that mypyc would inline into C. errors.py uses tuple assignment in class bodies,
+# which mypyc does not support. The others define msgspec classes, which need their annotations at run time.
 INTERPRETED = {
     "paxoskv/cluster/id_agreement.py",
     "paxoskv/cluster/layout.py",
@@ -73,14 +71,14 @@ INTERPRETED = {
 
 
 def sources(paths: list[str]) -> list[str]:
-    """The modules of a group, those of packages within packages too."""
+    """Return the modules to compile under these paths, including subpackages."""
     found: list[str] = []
     for path in map(Path, paths):
         found += sorted(map(str, path.rglob("*.py"))) if path.is_dir() else [str(path)]
     return [name for name in found if name not in INTERPRETED and not name.endswith("__init__.py")]
 
 
-# pip runs this file twice more, to ask what it needs and is called, and compiling begins with half a minute of mypyc.
+# pip also runs this file twice for metadata. Skip the slow mypyc analysis in those runs.
 if os.environ.get("PAXOSKV_COMPILE") and "bdist_wheel" in sys.argv:
     from mypyc.build import mypycify
 

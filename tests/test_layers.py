@@ -63,7 +63,7 @@ HARMLESS = {
     *("typing", "zlib"),
 }
 HARMLESS_NAMES = {"random": {"Random"}, "sys": {"maxsize"}}
-# Built in: what reaches the world, runs what nobody has read, or differs from process to process.
+# Builtins that do I/O, run dynamic code or vary between processes.
 WORLDLY = {"open", "input", "print", "breakpoint", "exec", "eval", "compile", "__import__", "hash", "id"}
 
 
@@ -73,7 +73,7 @@ def files(package: str) -> list[Path]:
 
 
 def running(tree: ast.AST) -> list[ast.AST]:
-    """All of a file but what type checkers alone look at."""
+    """Return the AST nodes outside TYPE_CHECKING blocks."""
     typing_only = {
         id(inner)
         for node in ast.walk(tree)
@@ -245,7 +245,7 @@ def test_every_package_has_its_place_in_the_order() -> None:
     assert there - {"cli", "__pycache__"} <= set(ALLOWED)
 
 
-def test_nothing_that_is_compiled_awaits_while_an_exception_is_on_its_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compiled_code_never_awaits_while_handling_an_exception(monkeypatch: pytest.MonkeyPatch) -> None:
     """mypyc 2.5 leaves that exception behind as the thread's, and another task raises it."""
     monkeypatch.chdir(PACKAGE.parent)
     monkeypatch.delenv("PAXOSKV_COMPILE", raising=False)

@@ -45,7 +45,7 @@ async def _make_header(kv: Client) -> file.Header:
 
 
 async def _check_source(kv: Client) -> wire.Source:
-    """Raise unless the user may read every key and no restore is under way."""
+    """Raise unless the user may read every key and no restore is in progress."""
     try:
         return await call(kv, wire.SOURCE, None, wire.Source)
     except CallsUnsupported:

@@ -1,28 +1,28 @@
-"""Bounds: those that clients, nodes and peers of one cluster share, and those of one engine."""
+"""Cluster-wide size limits and per-engine resource limits."""
 
 from dataclasses import dataclass, field
 from typing import Final
 
 SLICE_BYTES: Final = 256 * 1024
-"""Of the records that a checkpoint writes at a time; where they are large, these are fewer."""
+"""Maximum total size of the records in one checkpoint slice."""
 HEAD_BYTES: Final = 42
-"""So much of a record's beginning storage can tell without reading the rest. Both engines' records say there which
-version a key has, whether it exists, and until when."""
+"""Length of the record prefix that storage can read without the rest. In both engines it holds the key's version,
+whether the key exists, and its expiry."""
 VALUE_BYTES_CEILING: Final = 16 * 1024 * 1024
-"""No cluster allows longer values. One of twice as much is all that may wait for a disk, which then seems to hang; and
-a node says nothing while it copies that, for so long that Raft's leaders step down."""
+"""Upper bound for `value_bytes_max`. A value twice this size would fill the journal backlog, and copying it would block
+the node long enough for a Raft leader to step down."""
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """All in bytes. Every node of a cluster must run with the same ones."""
+    """Size limits in bytes. They must be equal on all nodes of a cluster."""
 
     key_bytes_max: int = 1024
     value_bytes_max: int = 1024 * 1024
 
     @property
     def frame_bytes_max(self) -> int:
-        """Length of the longest frame on either port: a cas of two largest values, or a full batch, and room."""
+        """Maximum frame length on either port. It fits a CAS of two maximum values or a full batch, plus overhead."""
         return 2 * self.value_bytes_max + 1024 * 1024
 
 
@@ -37,39 +37,38 @@ class Retention:
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """How much of each thing one engine keeps, past which it refuses, forgets, or goes on in parts.
+    """Resource limits of one engine. At a limit, the engine rejects, drops or splits work.
 
-    Nobody else's business: what is right does not depend on it, and nodes of one cluster may differ in it.
+    Safety does not depend on them. Except for `retention` in Raft mode, they may differ between nodes.
     """
 
     operations: int = 65_536
-    """Of clients, in flight; further ones are refused."""
+    """Client operations in flight. Further ones are rejected."""
     operation_bytes: int = 256 * 1024 * 1024
-    """Of the values that come with them. Past it further ones are refused, too."""
+    """Total value size of the operations in flight. Further ones are rejected."""
     answer_bytes: int = 256 * 1024 * 1024
-    """Of the values that clients have asked for and not taken yet. Past it gets are refused, the largest first."""
+    """Values that clients have requested but not yet received. Above this, gets are rejected, largest first."""
     backlog_bytes: int = 32 * 1024 * 1024
-    """Journaled and not on disk. Past it nothing more is taken: this disk hangs, not others', and memory is finite."""
+    """Journal data that is not yet durable. Above this, the node accepts no more work until its disk catches up."""
     excess_bytes: int = 64 * 1024 * 1024
-    """The same where records that no checkpoint has written keep the cache so far, and an eighth, over its bound."""
+    """Writes stall when dirty records push the cache over its limit by this much plus an eighth of that limit."""
     window_bytes: int = 8 * 1024 * 1024
-    """Leaderless: of the large registers that clients' writes have on their way, and as much for gets; others wait."""
+    """Paxos: large registers in flight, counted separately for writes and gets. Further operations wait."""
     parked_messages: int = 1024
-    """Of peers, which wait for records from storage; further ones are dropped, as the network might have."""
+    """Peer messages that wait for records from storage. Further ones are dropped, like lost packets."""
     loads: int = 65_536
-    """Leaderless: records that storage was asked for and has not brought; while a disk hangs no more are asked for."""
+    """Paxos: pending record loads. This bounds the queue when a disk hangs."""
     repairs: int = 65_536
-    """Keys that each peer is known to lack; what is not remembered, a later read finds."""
+    """Hinted-handoff keys per peer. Read repair covers keys whose hints were dropped."""
     tombstones: int = 1024
-    """Leaderless: deleted keys that a node, as their home, finds before the first are forgotten."""
+    """Paxos: tombstones that their home node may queue for garbage collection."""
     timer_wheel_bytes: int = 32 * 1024 * 1024
-    """Of the keys that are known to expire soon, and as much of deleted ones; the sweep finds the others."""
+    """Memory for keys that expire soon, and separately for deleted keys. The sweep finds those that do not fit."""
     unapplied_bytes: int = 64 * 1024 * 1024
-    """Raft: committed, and waiting for records from storage. Past it nothing more is taken from the leader."""
+    """Raft: committed entries that wait for records from storage. Above this, the node accepts no more entries."""
     lag: int = 1024
-    """Raft: entries that a node may be behind. Further behind it refuses its clients' operations, whose answers it
-    would see late: they go to another node."""
+    """Raft: entries that a node may lag. Beyond this it rejects client operations, so that clients fail over."""
     page_bytes: int = 256 * 1024
-    """Of keys and values in a page of a scan, though never less than one key."""
+    """Total size of keys and values in a scan page. A page always has room for one key."""
     retention: Retention = field(default_factory=Retention)
     """Stored results of retryable writes. Raft replicas must apply the same limits."""

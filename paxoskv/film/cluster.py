@@ -158,9 +158,9 @@ class ScriptedCluster:
 
         def strike() -> None:
             link.loss += 1.0
-            self._timeline.after(0.0, mend)
+            self._timeline.after(0.0, heal)
 
-        def mend() -> None:
+        def heal() -> None:
             link.loss -= 1.0
 
         self.when("send", strike, times, source=source, target=target, message_kind=message_kind)

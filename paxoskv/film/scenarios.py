@@ -74,9 +74,9 @@ def _lost_ack(cluster: ScriptedCluster) -> None:
     def again() -> None:
         cluster.lose(2, 1, acknowledgement)
         cluster.lose(3, 1, acknowledgement)
-        cluster.ask(1, 1, operations.INCR, b"a", 1, then=lambda: cluster.at(0.6, look))
+        cluster.ask(1, 1, operations.INCR, b"a", 1, then=lambda: cluster.at(0.6, read_back))
 
-    def look() -> None:
+    def read_back() -> None:
         cluster.ask(2, 2, operations.GET, b"a")
 
     cluster.at(0.3, lambda: cluster.ask(1, 1, operations.INCR, b"a", 1, then=lambda: cluster.at(0.8, again)))

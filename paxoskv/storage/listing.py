@@ -41,7 +41,7 @@ class Listing:
 
     def __init__(self, read: Callable[[str, Sequence[Any]], Awaitable[list[Any]]]) -> None:
         self._read = read
-        self._turn = asyncio.Lock()
+        self._scan_lock = asyncio.Lock()
         self._gathering: _Group | None = None
         """The open batch. It has not started, so it will see every write completed so far."""
 
@@ -63,7 +63,7 @@ class Listing:
         group = self._gathering = _Group()
         group.pages.append((start, count))
         try:
-            async with self._turn:
+            async with self._scan_lock:
                 self._close(group)
                 size = min([size for size in _STATEMENTS if size >= len(group.pages)])
                 pages = group.pages + [(b"", 0)] * (size - len(group.pages))

@@ -88,7 +88,7 @@ def test_a_saved_run_can_be_compared_with(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(not (REPOSITORY / ".git").exists(), reason="this is no clone: there are no commits")
 @pytest.mark.slow
-def test_an_earlier_commit_is_measured_in_turns_with_this_one() -> None:
+def test_an_earlier_commit_is_interleaved_with_this_one() -> None:
     printed = run("bench.run", "--only", "wire", "--quick", "--rounds", "2", "--against", "HEAD")
     [line] = [line for line in printed.splitlines() if "parse Accepted" in line]
     assert len([part for part in line.split() if part.replace(".", "").isdecimal()]) == 6, "and both rounds' ratios"
@@ -112,7 +112,7 @@ def test_the_profile_names_the_functions_of_the_engine() -> None:
     reason="redis-server or redis-benchmark is not installed; on Debian: apt-get install redis-server redis-tools",
 )
 @pytest.mark.slow
-def test_the_redis_door_is_measured_beside_a_real_redis(tmp_path: Path) -> None:
+def test_the_redis_api_is_measured_beside_a_real_redis(tmp_path: Path) -> None:
     path = tmp_path / "figures.json"
     printed = run("bench.redis_door", "--quick", "--clients", "32", "--own-keys", "--json", str(path))
     written = json.loads(path.read_text())
@@ -130,7 +130,7 @@ def test_the_redis_door_is_measured_beside_a_real_redis(tmp_path: Path) -> None:
     assert "Requests a second" in printed
 
 
-def test_each_run_of_the_door_is_held_against_what_etcd_did_just_before(
+def test_each_redis_run_is_compared_with_the_preceding_etcd_run(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(redis_door, "measure", lambda *_: {"requests_per_s": 600.0, "errors": 0})
@@ -139,7 +139,7 @@ def test_each_run_of_the_door_is_held_against_what_etcd_did_just_before(
     assert "ours 600 (2.0x) 600 (6.0x) 600 (2.0x) 600 (6.0x)" in " ".join(capsys.readouterr().out.split())
 
 
-class _Door(socketserver.StreamRequestHandler):
+class _FakeRedis(socketserver.StreamRequestHandler):
     """Answers SET with OK, but for the first `failing`, and INFO with how many errors it has answered."""
 
     failing = 0
@@ -154,11 +154,11 @@ class _Door(socketserver.StreamRequestHandler):
             )
             name = words[0].upper()
             if name == b"INFO":
-                self.wfile.write(b"total_error_replies:%d\r\n" % _Door.errors)
+                self.wfile.write(b"total_error_replies:%d\r\n" % _FakeRedis.errors)
                 return
-            if name == b"SET" and _Door.failing:
-                _Door.failing -= 1
-                _Door.errors += 1
+            if name == b"SET" and _FakeRedis.failing:
+                _FakeRedis.failing -= 1
+                _FakeRedis.errors += 1
                 self.wfile.write(b"-UNKNOWN perhaps\r\n")
             else:
                 self.wfile.write(b"*0\r\n" if name == b"CONFIG" else b"+OK\r\n")
@@ -168,11 +168,11 @@ class _Door(socketserver.StreamRequestHandler):
 @pytest.mark.parametrize(("failing", "figures"), [(0, 5), (2, 5), (1000, 1)])
 def test_a_run_that_an_error_ended_is_made_again_and_the_errors_are_counted(failing: int, figures: int) -> None:
     bench = runpy.run_path(str(REPOSITORY / "bench" / "redis_door.py"))
-    _Door.failing, _Door.errors = failing, 0
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _Door) as server:
+    _FakeRedis.failing, _FakeRedis.errors = failing, 0
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _FakeRedis) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        target = bench["Target"]("a door", [server.server_address[1]], [])
+        target = bench["Target"]("fake", [server.server_address[1]], [])
         found = bench["measure"](target, "set", clients=1, pipeline=1, requests=20)
         server.shutdown()
     assert len(found) == figures
-    assert found["errors"] == _Door.errors >= min(failing, 5)
+    assert found["errors"] == _FakeRedis.errors >= min(failing, 5)

@@ -1,6 +1,6 @@
-"""A node of one dictionary: it speaks the real wire on real sockets, and misbehaves on demand.
+"""A fake node backed by a dictionary. It speaks the real protocol on real sockets and misbehaves on demand.
 
-Several of them may share one dictionary, and then look like a cluster.
+Nodes that share a dictionary act as a cluster.
 """
 
 import asyncio
@@ -62,7 +62,7 @@ class FakeNode:
         self.hold = False
         """Executes, and keeps the answers until `release`."""
         self.page_keys: int | None = None
-        """Answers scans, with pages of at most so many keys, whatever their limit; None: says nothing to them."""
+        """Maximum keys per scan page, regardless of the requested limit. If None, scans get no reply."""
         self.scans_seen: list[tuple[Any, ...]] = []
         """The SCAN frames without their type."""
         self.status_json: object = json.dumps({"node": node, "mode": "fake"})
@@ -112,7 +112,7 @@ class FakeNode:
                 await self._changed.wait()
 
     def is_idle(self) -> bool:
-        """Whether nobody is connected."""
+        """Whether no client is connected."""
         return not self.connections
 
     def release(self) -> None:
@@ -139,7 +139,7 @@ class FakeNode:
             session.write(self.hello())
 
     def say_writes_to(self, number: object) -> None:
-        """Tell whoever is connected where writes are best sent."""
+        """Send a write-routing hint to all connected clients."""
         for session in self.connections:
             session.write(framing.pack((wire.WRITES_TO, number)))
 
@@ -329,7 +329,7 @@ class ThreadedNodes:
 
 @contextmanager
 def threaded_nodes(count: int) -> Iterator[ThreadedNodes]:
-    """So many fake nodes that share one dictionary."""
+    """Run `count` fake nodes that share one dictionary."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever, name="fake nodes")
     thread.start()

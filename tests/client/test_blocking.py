@@ -140,7 +140,7 @@ def test_close_fails_calls_of_other_threads_with_the_right_outcome(threaded: Thr
     calls: list[Callable[[], Any]] = [lambda: kv.put("k", "v"), lambda: kv.get("k"), kv.status] * 5
     with concurrent.futures.ThreadPoolExecutor(len(calls)) as pool:
         futures = [pool.submit(call) for call in calls]
-        # All are on their way: one that had not begun would rightly be told that the client is closed.
+        # Wait until all calls are in flight. A later call would correctly fail because the client is closed.
         while sum(len(node.seen) + node.statuses_seen for node in threaded.nodes) < 10 + 5 * len(threaded.nodes):
             time.sleep(0.001)
         kv.close()

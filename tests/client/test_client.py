@@ -42,7 +42,7 @@ def both(pair: Pair, timeout: float = ENDLESS) -> paxoskv.Client:
 
 
 async def ready(kv: paxoskv.Client, nodes: int) -> None:
-    """Wait until a client has connected to so many nodes."""
+    """Wait until the client has connected to the given number of nodes."""
     while sum(status["up"] for status in await kv.status()) < nodes:
         pass
 
@@ -131,14 +131,14 @@ async def test_writes_go_where_the_nodes_say_and_reads_where_the_keys_hash_does(
         assert (len(first.seen), len(second.seen)) == (0, 20)
         await asyncio.gather(*[kv.get(f"k{number}") for number in range(20)])
         assert first.seen
-        # Another one leads; whoever of them says so last, most have to.
+        # The leader changes. The client follows the majority of hints, not the latest one.
         seen = len(first.seen)
         for node in pair:
             node.say_writes_to(first.node)
         await ready(kv, 2)
         await asyncio.gather(*[kv.put(f"k{number}", "v") for number in range(20)])
         assert len(first.seen) == seen + 20
-        # Nobody knows any: as if there were none.
+        # No node knows a leader, so the client routes as in leaderless mode.
         for node in pair:
             node.say_writes_to(0)
         await ready(kv, 2)
@@ -722,7 +722,7 @@ SWITCHES = (
 )
 
 
-def _turn(node: FakeNode, switch: str) -> None:
+def _set_fault(node: FakeNode, switch: str) -> None:
     node.hang = switch == "hang"
     node.cut_when_asked = switch == "cut_when_asked"
     node.execute_then_cut = switch == "execute_then_cut"
@@ -758,7 +758,7 @@ def test_whatever_nodes_do_a_write_happens_at_most_once_and_its_error_tells_the_
             async with paxoskv.connect([first.address, second.address], timeout=ENDLESS) as kv:
                 for number, switches in enumerate(script):
                     for node, switch in zip((first, second), switches, strict=True):
-                        _turn(node, switch)
+                        _set_fault(node, switch)
                     await asyncio.gather(*[write(kv, f"{number}/{index}") for index in range(4)])
             for node in (first, second):
                 await node.until(node.is_idle)
@@ -830,16 +830,16 @@ async def first_page(kv: paxoskv.Client) -> object:
 async def test_replies_received_during_suspension_beat_the_timeout(
     node: FakeNode, clock: Clock, monkeypatch: pytest.MonkeyPatch, call: Call
 ) -> None:
-    """All that was under way was of unknown outcome, though the answers lay in the socket."""
+    """Replies that are already in the socket buffer must not become unknown outcomes."""
     node.page_keys = 1
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         await kv.put("a", "v")
         node.hold = True
-        under_way = asyncio.ensure_future(call(kv))
+        in_flight = asyncio.ensure_future(call(kv))
         await node.until(lambda: len(node.seen) + len(node.scans_seen) == 2)
         node.release()
         stop_and_go_on(clock, monkeypatch, 2 * ENDLESS)
-        await under_way
+        await in_flight
 
 
 async def test_a_node_that_spoke_while_this_process_was_stopped_keeps_its_connection(
@@ -981,7 +981,7 @@ async def test_all_silent_nodes_are_asked_for_a_sign_of_life_for_as_long_as_a_wr
     assert (len(first.seen), len(second.seen), first.accepted, second.accepted) == (0, 1, 1, 1)
 
 
-async def turns() -> None:
+async def yield_to_loop() -> None:
     """Enough of them for whatever needs no time to go to a node and back."""
     for _ in range(100):
         await asyncio.sleep(0)
@@ -992,10 +992,10 @@ async def fall_silent(kv: paxoskv.Client, clock: Clock, *nodes: FakeNode) -> Non
     for node in nodes:
         node.hang = True
     status = asyncio.create_task(kv.status(timeout=1))
-    await turns()
+    await yield_to_loop()
     clock.now += 1.1
     await status
-    await turns()
+    await yield_to_loop()
 
 
 async def test_a_node_that_is_late_now_and_then_does_not_end_the_pause_after_refusals(
@@ -1006,12 +1006,12 @@ async def test_a_node_that_is_late_now_and_then_does_not_end_the_pause_after_ref
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         refused = asyncio.create_task(kv.put("k", "v"))
         await node.until(lambda: bool(node.seen))
-        await turns()
+        await yield_to_loop()
         (link,) = kv._router.links
         assert link.connection is not None
         link.suspect(link.connection)
         await node.until(lambda: node.statuses_seen == 1)
-        await turns()
+        await yield_to_loop()
         assert link.usable
         assert len(node.seen) == 1
         node.refuse_with = None
@@ -1026,11 +1026,11 @@ async def test_each_write_that_is_held_has_the_silent_nodes_asked_unless_they_ju
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         await fall_silent(kv, clock, node)
         first = asyncio.create_task(kv.put("k", "v"))
-        await turns()
+        await yield_to_loop()
         node.hang = False
         clock.now += 0.15
         second = asyncio.create_task(kv.put("k", "v"))
-        await turns()
+        await yield_to_loop()
         assert (first.done(), second.done()) == (True, True)
 
 
@@ -1049,10 +1049,10 @@ async def test_a_write_does_not_wait_for_room_at_a_silent_node_when_another_is_b
         in_the_way = asyncio.create_task(kv.put(key, "v"))
         await fall_silent(kv, clock, first, second)
         write = asyncio.create_task(kv.put(key, "v"))
-        await turns()
+        await yield_to_loop()
         second.hang = False
         second.say_writes_to(0)
-        await turns()
+        await yield_to_loop()
         assert write.done()
         in_the_way.cancel()
 
@@ -1063,9 +1063,9 @@ async def test_a_write_that_was_held_for_a_node_that_then_went_says_that_it_is_g
     async with paxoskv.connect(node.address, timeout=ENDLESS) as kv:
         await fall_silent(kv, clock, node)
         write = asyncio.create_task(kv.put("k", "v", timeout=5))
-        await turns()
+        await yield_to_loop()
         await node.stop()
-        await turns()
+        await yield_to_loop()
         clock.now += 6
         with pytest.raises(paxoskv.NotReached, match="no node could be reached within 5 s"):
             await write
@@ -1154,9 +1154,7 @@ async def test_a_call_cancelled_before_the_loop_turned_does_not_disturb_the_othe
         assert sorted(call.result().value for call in calls[1:]) == list(range(1, 10))
 
 
-async def test_a_call_that_is_cancelled_while_it_waits_for_room_passes_its_turn_on(
-    node: FakeNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_cancelling_a_queued_call_wakes_the_next_one(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 1)
     async with paxoskv.connect(node.address) as kv:
         node.hold = True
@@ -1221,7 +1219,7 @@ async def test_a_read_behind_a_full_connection_is_asked_elsewhere_and_the_next_o
         await first.until(lambda: len(first.seen) == 1)
         await kv.get("k", timeout=0.9)
         assert len(second.seen) == 1
-        await kv.get("k")  # Without any patience for the first.
+        await kv.get("k")  # Does not wait for the first node.
         assert len(second.seen) == 2
         stuck.cancel()
 
@@ -1389,7 +1387,7 @@ async def test_close_can_be_cancelled(node: FakeNode) -> None:
     closing.cancel()
     with pytest.raises(asyncio.CancelledError):
         await closing
-    # Nothing is left of it, though nobody closes it again.
+    # Everything is released without a second close.
     await node.until(lambda: not node.connections)
     assert asyncio.all_tasks() == {asyncio.current_task()}
     await kv.close()

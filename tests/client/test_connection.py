@@ -30,7 +30,7 @@ def submit(connection: Connection, kind: int, key: bytes, argument: Any = None) 
     return future
 
 
-async def test_requests_of_one_turn_leave_as_one_frame(node: FakeNode) -> None:
+async def test_requests_of_one_loop_iteration_leave_as_one_frame(node: FakeNode) -> None:
     connection = await connect(node)
     await asyncio.gather(*[submit(connection, operations.INCR, b"n", 1) for _ in range(100)])
     assert node.frames == [100]
@@ -38,7 +38,7 @@ async def test_requests_of_one_turn_leave_as_one_frame(node: FakeNode) -> None:
 
 
 async def test_no_frame_exceeds_what_a_node_takes_even_if_only_the_keys_are_long(node: FakeNode) -> None:
-    """A node closes the connection at a longer frame, and every operation of the turn would be in doubt."""
+    """An oversized frame would close the connection and leave the whole batch in doubt."""
     connection = await connect(node)
     key = b"k" * 1000
     answers = await asyncio.gather(*[submit(connection, operations.GET, key) for _ in range(8000)])

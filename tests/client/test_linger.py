@@ -52,7 +52,7 @@ class Model:
         self.rng = random.Random(seed)
         self.waits_s: list[float] = []
         self.lingered_s: list[float] = []
-        """Of each operation that was written, how long after it was submitted."""
+        """For each operation sent, the delay since it was submitted."""
         self._free_at = 0.0
         self._stalled_until = [0.0] * 3
         self.connections = [Connection(f"node {node}", lambda *_: None) for node in range(3)]
@@ -91,7 +91,7 @@ class Model:
         return future
 
     def work(self, callers: int, node: int | None = None) -> list["asyncio.Task[None]"]:
-        """From now on so many callers write, each when it was answered."""
+        """Start `callers` closed-loop writers."""
 
         async def caller() -> None:
             while True:
@@ -100,7 +100,7 @@ class Model:
         return [asyncio.create_task(caller()) for _ in range(callers)]
 
     async def watch(self, seconds: float) -> None:
-        """Know only what happens in the next so many seconds."""
+        """Reset the measurements, then collect them for `seconds`."""
         self.waits_s.clear()
         self.lingered_s.clear()
         await asyncio.sleep(seconds)
@@ -301,7 +301,7 @@ def test_a_node_that_is_paused_holds_up_the_writes_for_others_once(seed: int) ->
 
 
 def test_occasional_stalls_do_not_disable_lingering() -> None:
-    """As a virtual one does whose host is busy: each node in turn answers nothing for 25 ms."""
+    """The nodes stall for 25 ms one after another, like virtual machines on a busy host."""
 
     async def play(model: Model) -> None:
         model.work(32)

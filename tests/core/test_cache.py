@@ -44,7 +44,7 @@ class OneRecord:
 
 
 def changed(count: int) -> RecordCache[OneRecord]:
-    """So many changed records, in no order."""
+    """Return a cache with `count` dirty records in arbitrary order."""
     cache: RecordCache[OneRecord] = RecordCache(1 << 30)
     for number in random.Random(1).sample(range(count), count):
         cache.mark_dirty(cache.add(OneRecord(CountedKey(b"%08d" % number))))
@@ -167,11 +167,11 @@ def test_changed_records_are_not_in_the_way_of_others_twice_and_leave_once_they_
     assert not cache.resident
 
 
-def test_eviction_keeps_up_with_turns_that_bring_thousands_of_records() -> None:
+def test_eviction_keeps_up_with_iterations_that_add_thousands_of_records() -> None:
     """Under pipelined reads a cache of 16 MB came to 269 in twelve seconds."""
     cache: RecordCache[OneRecord] = RecordCache(1000)
-    for turn in range(30):
+    for iteration in range(30):
         for number in range(4000):
-            cache.add(OneRecord(b"%d/%d" % (turn, number))).used = True
+            cache.add(OneRecord(b"%d/%d" % (iteration, number))).used = True
         cache.evict()
         assert cache.bytes < 20_000

@@ -70,11 +70,11 @@ def test_clients_are_owed_no_more_values_than_so_much() -> None:
     assert status(size=100) == operations.OK, "who reads small values does not pay for those who read nothing"
     assert status(operations.TAKE) == operations.OK, "it has happened"
     assert status(operations.RENEW) == errors.OutcomeUnknown.status, "so has this, but one value can be had without end"
-    assert status(reply=InternalReply(lambda *_: None)) == operations.OK, "nobody has to take it"
+    assert status(reply=InternalReply(lambda *_: None)) == operations.OK, "internal replies are not buffered"
     assert errors.Overloaded.status in [status(size=100) for _ in range(3000)], "but MGET asks for any number of those"
     context.end_iteration(Effects())
     assert status() == operations.OK
-    context.output_backlog_bytes = 1_000_000  # What was written in former turns, and is not read yet.
+    context.output_backlog_bytes = 1_000_000  # Replies from earlier iterations that the client has not read.
     assert status() == errors.Overloaded.status
 
 
@@ -93,8 +93,8 @@ def test_who_asks_for_less_than_those_who_have_taken_all_room_is_answered(size: 
     assert all([is_answered(bytes(4000)) for _ in range(500)])
 
 
-def test_who_is_cut_off_from_the_majority_refuses_after_a_while() -> None:
-    """Each operation waited there until its deadline, and as clients ask every node in turn, soon all of them did."""
+def test_a_node_without_a_quorum_eventually_rejects_operations() -> None:
+    """Otherwise operations would pile up on the partitioned node until their deadlines."""
     context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(), 2)
 
     def status(now: float) -> int | None:

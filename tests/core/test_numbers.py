@@ -34,7 +34,7 @@ def add(first: bytes, second: bytes) -> bytes | None:
         (b"1e30", b"1", b"1000000000000000000024696061952"),
         (b"1e-4940", b"0", b"0"),
         (b"0" * 5000 + b"1", b"-0." + b"5" + b"0" * 5000, b"0.5"),
-        # More digits of an exponent than Python turns into a number: it raised, which ended nodes.
+        # An exponent beyond Python's integer conversion limit must not crash the node.
         (b"1e" + b"0" * 4400 + b"1", b"1e-" + b"0" * 4400 + b"1", b"10.1"),
         (b"0x1p" + b"0" * 4400 + b"4", b"0e" + b"9" * 4400, b"16"),
     ],

@@ -33,13 +33,13 @@ def test_an_order_answers_what_sorting_everything_would(
             known.add(key)
 
 
-def test_a_large_order_is_sorted_in_several_turns() -> None:
+def test_a_large_order_is_sorted_in_several_iterations() -> None:
     names = [b"%06d" % (number * 7919 % 50_000) for number in range(50_000)]
     order = KeyOrder(names)
-    turns = 1
+    iterations = 1
     while not order.advance():
-        turns += 1
-    assert turns > 3
+        iterations += 1
+    assert iterations > 3
     assert order.first(b"0", None, 60_000) == sorted(names)
 
 
@@ -56,7 +56,7 @@ def test_nothing_is_between_a_key_and_the_one_after_it(key: bytes, other: bytes)
 
 
 def test_a_page_ends_once_it_is_full_and_says_where_the_next_one_begins() -> None:
-    """Of what was known, and of what had to be read: nobody knew beforehand how large that is."""
+    """This holds for known values and for those whose size is unknown until they are read."""
     answered: list[Result] = []
     asked: list[Operation] = []
     operation = ScanOperation(b"", None)
@@ -73,7 +73,7 @@ def test_a_page_ends_once_it_is_full_and_says_where_the_next_one_begins() -> Non
 
 
 def assemble(values: list[bytes], keys_only: bool) -> tuple[ScanOperation, list[int]]:
-    """A page of 10,000 bytes of which each key takes a get, and how many of those were under way together."""
+    """Build a 10,000-byte page that needs a get per key. Return it and the numbers of concurrent gets."""
     operation = ScanOperation(b"", None, keys_only)
     asked: list[Operation] = []
     PageBuilder(
@@ -114,8 +114,8 @@ def save_all(records: Records) -> None:
         records.flushed([key for key, _ in saved])
 
 
-def test_the_order_does_not_grow_for_ever_where_somebody_always_scans() -> None:
-    """It was made anew only at a moment at which no page was under way."""
+def test_the_order_stays_bounded_under_continuous_scans() -> None:
+    """The key order must be rebuilt even if some page is always in flight."""
     records = Records(1 << 20)
     asked: list[Scan] = []
     before: list[Scan] = []
@@ -132,7 +132,7 @@ def test_the_order_does_not_grow_for_ever_where_somebody_always_scans() -> None:
             records.mark_dirty(records.add(Record(b"%08d" % (number * 20 + new))))
         if number % 50 == 0:
             save_all(records)
-        # What was asked in the round before: whenever a page begins, another one is under way.
+        # Answer the previous round's request, so that pages always overlap.
         for scan in before:
             pages.scanned(scan.number, [], b"\0")
         while pages.ready:
@@ -167,9 +167,10 @@ def test_storage_reads_no_values_while_short_pages_turn_out_to_be_in_memory() ->
 
 
 def test_what_was_saved_and_left_memory_before_a_page_began_is_taken_from_storage() -> None:
-    """Each key that was unsaved when somebody scanned first was read by itself for as long as anybody scanned. With
-    100,000 that were written, scanned, saved and evicted, each scan took ten times as long as the first. What is saved
-    while a page is under way is read: storage may have had an older record then."""
+    """Evicted keys must not cost one read each in later scans.
+
+    A key saved while the page is in flight is still read, because storage may have returned an older record.
+    """
     records = Records(1)
     asked: list[Scan] = []
     pages = LocalPages(records, asked.append)
@@ -202,7 +203,7 @@ def test_pages_of_a_disk_that_hangs_do_not_pile_up() -> None:
     assert len(asked) <= 1024
 
 
-def test_more_pages_than_storage_is_asked_for_at_a_time_wait_for_their_turn() -> None:
+def test_pages_beyond_the_storage_concurrency_limit_are_queued() -> None:
     """They never came, as if the disk hung: of 2,000 clients that scanned at once, 976 were told that it did."""
     asked: list[Scan] = []
     pages = LocalPages(Records(1 << 20), asked.append)
@@ -210,8 +211,8 @@ def test_more_pages_than_storage_is_asked_for_at_a_time_wait_for_their_turn() ->
     for number in range(5000):
         pages.page(b"", None, lambda *_, number=number: found.append(number), 1.0)
     while asked:
-        under_way, asked[:] = asked[:], []
-        for scan in under_way:
+        in_flight, asked[:] = asked[:], []
+        for scan in in_flight:
             pages.scanned(scan.number, [], None)
         pages.advance()
     assert found == [*range(5000)]

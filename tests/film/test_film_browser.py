@@ -53,7 +53,7 @@ def scenario(name: str, mode: str = "paxos") -> Reel:
     return make_reel(perform(name, mode))
 
 
-def universe(
+def simulated_reel(
     seed: int,
     mode: str = "paxos",
     operations: int = 60,
@@ -62,9 +62,9 @@ def universe(
 ) -> Reel:
     """Return the trace of a simulation run with faults."""
     lines: list[str] = []
-    universes = run.Simulations(mode, 3, operations, tuple(changes))
-    run.simulate(universes.configuration(seed), Trace(lines.append))
-    return make_reel([*reading.parse((line + "\n" for line in lines), "a universe"), *extra])
+    simulations = run.Simulations(mode, 3, operations, tuple(changes))
+    run.simulate(simulations.configuration(seed), Trace(lines.append))
+    return make_reel([*reading.parse((line + "\n" for line in lines), "a simulation"), *extra])
 
 
 def at_step(page: Page, step: int) -> Any:
@@ -110,7 +110,7 @@ def test_stepping_forward_and_backward_shows_the_same_states(page: Page, show: S
 @pytest.mark.parametrize(("seed", "mode"), [(17, "paxos"), (5, "raft")])
 def test_seeking_matches_playback(page: Page, show: Show, seed: int, mode: str) -> None:
     """Checkpoints and searches give the same state as a replay of all events."""
-    show(universe(seed, mode))
+    show(simulated_reel(seed, mode))
     wrong = page.run(
         """(() => {
           const [reel] = film.reels;
@@ -143,7 +143,7 @@ def test_seeking_matches_playback(page: Page, show: Show, seed: int, mode: str) 
 
 def test_it_plays_and_pauses(page: Page, show: Show) -> None:
     show(scenario("duel"))
-    assert page.run("film.playing") is False, "whoever asked for less motion begins himself"
+    assert page.run("film.playing") is False, "reduced motion disables autoplay"
     page.key(" ")
     page.run("new Promise((done) => { const wait = () => (film.step > 5 ? done() : setTimeout(wait, 5)); wait(); })")
     page.key(" ")
@@ -172,7 +172,7 @@ def test_autoplays_unless_reduced_motion_is_set(page: Page, tmp_path: Path) -> N
 
 
 def test_key_filter_shows_one_key(page: Page, show: Show) -> None:
-    reel = universe(9, operations=80, changes=["keys=3", "hot=0"])
+    reel = simulated_reel(9, operations=80, changes=["keys=3", "hot=0"])
     assert len(reel.keys) > 1
     show(reel)
     page.key("f")
@@ -197,13 +197,13 @@ def test_key_filter_shows_one_key(page: Page, show: Show) -> None:
 def test_button_jumps_to_the_violation(page: Page, show: Show) -> None:
     message = 'get "a" returned "1", which <b>nobody</b> wrote'
     failure: Event = {"t": 10.0, "e": "failure", "kind": "illegal", "message": message}
-    show(universe(17, extra=[failure]))
+    show(simulated_reel(17, extra=[failure]))
     assert page.run("byId('to-failure').hidden") is False
     page.key("v")
     page.run(FRAME)
     assert message in page.run("byId('stages').innerText")
     assert page.run("document.querySelector('.now').classList.contains('bad')") is True
-    show(universe(17))
+    show(simulated_reel(17))
     assert page.run("byId('to-failure').hidden") is True
 
 
@@ -215,7 +215,7 @@ def test_button_steps_through_the_counterexample(page: Page, show: Show) -> None
         "message": "two values at once",
         "calls": [9, 4, 999],
     }
-    show(universe(17, extra=[failure]))
+    show(simulated_reel(17, extra=[failure]))
     now = "film.reels[0].events[film.reels[0].groupBefore(positionOf(film.reels[0]))[0]].slice(0, 2)"
     seen = []
     for _ in range(4):
@@ -310,7 +310,7 @@ def test_hostile_text_is_text(page: Page, show: Show) -> None:
 
 
 def test_seeking_scales_to_a_hundred_thousand_events(page: Page, show: Show) -> None:
-    reel = universe(17, operations=300)
+    reel = simulated_reel(17, operations=300)
     while len(reel.events) < 100_000:
         events, times = list(reel.events), list(reel.times)
         frames = 1 + max(event[1] for event in events if event[0] == "send")

@@ -85,7 +85,7 @@ def test_chosen_is_what_a_majority_of_disks_holds_under_one_ballot() -> None:
     film = reel(*events, commit(1, 1), commit(3, 1))
     assert of(film, "chosen") == [], "two disks, two ballots"
     film = reel(*events, commit(1, 1), commit(2, 1))
-    assert of(film, "chosen") == [["a", "1.1/1", "x", [1, 2]]], "whoever accepted step 2 accepted step 1 with it"
+    assert of(film, "chosen") == [["a", "1.1/1", "x", [1, 2]]], "accepting step 2 implies step 1"
     film = reel(*events)
     assert of(film, "chosen") == [], "memory is no disk"
 

@@ -8,7 +8,7 @@ from paxoskv.sim.trace import Trace
 
 
 def digest(seed: int, mode: str) -> str:
-    """Of its trace: every frame with its bytes, every commit, crash, call and answer."""
+    """Hash a simulation's trace: every frame, commit, crash, call and reply."""
     hashed = hashlib.sha256()
     Simulation(draw(seed, mode, operations=100), Trace(lambda line: hashed.update(line.encode()))).run()
     return hashed.hexdigest()

@@ -78,7 +78,7 @@ def is_linearizable(events: list[Event]) -> bool | None:
     seen: set[tuple[int, bytes | None, int]] = set()
     stack: list[tuple[int, bytes | None, int]] = [(0, None, 0)]
     while stack:
-        # A version of -1: that of something whose answer nobody saw.
+        # Version -1 stands for a write whose reply was lost.
         done, value, version = stack.pop()
         soonest = min(
             (event.ended or 0.0 for i, event in enumerate(events) if not done >> i & 1 and required >> i & 1),
@@ -120,6 +120,6 @@ def is_linearizable(events: list[Event]) -> bool | None:
                     unknown.append((done | 1 << i, after, 0 if after is None else -1))
             elif outcome == event.outcome:
                 known.append((done | 1 << i, after, event.version))
-        # Tried last to first: what nobody was told of only where nothing else goes on.
+        # The stack is last in, first out, so operations with unknown outcomes are tried last.
         stack += unknown + known
     return False

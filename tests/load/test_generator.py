@@ -166,7 +166,7 @@ async def test_an_answer_that_comes_after_its_operation_was_given_up_is_not_coun
     async with running(plan_for(nodes[:1], op="incr", timeout_s=0.05)) as generator:
         await until(lambda: seen(nodes) > 10)
         nodes[0].hold = True
-        # All eight clients have given one up: some had an answer on its way when the node began to hold them back.
+        # All eight clients must time out once. Some had a reply in flight when the node began to hold replies.
         await until(lambda: generator.outcome.errors.total() >= 8)
         nodes[0].release()
         answered = seen(nodes)
@@ -319,7 +319,7 @@ async def test_a_client_that_still_waits_at_the_end_has_had_its_gap(nodes: list[
 async def test_an_overloaded_open_loop_counts_unsent_operations(
     nodes: list[FakeNode], monkeypatch: pytest.MonkeyPatch, rate: int
 ) -> None:
-    """Each of them was counted by itself, and a rate that nobody can send kept the loop from ever ending."""
+    """Missed operations are counted in bulk, or an unreachable rate would keep the loop from ending."""
     monkeypatch.setattr(generator_module, "_OPEN_LOOP_IN_FLIGHT_MAX", 10)
     clock = Clock()
     nodes[0].hold = True
@@ -467,7 +467,7 @@ def test_outcomes_of_processes_add_up() -> None:
 
 
 async def test_a_read_modify_write_is_one_operation_and_loses_no_update(nodes: list[FakeNode]) -> None:
-    """Of 8 clients on one key, all but one find that somebody wrote meanwhile, and begin again."""
+    """Eight clients compete for one key, so all but one conflict and retry."""
     async with running(plan_for(nodes, op="rmw", distribution="one-key")) as generator:
         await until(lambda: generator.outcome.operations > 200)
     kinds = Counter(request.kind for node in nodes for request in node.seen)
@@ -541,7 +541,7 @@ async def test_scans_are_of_drawn_lengths_from_drawn_keys_and_the_rest_inserts(n
 
 
 async def test_a_scan_of_several_pages_is_one_operation(nodes: list[FakeNode]) -> None:
-    """Of three keys each, some of them deleted."""
+    """Each page has three keys, and some keys are deleted."""
     scannable(nodes, page_keys=3)
     async with running(plan_for(nodes, op="scan", read_ratio=1.0, scan_length=8, load=True)) as generator:
         await until(lambda: generator.outcome.scans > 20)

@@ -21,7 +21,7 @@ def histogram_of(samples_us: list[int]) -> Histogram:
 
 
 def exact_us(samples_us: list[int], percent: float) -> int:
-    """The smallest sample that at least so many percent of the samples do not exceed."""
+    """Return the nearest-rank percentile."""
     ordered = sorted(samples_us)
     return next(us for rank, us in enumerate(ordered, 1) if rank * 100 >= percent * len(ordered) - 1e-6)
 

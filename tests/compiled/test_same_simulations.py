@@ -1,4 +1,4 @@
-"""The compiled build is the interpreted one: the same seed is the same universe in both, byte for byte."""
+"""The compiled and interpreted builds produce identical simulation traces for the same seed."""
 
 import os
 import subprocess
@@ -27,7 +27,7 @@ def words(process: "subprocess.Popen[str]") -> list[str]:
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
-def test_every_universe_is_the_same(mode: str) -> None:
+def test_both_builds_produce_the_same_traces(mode: str) -> None:
     code = "import sys; from paxoskv.core.build import COMPILED; sys.path.insert(0, sys.argv[1])\n"
     code += f"from harness.digests import digest; print(COMPILED, *[digest(seed, {mode!r}) for seed in range({SEEDS})])"
     # Side by side: there are two cores nearly everywhere.
