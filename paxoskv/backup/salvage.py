@@ -10,11 +10,15 @@ from itertools import combinations, groupby
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 from paxoskv.backup import file
 from paxoskv.backup.survivor import Record, Survivor, open_copy
 from paxoskv.core.errors import ConfigurationError, StorageError
 from paxoskv.core.slots import SLOTS
+from paxoskv.core.system_keys import RESTORE_KEY
 from paxoskv.storage import datafile, locking
+from paxoskv.wire.backup import RestoreProgress
 
 
 class Salvaged(NamedTuple):
@@ -24,6 +28,7 @@ class Salvaged(NamedTuple):
     keys: int
     nodes: list[int]
     missing_nodes: list[int]
+    unfinished_restore: bool
 
 
 async def salvage(directories: Sequence[Path], path: Path, report: Callable[[str], None]) -> Salvaged:
@@ -88,17 +93,21 @@ async def _write_backup(survivors: Sequence[Survivor], path: Path, report: Calla
     covered = {slot for survivor, slots in usable.items() for slot in slots if survivor.has_synced(slot)}
     identity, now_ms = newest.storage.identity, time.time_ns() // 1_000_000
     header = file.Header(identity.cluster, identity.mode, now_ms, salvaged=True, missing_slots=_gaps(covered))
+    unfinished_restore = False
     with file.replace_atomically(path) as stream:
         writer = file.Writer(stream, header)
         sources = [survivor.records(slots) for survivor, slots in usable.items()]
         async for key, _, (value, version, expires_at) in _merge_newest(sources):
             # Expired values are kept: the restoring cluster's clock decides, not this machine's.
             if value is not None:
+                if key == RESTORE_KEY:
+                    unfinished_restore = not msgspec.msgpack.decode(value, type=RestoreProgress).finished
                 writer.add([(key, value, version, expires_at)])
                 report(f"saved {writer.keys:,} keys")
         writer.finish(max([await survivor.highest_version() for survivor in survivors]))
     nodes = sorted(survivor.node for survivor in survivors)
-    return Salvaged(header, writer.keys, nodes, [node for node in newest.cluster_map.ids if node not in nodes])
+    missing_nodes = [node for node in newest.cluster_map.ids if node not in nodes]
+    return Salvaged(header, writer.keys, nodes, missing_nodes, unfinished_restore)
 
 
 async def _merge_newest(sources: Sequence[AsyncIterator[Record]]) -> AsyncIterator[Record]:

@@ -182,6 +182,8 @@ def salvage(directories: tuple[Path, ...], out: Path, as_json: bool) -> None:
     result = run_until_sigterm(salvage_directories(directories, out, _Progress()))
     if result.missing_nodes:
         warn(f"no data directory was given for these nodes: {', '.join(map(str, result.missing_nodes))}")
+    if result.unfinished_restore:
+        warn("keys may be missing: a restore into this cluster had not finished; prefer the original backup")
     _warn_if_salvaged(result.header)
     _print_saved(
         out,
@@ -189,6 +191,7 @@ def salvage(directories: tuple[Path, ...], out: Path, as_json: bool) -> None:
         as_json,
         nodes=result.nodes,
         missing_nodes=result.missing_nodes,
+        unfinished_restore=result.unfinished_restore,
         missing_slots=result.header.missing_slots,
     )
 

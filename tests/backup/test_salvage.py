@@ -1,5 +1,6 @@
 """Salvage of directories left by killed nodes, of this version and of the release."""
 
+import asyncio
 import json
 import shutil
 
@@ -9,7 +10,9 @@ from harness.backups import read_backup, run
 from harness.processes import running_cluster
 
 import paxoskv.sync
+from paxoskv.client.calls import call
 from paxoskv.core.slots import key_slot
+from paxoskv.wire import backup as wire
 
 KEYS = [b"key %d" % number for number in range(60)]
 
@@ -67,6 +70,22 @@ def test_either_raft_node_has_the_last_acknowledged_write(tmp_path):
         cluster.kill(2)
     for node in (1, 2):
         assert salvage(tmp_path, node)[0] == {b"counter": (b"2", version, 0)}
+
+
+@pytest.mark.parametrize(("mode", "finished"), [("paxos", False), ("raft", False), ("paxos", True)])
+def test_salvage_warns_only_if_a_restore_was_unfinished(tmp_path, mode, finished):
+    async def restore(endpoints):
+        digest = bytes(32)
+        async with paxoskv.connect(endpoints, timeout=30) as kv:
+            await call(kv, wire.BEGIN_RESTORE, wire.BeginRestore(digest, 2**50, 1, 1), int)
+            await call(kv, wire.SAVE_PROGRESS, wire.RestoreProgress(digest, 0, finished), int)
+
+    with running_cluster(tmp_path, 1, mode=mode) as cluster:
+        asyncio.run(restore(cluster.endpoints))
+        cluster.kill(1)
+    result = run(None, "salvage", tmp_path / "node-1", "--out", tmp_path / "backup", "--json")
+    assert json.loads(result.stdout)["unfinished_restore"] is not finished
+    assert ("had not finished" in result.stderr) is not finished
 
 
 @pytest.mark.slow
