@@ -28,6 +28,7 @@ from paxoskv.paxos import describe as paxos
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft import describe as raft
 from paxoskv.raft.engine import RaftEngine
+from paxoskv.security.passwords import redact_hashes
 from paxoskv.server.client_connection import PageReply
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import NodeLog
@@ -149,7 +150,7 @@ class TraceRecorder:
 
     def _write(self, line: str) -> None:
         if not self._off:
-            self._attempt(lambda: self._file.write(line))
+            self._attempt(lambda: self._file.write(redact_hashes(line)))
 
     def tick(self) -> None:
         """Update the timestamp."""

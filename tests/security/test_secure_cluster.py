@@ -199,3 +199,17 @@ def test_other_shards_serve_while_the_replica_set_of_the_users_is_down(tmp_path)
         cluster.wait_ready(survivor)
         assert run(put, PAXOSKV_USER="root", PAXOSKV_PASSWORD="pw").exit_code == 0
         assert "authentication required" in run(put).output
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_traces_contain_no_password_hash(tmp_path, mode):
+    traces = tmp_path / "traces"
+    command = [sys.executable, "-m", "paxoskv", "cluster", "--secure", "--dir", str(tmp_path / "data"), "--nodes", "2"]
+    command += ["--mode", mode, "--trace", str(traces), "--base-port", str(launcher.free_base_port(2))]
+    with started(command, stdout=subprocess.PIPE) as process:
+        assert any("client.env" in line for line in process.stdout)
+        process.terminate()
+        assert process.wait(60) == 0
+    events = str([json.loads(line) for path in traces.iterdir() for line in path.read_text().splitlines()])
+    assert events.count('"password"') == events.count('"password":[redacted,') > 0
