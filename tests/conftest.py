@@ -66,7 +66,7 @@ def _collector_stays_on() -> Iterator[None]:
 def _partition_ports() -> None:
     """Give each worker its own range of base ports, so that two cannot pick the same free port."""
     count = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    number = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % count
     ports = launcher.FREE_BASE_PORTS
     share = len(ports) // count
     launcher.FREE_BASE_PORTS = ports[number * share : (number + 1) * share]

@@ -32,8 +32,7 @@ async def export(kv: Client, path: Path, report: Callable[[str], None]) -> int:
                 break
         # Check again: a scan silently omits keys once the read right for them is revoked.
         source = await _check_source(kv)
-        bounds = await asyncio.gather(*[_highest_version(kv, node, report) for node in source.nodes])
-        writer.finish(max([source.version_floor, *bounds]))
+        writer.finish(await with_retries(partial(_version_bound, kv, source, report)))
     return writer.keys
 
 
@@ -53,11 +52,26 @@ async def _check_source(kv: Client) -> wire.Source:
         return wire.Source((), 0)
 
 
+async def _version_bound(kv: Client, source: wire.Source, report: Callable[[str], None]) -> int:
+    """Bound the versions of deleted keys, which a scan does not show. The nodes that answer must meet every quorum."""
+    bounds: dict[int, int] = {}
+
+    async def ask(node: int) -> None:
+        with contextlib.suppress(*TRANSIENT):
+            bounds[node] = await _highest_version(kv, node, report)
+
+    await asyncio.gather(*[ask(node) for node in {node for nodes in source.replica_sets for node in nodes}])
+    for nodes in source.replica_sets:
+        silent = [node for node in nodes if node not in bounds]
+        if 2 * len(silent) > len(nodes):
+            raise NotReached(f"a backup must reach at least half of nodes {list(nodes)}, but {silent} did not answer")
+    return max([source.version_floor, *bounds.values()])
+
+
 async def _highest_version(kv: Client, node: int, report: Callable[[str], None]) -> int:
-    """Ask a node about deleted keys, which a scan does not show. If it is down, the other replicas cover its slots."""
     highest = 0
     start: bytes | None = b""
-    with contextlib.suppress(CallsUnsupported, *TRANSIENT):
+    with contextlib.suppress(CallsUnsupported):
         while start is not None:
             report("reading the versions of deleted keys")
             part: wire.Versions = await call(kv, wire.VERSIONS, start, wire.Versions, node=node)

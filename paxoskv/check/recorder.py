@@ -227,7 +227,7 @@ class Recorder(BaseRecorder[Operation]):
         """Declare a key's value before the first call. Keys are absent by default."""
         held = _value(value, "value")
         if held is not None and version == 0:
-            raise ValueError("version must not be 0 where the key is there; leave it out if the store tells none")
+            raise ValueError("version must not be 0 for an existing key; omit it if the store has no versions")
         self._initial[to_bytes(key, "key")] = held, _version(version, "version")
 
     def history(self) -> History:

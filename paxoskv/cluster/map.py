@@ -114,6 +114,10 @@ class ClusterMap(Struct, frozen=True, array_like=True):
                 raise ValueError(f"malformed cluster map: wrong replicas at slot {each.start}")
         return decoded
 
+    def replica_sets(self) -> tuple[tuple[int, ...], ...]:
+        """Return the distinct replica sets, from before and after any move in progress."""
+        return tuple(sorted({nodes for each in self.ranges for nodes in (each.old, each.new)}))
+
     def encode(self) -> bytes:
         """Return the map as it is stored and sent."""
         return msgspec.msgpack.encode(self)

@@ -77,9 +77,11 @@ def assess(statuses: Sequence[Status]) -> Health:
         return DOWN
 
     replica_sets = _newest(answers).get("replica_sets", [list(addresses)])
+    # A node that cannot vote cannot coordinate writes either, so its links do not make a quorum.
+    observers = [each for each in answers if judge(each["node"], each) is None] or answers
     views = [
         summarize([MemberHealth(node, at, judge(node, observer)) for node, at in addresses.items()], replica_sets)
-        for observer in answers
+        for observer in observers
     ]
     return max(views, key=lambda view: (view.tolerated_failures, sum(not each.problem for each in view.members)))
 

@@ -1,6 +1,7 @@
 """The interface between the Redis-compatible API and its node."""
 
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
 from paxoskv.cluster.map import ClusterMap
@@ -75,6 +76,12 @@ class Host(Protocol):
         The host later calls `connection.completed(waiter, result)` for each, and then `connection.flush()` if that
         returned True. It calls neither before `submit` returns.
         """
+
+    def reserve(self, key: bytes) -> AbstractContextManager[None]:
+        """Make `submit` delay a key's operations briefly, on all nodes."""
+
+    def submit_now(self, operations: Sequence[Operation], session: Session) -> None:
+        """Like `submit`, but ignore reservations."""
 
     def scan(self, operation: ScanOperation, session: Session) -> None:
         """Queue a scan. Its result is delivered as for `submit`."""

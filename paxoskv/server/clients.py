@@ -88,14 +88,15 @@ class Clients:
                     await self._disconnected.wait()
                 await asyncio.gather(*leaving)
 
-    def close(self) -> None:
-        """Close all connections."""
+    async def close(self) -> None:
+        """Close all connections and stop the script worker."""
         for native in list(self._native):
             native.close()
         for detector in list(self.undetected):
             detector.close()
         for redis in list(self._redis.connections):
             redis.close()
+        await self._redis.executor.close()
 
 
 class ProtocolDetector(asyncio.Protocol):

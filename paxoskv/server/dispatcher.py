@@ -7,6 +7,8 @@ to all requests belongs here.
 import asyncio
 import time
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
+from functools import partial
 from typing import Any, Final, Protocol, cast
 
 from paxoskv.cluster.map import ClusterMap
@@ -25,6 +27,7 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.future_target import FutureTarget
 from paxoskv.server.request_policy import STOPPING, RequestPolicy, error_of
+from paxoskv.server.reservations import Reservations
 from paxoskv.server.resources import clients_max
 from paxoskv.wire import client as wire
 
@@ -61,7 +64,9 @@ class Admin(Protocol):
 class Dispatcher:
     """The node as client connections see it. Implements `redis.host.Host`."""
 
-    def __init__(self, context: NodeContext, driver: Driver, cluster: ClusterState, admin: Admin) -> None:
+    def __init__(
+        self, context: NodeContext, driver: Driver, cluster: ClusterState, reservations: Reservations, admin: Admin
+    ) -> None:
         self.id = context.id
         self.admin = admin
         self.key_bytes_max = context.config.limits.key_bytes_max
@@ -76,6 +81,7 @@ class Dispatcher:
         self._context = context
         self._driver = driver
         self._cluster = cluster
+        self._reservations = reservations
         self._futures = FutureTarget()
         self._scans: dict[Operation, ScanFilter] = {}
         self._blind_retries: set[Operation] = set()
@@ -161,6 +167,16 @@ class Dispatcher:
 
     def submit(self, operations: Sequence[Operation], session: Session) -> None:
         """Check and execute operations. Each `ReplyTarget` gets exactly one result, never before this call returns."""
+        if self._reservations.active:
+            operations = self._reservations.delay(operations, partial(self.submit_now, session=session))
+        self.submit_now(operations, session)
+
+    def reserve(self, key: bytes) -> AbstractContextManager[None]:
+        """Make `submit` delay a key's operations briefly, on all nodes."""
+        return self._reservations.reserve(key)
+
+    def submit_now(self, operations: Sequence[Operation], session: Session) -> None:
+        """Like `submit`, but ignore reservations."""
         if self.stats is not None:
             self.stats.record_start(operations)
         policy = self.policy

@@ -64,7 +64,7 @@ class Node:
         self.peers = Peers(context, storage, self.driver, self.cluster, self._on_map_change)
         self.members = Members(context, storage, self.driver, self.peers, self.cluster)
         self._reconciler = Reconciler(context, storage, self.peers, self.members, self._release_clients)
-        self.dispatcher = Dispatcher(context, self.driver, self.cluster, self)
+        self.dispatcher = Dispatcher(context, self.driver, self.cluster, self.peers.reservations, self)
         self.users = UserStore(context, storage, self.cluster, self.dispatcher)
         UserCalls(context, self.dispatcher, self.users).register()
         self.watches = Watches(context, self.driver, self.dispatcher.calls)
@@ -109,8 +109,8 @@ class Node:
         """Cancel the background tasks and close all connections. Later input is ignored."""
         await self.context.stop()
         self.driver.cancel_timer()
-        self.clients.close()
         self.peers.close()
+        await self.clients.close()
 
     # Events.
 
@@ -180,7 +180,6 @@ class Node:
         engine = driver.engine.status()
         own_records = engine.pop("own_records")
         refusal = self.peers.refusal()
-        replica_sets = {nodes for each in context.cluster_map.ranges for nodes in (each.old, each.new)}
         return {
             "node": context.id,
             "cluster": context.config.cluster,
@@ -207,7 +206,7 @@ class Node:
             "storage": storage.status(),
             "peers": {str(number): self._peer_status(link) for number, link in self.peers.member_links().items()},
             "membership": msgspec.to_builtins(self.members.describe()),
-            "replica_sets": [list(nodes) for nodes in sorted(replica_sets)],
+            "replica_sets": [list(nodes) for nodes in context.cluster_map.replica_sets()],
             "batches": {
                 "turns": driver.batches,
                 "operations_per_turn": round(driver.batched_operations / max(driver.batches, 1), 1),

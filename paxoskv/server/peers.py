@@ -23,6 +23,7 @@ from paxoskv.server.peer_link import PeerLink
 from paxoskv.server.peer_links import PeerLinks
 from paxoskv.server.peer_listener import PeerListener
 from paxoskv.server.peer_registry import PeerRegistry
+from paxoskv.server.reservations import Reservations
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
 
@@ -49,6 +50,7 @@ class Peers:
         self._cluster = cluster
         self._on_map_change = on_map_change
         self.maps = MapExchange(context, storage, driver, cluster, self.send_heartbeats)
+        self.reservations = Reservations(context.id, self.send_heartbeats)
         self.heartbeats: dict[int, peer.Heartbeat] = {}
         """Each peer's latest heartbeat."""
         self.newest_config_epoch = config.epoch
@@ -149,6 +151,7 @@ class Peers:
                 pinned=membership.pinned,
                 progress=progress,
                 vitals=self._context.vitals,
+                reserved_keys=self.reservations.announced_keys(),
                 cluster_map=b"" if node in members else self._hello.cluster_map,
             )
             link.send_heartbeat(framing.pack(heartbeat))
@@ -315,6 +318,7 @@ class Peers:
         self._cluster.record_heartbeat(hello, heartbeat)
         self.heartbeats[node] = heartbeat
         self.maps.record_heartbeat(heartbeat)
+        self.reservations.update(node, heartbeat.reserved_keys)
         self._enable_features()
         self.links[node].record_heartbeat(heartbeat.hears_recipient)
         self.clocks.record_peer_clock(node, heartbeat.wall_ms, self._context.wall_ms())

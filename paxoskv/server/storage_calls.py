@@ -38,7 +38,7 @@ class StorageCalls:
         if progress and not progress.finished:
             raise errors.BadRequest("a backup would be incomplete, because a restore is unfinished; finish it first")
         current = self._context.cluster_map
-        return wire.Source(current.ids, current.version_floor)
+        return wire.Source(current.replica_sets(), current.version_floor)
 
     async def _read_versions(self, caller: Caller, start: bytes) -> wire.Versions:
         _check_reads_all(caller)

@@ -25,7 +25,7 @@ Block = Annotated[list[Entry], Meta(min_length=1, max_length=BLOCK_KEYS_MAX)]
 class Source(Struct, frozen=True):
     """The cluster as seen by a user who may read every key."""
 
-    nodes: tuple[int, ...]
+    replica_sets: tuple[tuple[int, ...], ...]
     version_floor: Natural
 
 

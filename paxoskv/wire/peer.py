@@ -145,6 +145,8 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     cluster_map: bytes = b""
     """The sender's map, if the recipient is no longer in it."""
     vitals: Vitals = msgspec.field(default_factory=Vitals)
+    reserved_keys: tuple[bytes, ...] = ()
+    """See `server.reservations`."""
 
 
 _DECODER: Final[msgspec.msgpack.Decoder[Frame | Heartbeat]] = msgspec.msgpack.Decoder(Frame | Heartbeat)

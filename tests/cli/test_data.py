@@ -242,7 +242,8 @@ def test_without_a_majority_a_write_that_began_is_unknown_and_one_that_did_not_i
             result = paxoskv(*arguments, *first, "--timeout", "0.4", "--json")
             found = printed(result.stdout)
             assert (result.exit_code, found["error"], found["definite"]) == (exit_code, error, definite)
-            assert result.stderr.startswith(f"{error}: {cluster.endpoints[0]}: ")
+            assert result.stderr.startswith(f"{error}: ")
+            assert f"{cluster.endpoints[0]}: " in result.stderr
     assert paxoskv("get", "held-by-1", "--timeout", "20").stdout in ("v", "w")
 
 

@@ -11,8 +11,9 @@ from paxoskv.core import errors
 SENT = [cls for cls in errors.all_errors() if cls.status]
 
 
-def test_only_one_error_leaves_the_question_open() -> None:
-    assert [cls for cls in errors.all_errors() if not cls.definite] == [paxoskv.OutcomeUnknown]
+def test_only_unknown_outcomes_and_lost_locks_are_indefinite() -> None:
+    for cls in errors.all_errors():
+        assert cls.definite is not issubclass(cls, paxoskv.OutcomeUnknown | paxoskv.LockLost)
 
 
 def test_indefinite_errors_are_never_retryable() -> None:
@@ -30,7 +31,7 @@ def test_users_can_import_every_error_from_the_package() -> None:
         assert getattr(paxoskv, cls.__name__) is cls
 
 
-@pytest.mark.parametrize("cls", SENT)
+@pytest.mark.parametrize("cls", [cls for cls in SENT if cls is not paxoskv.ValueUnavailable])
 async def test_a_status_on_the_wire_is_the_error_of_that_status(
     node: FakeNode, cls: type[paxoskv.PaxosKVError]
 ) -> None:

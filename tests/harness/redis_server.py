@@ -1,6 +1,7 @@
 """The Redis API on a real socket, with an in-memory engine whose results a test can delay or replace."""
 
 import asyncio
+import contextlib
 import socket
 import time
 from collections.abc import Callable, Sequence
@@ -52,6 +53,9 @@ class Host:
         held = [operation for operation in operations if operation.key in self.held_keys]
         self.held += held
         self.answer([operation for operation in operations if operation.key not in self.held_keys])
+
+    submit_now = submit
+    reserve = contextlib.nullcontext
 
     def answer(self, operations: Sequence[Operation]) -> None:
         """Deliver results in the next event-loop iteration."""
@@ -133,6 +137,7 @@ class Server:
             writer.close()
         for connection in self.connections:
             connection.close()
+        await self.sessions.executor.close()
         assert self._server is not None
         self._server.close()
         await self._server.wait_closed()

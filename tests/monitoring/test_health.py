@@ -39,6 +39,10 @@ def test_nodes_that_answer_but_cannot_reach_each_other_are_no_quorum():
     assert problems(report(1, ()), report(2, [3]), report(3, [2])) == ["partitioned", None, None]
 
 
+def test_nodes_connected_only_through_a_failed_node_are_no_quorum():
+    assert not assess([report(1, [2, 3], disk="full"), report(2, [1]), report(3, [1])]).quorum
+
+
 def test_a_move_needs_both_replica_sets_of_the_newest_map():
     assert not assess([report(1, [2]), report(2, [1], [(1, 2, 3), (2, 3, 4)], epoch=1)]).quorum
 

@@ -1,5 +1,6 @@
 """Libraries that use scripts and transactions, with their defaults, on real clusters."""
 
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import limits
@@ -25,6 +26,29 @@ def test_contended_transactions_are_atomic_and_run_once(ports, redis_client):
         ports, lambda client: [client.pipeline().incr("n").incr("n").execute() for _ in range(15)]
     )
     assert sorted(pairs) == [[number, number + 1] for number in range(1, 270, 2)]
+
+
+def test_continuous_plain_writes_do_not_starve_scripts(ports, redis_client):
+    done = threading.Event()
+
+    def increment(client):
+        numbers = []
+        while not done.is_set():
+            numbers.append(client.incr("n"))
+        return numbers
+
+    script = "for i = 1, 100000 do end return redis.call('incr', KEYS[1])"
+    with ThreadPoolExecutor(1) as pool:
+        plain = pool.submit(through_all_nodes, ports, increment)
+        try:
+            pipeline = redis_client.pipeline(transaction=False)
+            for _ in range(10):
+                pipeline.incr("n").eval(script, 1, "n")
+            numbers = pipeline.execute()
+        finally:
+            done.set()
+    assert numbers == sorted(numbers)
+    assert sorted(numbers + plain.result()) == list(range(1, int(redis_client.get("n")) + 1))
 
 
 def test_watch_loses_no_update(ports, redis_client):

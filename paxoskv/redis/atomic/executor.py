@@ -6,9 +6,11 @@ condition, which proves that the write was not applied, so it takes effect at mo
 Jobs of one node never conflict with each other: those on one key queue up and commit in batches. Between nodes, the
 loser of a conflict has the advantage in the next round. It skips the read, because the failed write returns the current
 state, and it halves its batch to finish sooner. A node that keeps winning sees no conflict, so it pauses regularly.
+Plain writes never lose a conflict, so after repeated conflicts a batch reserves its key.
 """
 
 import asyncio
+import contextlib
 from collections import deque
 from typing import Any, Final, cast
 
@@ -31,6 +33,7 @@ _GRACE_S: Final = 1.0
 _YIELD_INTERVAL_S: Final = 0.25
 """After using a key continuously for this long, a node pauses for about two attempts of another node."""
 _YIELD_S_MAX: Final = 0.1
+_CONFLICTS_BEFORE_RESERVING: Final = 2
 _TIMED_OUT: Final = Result(errors.Overloaded.status, b"the key or the script worker is busy; nothing was changed", 0)
 _FULL: Final = Result(errors.Overloaded.status, b"too many scripts and transactions are waiting", 0)
 _STOPPING: Final = Result(errors.ShuttingDown.status, b"the node is stopping; use another one", 0)
@@ -74,6 +77,13 @@ class Executor:
             task = asyncio.create_task(self._drain(host, job.key))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+
+    async def close(self) -> None:
+        """Abandon the queued jobs and stop the worker process."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._worker.close()
 
     def _finish(self, job: Job, result: Result) -> None:
         self._queued_bytes -= job.size
@@ -140,6 +150,11 @@ class _Batch:
             current = await self._execute(Operation(GET, self._key), self._deadline)
         if current.status >= ERROR_STATUS_MIN:
             return [current] * len(self._jobs)
+        with contextlib.ExitStack() as reservation:
+            return await self._commit_from(current, reservation)
+
+    async def _commit_from(self, current: Result, reservation: contextlib.ExitStack) -> list[Result]:
+        host, conflicts = self._host, 0
         while (started_at := host.now()) < self._deadline:
             try:
                 response = await self._evaluate(current)
@@ -158,6 +173,9 @@ class _Batch:
                 return results if current.status < ERROR_STATUS_MIN else [current] * len(results)
             del self._jobs[(len(results) + 1) // 2 :]
             self.yield_s = host.now() - started_at
+            conflicts += 1
+            if conflicts == _CONFLICTS_BEFORE_RESERVING:
+                reservation.enter_context(host.reserve(self._key))
         return [_TIMED_OUT]
 
     async def _evaluate(self, current: Result) -> Response:
@@ -178,7 +196,7 @@ class _Batch:
         operation.deadline = deadline
         result: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
         operation.reply = (self, result)
-        self._host.submit([operation], self._jobs[0].access)
+        self._host.submit_now([operation], self._jobs[0].access)
         return await result
 
     def completed(self, future: "asyncio.Future[Result]", result: Result) -> bool:

@@ -40,6 +40,12 @@ class WorkerProcess:
         self._send()
         return future
 
+    async def close(self) -> None:
+        """Kill the worker and wait for its exit."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
     def _send(self) -> None:
         writer = self._writer
         while writer is not None and not writer.is_closing() and self._unsent and len(self._sent) < _IN_FLIGHT_MAX:

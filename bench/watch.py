@@ -1,0 +1,71 @@
+"""The delay from a write to its watch event, and the write throughput that idle watches cost. Linux only."""
+
+import asyncio
+import contextlib
+import statistics
+import time
+from functools import partial
+
+import paxoskv
+from bench.measuring import Figures, command, in_turns, median_ratio, show
+from bench.scale_out import _throughput, local_cluster
+from paxoskv.local.launcher import LocalCluster
+
+
+async def _relative_delay(cluster: LocalCluster, writes: int) -> float:
+    """Return the median time from the start of a write to its event, in write latencies."""
+    latencies, delays = [], []
+    async with paxoskv.connect(cluster.endpoints) as writer, paxoskv.connect(cluster.endpoints) as watcher:
+        await writer.put("watched/first", "v")
+        async with contextlib.aclosing(watcher.watch(prefix="watched/")) as events:
+            await anext(events)
+            for number in range(writes):
+                start = time.perf_counter()
+                await writer.put(f"watched/{number % 30}", "v")
+                latencies.append(time.perf_counter() - start)
+                await anext(events)
+                delays.append(time.perf_counter() - start)
+    return statistics.median(delays) / statistics.median(latencies)
+
+
+async def _throughput_with(cluster: LocalCluster, watches: int, seconds: float) -> dict[str, float]:
+    async with paxoskv.connect(cluster.endpoints) as kv:
+        streams = [kv.watch(f"idle/{number}") for number in range(watches)]
+        await asyncio.gather(*map(anext, streams))
+        waiting = [asyncio.ensure_future(anext(stream)) for stream in streams]
+        try:
+            await asyncio.sleep(seconds / 3)
+            return await asyncio.to_thread(_throughput, cluster, 10_000, seconds)
+        finally:
+            for task in waiting:
+                task.cancel()
+            await asyncio.gather(*waiting, return_exceptions=True)
+
+
+def _run(cluster: LocalCluster, watches: int, seconds: float) -> dict[str, float]:
+    return asyncio.run(_throughput_with(cluster, watches, seconds))
+
+
+def measure(quick: bool) -> Figures:
+    """Measure three nodes in each mode."""
+    watches, seconds, rounds = (100, 0.5, 1) if quick else (10_000, 2.0, 3)
+    figures: Figures = {}
+    for mode in ("paxos", "raft"):
+        with local_cluster(3, mode, None) as cluster:
+            delay = asyncio.run(_relative_delay(cluster, 100 * rounds))
+            runs = in_turns({str(count): partial(_run, cluster, count, seconds) for count in (watches, 0)}, rounds)
+        watched, plain = ([run["writes per s"] for run in runs[str(count)]] for count in (watches, 0))
+        figures[mode] = {
+            "event delay / write latency": {"ratio": delay},
+            "writes with / without watches": {"ratio": median_ratio(watched, plain)},
+        }
+    return figures
+
+
+def present(figures: Figures) -> None:
+    """Print the ratios."""
+    show(figures, "Ratios", "ratio", 2)
+
+
+if __name__ == "__main__":
+    command(__doc__, measure, present)()
