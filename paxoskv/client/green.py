@@ -6,6 +6,7 @@ callers through a socket, because green locks cannot be released from another th
 """
 
 import contextlib
+import functools
 import os
 import posix
 import socket
@@ -18,11 +19,15 @@ from typing import Any
 
 def native_thread_starter() -> Any:
     """Return the original `_thread.start_new_thread` if threads are monkey-patched, else None."""
+    return _unpatched("start_new_thread")
+
+
+def _unpatched(name: str) -> Any:
     gevent, eventlet = sys.modules.get("gevent.monkey"), sys.modules.get("eventlet.patcher")
     if gevent is not None and gevent.is_module_patched("threading"):
-        return gevent.get_original("_thread", "start_new_thread")
+        return gevent.get_original("_thread", name)
     if eventlet is not None and eventlet.is_monkey_patched("thread"):
-        return eventlet.original("_thread").start_new_thread
+        return getattr(eventlet.original("_thread"), name)
     return None
 
 
@@ -48,8 +53,10 @@ class _Relay:
                 self._callbacks.popleft()()
 
 
-_relays: dict[tuple[int, int], _Relay] = {}
-"""By process and operating-system thread."""
+@functools.cache
+def _thread_state(process: int) -> Any:
+    """Return storage for each operating-system thread. Thread ids would not do, because they are reused."""
+    return _unpatched("_local")()
 
 
 class Signal:
@@ -77,8 +84,9 @@ class Signal:
 
 
 def _own_relay() -> _Relay:
-    thread = os.getpid(), threading.get_native_id()
-    if thread not in _relays:
-        _relays[thread] = _Relay()
-        threading.Thread(target=_relays[thread].run, name="paxoskv wakeups", daemon=True).start()
-    return _relays[thread]
+    state = _thread_state(os.getpid())
+    relay: _Relay | None = getattr(state, "relay", None)
+    if relay is None:
+        relay = state.relay = _Relay()
+        threading.Thread(target=relay.run, name="paxoskv wakeups", daemon=True).start()
+    return relay

@@ -97,8 +97,12 @@ class Call:
         router, loop, attempts = self._router, self._loop, self._attempts
         now = loop.time()
         self._deadline = now + self._timeout
+        key, window = self._request.key, None if self._is_read else router.key_window
+        if window is not None and not window.try_acquire(key):
+            await window.wait(key, self._timeout)
+            now = loop.time()
         try:
-            link = router.pick_ready(self._request.key, self._is_read)
+            link = router.pick_ready(key, self._is_read) if now < self._deadline else None
             while True:
                 if not attempts:
                     if link is None:
@@ -127,6 +131,8 @@ class Call:
                 del final
         finally:
             self._abandon_attempts()
+            if window is not None:
+                window.release(key)
 
     def _send(self, link: Link, now: float) -> None:
         router, request, connection = self._router, self._request, link.connection

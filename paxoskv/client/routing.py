@@ -19,6 +19,7 @@ from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.health import Health
 from paxoskv.client.hedging import Hedging
 from paxoskv.client.identity import ClusterPin, explain_unverified
+from paxoskv.client.key_window import KeyWindow
 from paxoskv.client.linger import Linger
 from paxoskv.client.link import Hooks, Link, WaitQueue
 from paxoskv.client.topology import Topology
@@ -47,6 +48,7 @@ class Router:
         retry_writes: bool = False,
     ) -> None:
         self.write_ids = WriteIds(secrets.randbits(SEED_BITS)) if retry_writes else None
+        self.key_window = KeyWindow() if retry_writes else None
         self.hedging = Hedging()
         self.timers = [Deadlines() for _ in self.hedging.delays_s]
         """By request class, since only similar timeouts can share a timer."""

@@ -303,6 +303,8 @@ class Owners(Fields, tag=31):
 
     number: Number
     ballots: tuple[BallotOrZero, ...]
+    sizes: tuple[Number, ...]
+    """The bytes of each register, for flow control."""
 
 
 class MapStatus(Fields, tag=32):

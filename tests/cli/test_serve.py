@@ -78,7 +78,7 @@ paxoskv.cli.main()
             for number in (2, 3):
                 cluster.start(number)
                 cluster.wait_ready(number)
-            async with paxoskv.connect(cluster.endpoints[0], timeout=600, retry_writes=False) as kv:
+            async with paxoskv.connect(cluster.endpoints[0], timeout=600, retry_writes=False, discover=False) as kv:
                 await kv.put("k", "v")
                 for number in (2, 3):
                     cluster.signal(number, signal.SIGSTOP)

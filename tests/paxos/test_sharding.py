@@ -1,9 +1,11 @@
 """Partial placement and the progress of moves. The safety rules are in test_move_rules.py."""
 
+import msgspec
 import pytest
-from harness.moves import MovingCluster, key_where
+from harness.moves import KEY, MovingCluster, key_where
 
 from paxoskv.cluster.map import Member
+from paxoskv.cluster.placement import Placement
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, INCR, OK, PUT, Operation
@@ -164,3 +166,44 @@ def test_simulated_moves_under_faults_break_no_invariant():
         assert report.failure is None, seed
         totals.add(report)
     assert not {"moves finished", "moves aborted", "purged_keys", "sync_disputes"} & set(totals.unreached)
+
+
+def step(cluster):
+    """Deliver the packets in flight, but not the replies to them."""
+    for packet in list(cluster.packets):
+        if packet in cluster.packets:
+            cluster.deliver(packet)
+    for node in cluster.up:
+        cluster.commit(node)
+        cluster.load(node)
+    cluster.tick(0.002, *cluster.up)
+
+
+def test_a_key_written_through_every_node_does_not_stall_a_move():
+    cluster = MovingCluster(3, sync_grace_s=10.0)
+    cluster.put([1, 2, 3], b"0")
+    cluster.begin_move([1, 2, 3], [1, 2, 3, 4])
+    deadline = cluster.now + 3
+    while cluster.map(1).move:
+        assert cluster.now < deadline
+        for node in (1, 2, 3):
+            cluster.submit(node, Operation(PUT, KEY, b"x"))
+        step(cluster)
+
+
+@pytest.mark.parametrize("is_owned", [True, False])
+def test_large_values_written_through_a_non_replica_are_flow_controlled(is_owned):
+    cluster = MovingCluster(6, 3, capacity=Capacity(window_bytes=20_000))
+    placement = Placement(cluster.map(1))
+    keys = [key for key in (b"%d" % number for number in range(300)) if placement.home(key) == 1]
+    outsider = min(set(cluster.up) - set(placement.replicas(keys[0]).nodes))
+    cluster.submit(1, *[Operation(PUT, key, bytes(10_000)) for key in keys])
+    cluster.run_among()
+    for record in cluster.engine(1).records.resident.values():
+        record.held &= is_owned
+    appends = [Operation(APPEND, key, b"x", deadline=cluster.now + 5) for key in keys]
+    cluster.submit(outsider, *appends)
+    while not all(operation.done for operation in appends):
+        assert sum(len(msgspec.msgpack.encode(packet.message)) for packet in cluster.packets) < 200_000
+        step(cluster)
+    assert {cluster.result(operation).value for operation in appends} == {10_001}

@@ -26,6 +26,11 @@ _OVERLOADED: Final = Result(
 )
 
 
+def small_bytes(context: Context) -> int:
+    """Return the size of the largest value that needs no flow control."""
+    return context.capacity.window_bytes // _KEYS_MAX
+
+
 class Window:
     """Bounds the bytes in flight. Operations on one key start together, in order, and count once."""
 
@@ -34,7 +39,7 @@ class Window:
         """By key: (operation, estimated register size, latest start time)."""
         self._context = context
         self._begin = begin
-        self._small_bytes = context.capacity.window_bytes // _KEYS_MAX
+        self._small_bytes = small_bytes(context)
         self._begun: list[tuple[Operation, int]] = []
         self._earliest = _NEVER
 

@@ -6,6 +6,7 @@ from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
+from paxoskv.paxos.admission.large_values import small_bytes
 from paxoskv.paxos.admission.pending_loads import PendingLoads
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import FindOwners, Owners
@@ -37,6 +38,8 @@ class OwnerService:
         reply = InternalReply(self._on_result, needs_accept=True)
         for key in request.keys:
             record = self._records.resident[key]
+            if len(record.register) > small_bytes(context):
+                continue  # The sender runs phase 1 itself, once its window has room.
             if not record.held and record.fast_write is None and key not in proposer.states:
                 context.begin_internal_read()
                 context.background += 1
@@ -52,7 +55,9 @@ class OwnerService:
             if any(map(self._awaits_floor, request.keys)):
                 self.requests.append((sender, request))
             else:
-                self._context.send(sender, Owners(request.number, tuple([self._ballot(key) for key in request.keys])))
+                found = tuple([self._ballot(key) for key in request.keys])
+                sizes = tuple([self._size(key) for key in request.keys])
+                self._context.send(sender, Owners(request.number, found, sizes))
         del self.requests[:-_WAITING_MAX]
 
     def _awaits_floor(self, key: bytes) -> bool:
@@ -70,6 +75,10 @@ class OwnerService:
             return state.forward_ballot
         record = self._records.resident.get(key)
         return 0 if record is None else record.promised
+
+    def _size(self, key: bytes) -> int:
+        record = self._records.resident.get(key)
+        return 0 if record is None else len(record.register)
 
     def peer_restarted(self, peer: int) -> None:
         """Drop the requests of the peer's previous incarnation (B9)."""

@@ -4,10 +4,13 @@ It asks a replica for the ballot of the key's owner, and forwards to that ballot
 the write's origin, so it can resolve the write itself if the owner fails. A replica that knows no owner becomes one.
 """
 
+from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos.admission.large_values import small_bytes
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.outbox import split_by_size
@@ -37,6 +40,9 @@ class OwnerLookup:
         self.queued: dict[int, list[KeyState]] = {}
         """This iteration's keys, by the replica to ask."""
         self._sent: dict[int, _Lookup] = {}
+        self._large: deque[tuple[KeyState, int, int]] = deque()
+        """Located keys with large values, with ballot and size. Admission control could not know their size."""
+        self._in_flight: list[tuple[Operation, int]] = []
 
     def locate(self, state: KeyState) -> bool:
         """Ask the key's home, or another responsive replica. Returns False if there is none."""
@@ -63,17 +69,36 @@ class OwnerLookup:
         lookup = self._sent.pop(message.number, None)
         if lookup is None:
             return
-        for state, ballot in zip(lookup.states, message.ballots, strict=False):
+        for state, ballot, size in zip(lookup.states, message.ballots, message.sizes, strict=False):
             if state.phase is not Phase.LOCATING:
                 continue
-            if ballots.node_of(ballot) in self._context.up:
-                state.stop_locating()
-                self._forwarder.forward(state, ballot)
+            if size <= small_bytes(self._context):
+                self._proceed(state, ballot)
             else:
-                state.wake = self._context.now
+                state.wake = float("inf")
+                self._large.append((state, ballot, size))
+        self._advance_large()
+
+    def _advance_large(self) -> None:
+        self._in_flight = [each for each in self._in_flight if not each[0].done]
+        room = self._context.capacity.window_bytes - sum([size for _, size in self._in_flight])
+        while room > 0 and self._large:
+            state, ballot, size = self._large.popleft()
+            if state.phase is Phase.LOCATING:
+                room -= size
+                self._in_flight += [(operation, size) for operation in state.waiting[-1:]]
+                self._proceed(state, ballot)
+
+    def _proceed(self, state: KeyState, ballot: int) -> None:
+        if ballots.node_of(ballot) in self._context.up:
+            state.stop_locating()
+            self._forwarder.forward(state, ballot)
+        else:
+            state.wake = self._context.now
 
     def tick(self) -> None:
         """Ask elsewhere if a replica is unresponsive, and forget obsolete requests."""
+        self._advance_large()
         for number, lookup in list(self._sent.items()):
             waiting = [state for state in lookup.states if state.phase is Phase.LOCATING]
             if not waiting or self._detector.is_unresponsive(lookup.replica, False):

@@ -14,6 +14,7 @@ from typing import Any, Final
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
+from paxoskv.core.scan import InternalReply
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
@@ -251,12 +252,18 @@ class Proposer:
         if state.is_drained():
             self.close(state)
             return
-        if ballot := self.forwarder.hinted_ballot(state):
+        if (ballot := self.forwarder.hinted_ballot(state)) and not self._blocks_move(state):
             self.forwarder.forward(state, ballot)
         elif self._can_skip_prepare(state):
             self._use_initial_ballot(state)
         elif not (self._prefers_replica(state) and self.owners.locate(state)):
             self._prepare(state)
+
+    def _blocks_move(self, state: KeyState) -> bool:
+        """Whether a move may be waiting for an identity write, which cannot be forwarded."""
+        return self._context.placement.map.move is not None and any(
+            type(operation.reply) is InternalReply and operation.reply.needs_accept for operation in state.waiting
+        )
 
     def _prefers_replica(self, state: KeyState) -> bool:
         """Whether to leave the key to a replica. Without a record, this node could not stay its owner."""

@@ -1,0 +1,49 @@
+"""Limits a client's unanswered writes on one key, so that the key can keep all their results for resends."""
+
+import asyncio
+from collections import deque
+from typing import Final
+
+from paxoskv.core.errors import Unavailable
+
+WRITES_MAX: Final = 256
+
+
+class KeyWindow:
+    """A semaphore for each key. Waiters enter in order."""
+
+    def __init__(self) -> None:
+        self._counts: dict[bytes, int] = {}
+        self._waiters: dict[bytes, deque[asyncio.Future[None]]] = {}
+
+    def try_acquire(self, key: bytes) -> bool:
+        """Take a place if one is free."""
+        count = self._counts.get(key, 0)
+        if count < WRITES_MAX:
+            self._counts[key] = count + 1
+        return count < WRITES_MAX
+
+    async def wait(self, key: bytes, timeout: float) -> None:
+        """Take the next place that is released, after `try_acquire` has failed. Raises Unavailable."""
+        waiter = asyncio.get_running_loop().create_future()
+        self._waiters.setdefault(key, deque()).append(waiter)
+        try:
+            async with asyncio.timeout(timeout):
+                await waiter
+        except (TimeoutError, asyncio.CancelledError) as error:
+            if not waiter.cancelled():
+                self.release(key)
+            if isinstance(error, TimeoutError):
+                raise Unavailable(f"not sent within {timeout:g} s: earlier writes to the key are unanswered") from None
+            raise
+
+    def release(self, key: bytes) -> None:
+        """Pass a place to the next waiter, or free it."""
+        if (waiters := self._waiters.get(key)) is not None:
+            while waiters:
+                if not (waiter := waiters.popleft()).done():
+                    waiter.set_result(None)
+                    return
+            del self._waiters[key]
+        if (count := self._counts.pop(key)) > 1:
+            self._counts[key] = count - 1
