@@ -1,10 +1,6 @@
 """`paxoskv lock`: runs a command while holding a lock."""
 
-import asyncio
-import contextlib
 import os
-import signal
-import sys
 from typing import Any, Final
 
 import click
@@ -13,6 +9,7 @@ import paxoskv
 from paxoskv.cli import Number
 from paxoskv.cli.data import DURATION, connection_options
 from paxoskv.cli.ending import run_until_sigterm
+from paxoskv.cli.process_group import run_in_group
 
 # A holder gives up a tenth of the TTL before the key expires. The command gets half of that to exit.
 _GRACE_SHARE: Final = 0.05
@@ -63,34 +60,9 @@ def lock(name: str, command: tuple[str, ...], ttl: float, wait: float | None, **
 
 
 async def _run(command: tuple[str, ...], token: int, grace_s: float) -> int:
-    """Run the command to its end, passing signals on. If cancelled, stop it."""
-    # A process group of its own lets us stop the command's children too, but could not read from the terminal.
-    has_group = not sys.stdin.isatty()
     try:
-        process = await asyncio.create_subprocess_exec(
-            *command, env=os.environ | {"PAXOSKV_LOCK_TOKEN": str(token)}, process_group=0 if has_group else None
-        )
+        code = await run_in_group(command, os.environ | {"PAXOSKV_LOCK_TOKEN": str(token)}, grace_s)
     except OSError as error:
         click.echo(f"cannot run {command[0]!r}: {error.strerror}", err=True)
         return _NOT_FOUND if isinstance(error, FileNotFoundError) else _NOT_EXECUTABLE
-
-    def send(number: int) -> None:
-        with contextlib.suppress(ProcessLookupError, PermissionError):
-            if has_group:
-                os.killpg(process.pid, number)
-            elif number != signal.SIGINT:  # The terminal has sent it to the command already.
-                process.send_signal(number)
-
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            asyncio.get_running_loop().add_signal_handler(number, send, number)
-    try:
-        code = await process.wait()
-    except asyncio.CancelledError:
-        send(signal.SIGTERM)
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(process.wait(), grace_s)
-        send(signal.SIGKILL)
-        await process.wait()
-        raise
     return code if code >= 0 else _SIGNALLED - code

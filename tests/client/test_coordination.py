@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import os
 import re
 import signal
 import subprocess
@@ -349,6 +350,52 @@ def test_the_lock_command_passes_the_exit_code_and_stops_a_command_that_lost_the
         kv.delete("job")
         holder.communicate(timeout=WAIT_S)  # The pipe closes only when the grandchild has died too.
         assert holder.returncode == 4
+
+
+@one_mode
+@pytest.mark.parametrize("ending", ["lost", "killed", "terminated"])
+def test_children_of_a_command_on_a_terminal_do_not_outlive_the_lock(cluster, ending):
+    child = "trap 'sleep 0.5; echo late; exit' TERM; echo $line; sleep 100"
+    arguments = command(cluster, "lock", ending, "--ttl", "4", "--", "sh", "-c", f"read line; sleep 0.3; ({child}); :")
+    attach = "import os, sys; out = os.dup(1); os.login_tty(0); os.dup2(out, 1); os.execv(sys.argv[1], sys.argv[1:])"
+    primary, terminal = os.openpty()
+    with (
+        open(primary, "wb", buffering=0) as keyboard,
+        paxoskv.sync.connect(cluster.endpoints) as kv,
+        # With SIGHUP ignored, the end of the terminal's session stops nothing.
+        started(
+            ["sh", "-c", 'trap "" HUP; exec "$@"', "sh", sys.executable, "-c", attach, *arguments],
+            stdin=terminal,
+            stdout=subprocess.PIPE,
+        ) as holder,
+    ):
+        os.close(terminal)
+        keyboard.write(b"typed\n")
+        assert holder.stdout.readline() == "typed\n"
+        if ending == "lost":
+            kv.delete(ending)
+        elif ending == "killed":
+            holder.kill()
+        else:
+            holder.terminate()
+            holder.wait(WAIT_S)
+            os.set_blocking(holder.stdout.fileno(), False)
+            assert holder.stdout.readline() == "late\n"
+        holder.communicate(timeout=WAIT_S)  # The pipe closes only when the children have died too.
+
+
+@one_mode
+async def test_release_and_resign_end_a_wait(kv):
+    waiter, candidate = kv.lock("given-up"), kv.election("given-up")
+    async with kv.lock("given-up"):
+        for wait, give_up in ((waiter.acquire, waiter.release), (candidate.campaign, candidate.resign)):
+            waiting = asyncio.create_task(wait())
+            await asyncio.sleep(0.02)
+            await give_up()
+            with pytest.raises(paxoskv.LockTimeout):
+                await asyncio.wait_for(waiting, WAIT_S)
+    async with waiter:
+        assert not candidate.is_leader
 
 
 APPLICATION = """

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator
 from paxoskv.client.arguments import Data, bytes_of
 from paxoskv.client.coordination.lock import Lock, label_of
 from paxoskv.client.coordination.store import Store
-from paxoskv.core.errors import BadRequest
+from paxoskv.core.errors import BadRequest, LockTimeout
 
 
 class Election:
@@ -30,14 +30,17 @@ class Election:
         """
         if self.is_leader:
             raise BadRequest("this candidate is already the leader; resign first")
-        await self.resign()
         term = Lock(self._store, self.name, self._ttl, timeout, bytes_of(value, "value"))
+        previous, self._term = self._term, term
+        if previous is not None:
+            await previous.release()
+        if self._term is not term:
+            raise LockTimeout("the candidate resigned before it was elected")
         await term.acquire()
-        self._term = term
         return term
 
     async def resign(self) -> None:
-        """End this candidate's term, if it has one."""
+        """End this candidate's term or campaign, if it has one."""
         term, self._term = self._term, None
         if term is not None:
             await term.release()

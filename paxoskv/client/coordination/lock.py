@@ -55,6 +55,10 @@ class Lock:
         self._version = 0
         self._valid_until = 0.0
         self._renewer: asyncio.Task[None] | None = None
+        self._waiting: asyncio.Timeout | None = None
+        """Ends the wait of an `acquire` in progress."""
+        self._transition = asyncio.Lock()
+        """Keeps `acquire` and `release` from overlapping."""
         self._block: asyncio.Task[Any] | None = None
         """The task that is inside ``async with``."""
         self._cancelled_block = False
@@ -65,18 +69,31 @@ class Lock:
         return time.monotonic() < self._valid_until and not (self._renewer is not None and self._renewer.done())
 
     async def acquire(self) -> int:
-        """Wait for the lock and return its fencing token. Raises LockTimeout if another holder keeps it too long."""
-        if self._value:
+        """Wait for the lock and return its fencing token. Raises LockTimeout at the timeout, or on `release`."""
+        if self._value or self._transition.locked():
             raise BadRequest("this lock object is already in use; release it first, or call lock() again for another")
-        self._value, self._version = b"%s %s" % (secrets.token_hex(16).encode(), self._label), 0
+        async with self._transition:
+            self._value, self._version = b"%s %s" % (secrets.token_hex(16).encode(), self._label), 0
+            try:
+                await self._contend_until_released()
+            except BaseException:
+                await self._release()  # An interrupted write may have taken the lock.
+                raise
+            self.token = self._version
+            self._renewer = asyncio.create_task(self._renew(), name=RENEWER_NAME)
+            return self.token
+
+    async def _contend_until_released(self) -> None:
+        waiting = self._waiting = asyncio.timeout(None)
         try:
-            await self._contend(time.monotonic() + self._timeout)
-        except BaseException:
-            await self.release()  # An interrupted write may have taken the lock.
+            async with waiting:
+                await self._contend(time.monotonic() + self._timeout)
+        except TimeoutError:
+            if waiting.expired():
+                raise LockTimeout(f"the wait for lock {self._shown} was given up") from None
             raise
-        self.token = self._version
-        self._renewer = asyncio.create_task(self._renew(), name=RENEWER_NAME)
-        return self.token
+        finally:
+            self._waiting = None
 
     async def _contend(self, deadline: float) -> None:
         while not self.held:
@@ -146,6 +163,12 @@ class Lock:
 
     async def release(self) -> bool:
         """Give up the lock, and return whether it was held until now. If no node answers, the TTL frees it."""
+        if self._waiting is not None and not self._waiting.expired():
+            self._waiting.reschedule(0)
+        async with self._transition:
+            return await self._release()
+
+    async def _release(self) -> bool:
         was_held, self._valid_until = self.held, 0.0
         value, self._value = self._value, b""
         renewer, self._renewer = self._renewer, None
