@@ -46,7 +46,7 @@ def test_released_data_keeps_its_values_versions_expiry_and_deletes(tmp_path, mo
         cluster.wait_ready(3)
         if ending == "killed":
             run(cluster, "compact", "--node", 1)
-        with paxoskv.sync.connect(cluster.endpoints[2:], timeout=60) as kv:
+        with paxoskv.sync.connect(cluster.endpoints[2:], timeout=60, discover=False) as kv:
             for key, entry in entries.items():
                 assert kv.get(key) == entry
                 assert kv.ttl(key) + time.time() == pytest.approx(expected["expires_at"].get(key, math.inf), abs=60)

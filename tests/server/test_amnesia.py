@@ -37,7 +37,7 @@ async def test_a_disk_that_was_restored_from_a_copy_is_refused(tmp_path: Path, m
             # Twice as long as nodes take to tell each other how much their disks have.
             for _ in range(10):
                 await kv.put("last", "1")
-            async with paxoskv.connect(cluster.endpoints[1]) as other:
+            async with paxoskv.connect(cluster.endpoints[1], discover=False) as other:
                 while (await other.status())[0]["peers"]["1"]["kept"] < 100:
                     await kv.put("last", "2")
             cluster.kill(1)

@@ -26,7 +26,7 @@ def through(cluster: LocalCluster, number: int, timeout: float = 10.0) -> paxosk
 
 def only(cluster: LocalCluster, number: int, timeout: float = 10.0) -> paxoskv.Client:
     """A client that knows one node alone."""
-    return paxoskv.connect(cluster.endpoints[number - 1], timeout=timeout)
+    return paxoskv.connect(cluster.endpoints[number - 1], timeout=timeout, discover=False)
 
 
 async def test_every_node_coordinates_every_operation(cluster: LocalCluster) -> None:

@@ -124,7 +124,7 @@ async def test_hostile_bytes_end_their_connection_and_nothing_else(
     data = HOSTILE[what]
     if bytewise and len(data) > 1000:
         data = data[:1000]  # Parser errors show in the first bytes.
-    async with paxoskv.connect(cluster.endpoints[0]) as bystander:
+    async with paxoskv.connect(cluster.endpoints[0], discover=False) as bystander:
         await bystander.put("before", "1")
         reader, writer = await asyncio.open_connection(address.host, address.port)
         writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -232,7 +232,7 @@ async def test_a_mutated_peer_frame_never_kills_a_node(cluster: LocalCluster) ->
         writer.write_eof()
         await reader.read()
         writer.close()
-    async with paxoskv.connect(cluster.endpoints[0]) as kv:
+    async with paxoskv.connect(cluster.endpoints[0], discover=False) as kv:
         await kv.put("still", "alive")
     assert cluster.nodes[1].process.poll() is None
 

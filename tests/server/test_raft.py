@@ -25,7 +25,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 def only(cluster: LocalCluster, number: int, timeout: float = 30.0) -> paxoskv.Client:
     """A client that knows one node alone."""
-    return paxoskv.connect(cluster.endpoints[number - 1], timeout=timeout)
+    return paxoskv.connect(cluster.endpoints[number - 1], timeout=timeout, discover=False)
 
 
 async def raft_of(cluster: LocalCluster, number: int) -> dict[str, Any]:

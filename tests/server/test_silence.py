@@ -21,7 +21,7 @@ def test_a_node_with_silent_peers_fails_fast_until_they_respond(tmp_path: Path, 
     log = tmp_path / "node-1.log"
     with (
         running_cluster(tmp_path, mode=mode) as cluster,
-        paxoskv.sync.connect(cluster.endpoints[0], timeout=60) as kv,
+        paxoskv.sync.connect(cluster.endpoints[0], timeout=60, discover=False) as kv,
         redis.Redis(port=cluster.config.node(1).client.port, retry=Retry(NoBackoff(), 0), socket_timeout=60) as door,
     ):
 
@@ -50,7 +50,7 @@ def test_a_forming_cluster_logs_no_loss_of_quorum(tmp_path: Path) -> None:
     try:
         cluster.start(1)
         cluster.wait_ready(1)
-        with paxoskv.sync.connect(cluster.endpoints[0]) as kv:
+        with paxoskv.sync.connect(cluster.endpoints[0], discover=False) as kv:
             while kv.status()[0]["uptime_s"] < 2.5:
                 time.sleep(0.01)
     finally:

@@ -33,7 +33,7 @@ def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
         kv.put("pear", "green")
         for endpoint in cluster.endpoints:
             # At its home a key is begun without asking. Who writes it elsewhere takes it over.
-            with sync.connect(endpoint) as other:
+            with sync.connect(endpoint, discover=False) as other:
                 other.put("pear", "green")
         assert [found.key for found in kv.scan()] == [b"apple", b"pear"]
         cluster.kill(2)
