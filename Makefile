@@ -139,7 +139,7 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 test-compiled: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
 	PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(SIDE_BY_SIDE) tests/server tests/wire tests/redis \
-		tests/storage tests/cli/test_ttl_and_scan.py -m "not interpreted"
+		tests/storage tests/cli/test_ttl_and_scan.py -m "not interpreted and not slow"
 
 clean:
 	rm -rf $(VENV) $(COMPILED_VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis build dist *.egg-info

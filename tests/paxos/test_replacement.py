@@ -150,3 +150,16 @@ def test_a_chosen_value_is_copied_despite_a_higher_promise():
     assert is_copied()
     with mutants.planted(next(each for each in mutants.PAXOS_JOINING if each.where.endswith("adopt"))):
         assert not is_copied()
+
+
+def test_copying_from_one_replica_would_lose_a_write():
+    def join_while_node_2_is_cut_off():
+        cluster = replace_after_a_write_that_node_1_missed()
+        run(cluster, (1, 4), seconds=5)
+        return cluster
+
+    assert not join_while_node_2_is_cut_off().engine(4).caught_up
+    with mutants.planted(next(each for each in mutants.PAXOS_JOINING if each.name.endswith("one replica alone"))):
+        cluster = join_while_node_2_is_cut_off()
+        join(cluster, 4, (1,))
+        assert read(cluster, (1, 4)) is None

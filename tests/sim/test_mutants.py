@@ -32,6 +32,7 @@ SEEDS_MAX = 20
 SEEDS_MAX_TO_REWRITE = 2000
 # Caught by fixed schedules instead: tests/scenarios and tests/paxos/test_replacement.py.
 TOO_RARE = {
+    "a joining node copies from one replica alone",
     "copied promise blocks a chosen register",
     "late forward results credited to a later ballot",
     "in-doubt operations resolved from promises",

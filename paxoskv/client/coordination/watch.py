@@ -19,7 +19,8 @@ async def watch_events(router: Router, key: bytes, is_prefix: bool) -> AsyncGene
     tried: set[Link] = set()
     while True:
         router.check_open()
-        link = router.pick(key, tried, True)
+        # Routed like a write: a Raft follower may learn of a commit only with the next heartbeat.
+        link = router.pick(key, tried, False)
         if link is None or not link.usable:
             router.check_reachable()
             tried.clear()
