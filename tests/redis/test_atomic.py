@@ -11,6 +11,9 @@ from paxoskv.core.operations import PUT
 from paxoskv.core.results import Result
 from paxoskv.redis.atomic import executor, process
 
+# The compiled build inlines the timeout that patient_executor extends.
+pytestmark = pytest.mark.interpreted
+
 INCREMENT = "return redis.call('incr', KEYS[1])"
 WRITE = "redis.call('set', KEYS[1], 'changed') "
 
