@@ -9,6 +9,7 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.pending_loads import PendingLoads
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
+from paxoskv.paxos.forward.recent_lookups import RecentLookups
 from paxoskv.paxos.forward.result_cache import ResultCache
 from paxoskv.paxos.maintain.bootstrap import Bootstrap
 from paxoskv.paxos.messages import (
@@ -43,6 +44,7 @@ class AcceptorService:
         pending_loads: PendingLoads,
         bootstrap: Bootstrap,
         result_cache: ResultCache,
+        lookups: RecentLookups,
         counters: dict[str, int],
     ) -> None:
         self._context = context
@@ -52,6 +54,7 @@ class AcceptorService:
         self._pending_loads = pending_loads
         self._bootstrap = bootstrap
         self._result_cache = result_cache
+        self._lookups = lookups
         self.counters = counters
 
     def on_proposals(self, sender: int, message: Proposals) -> None:
@@ -157,9 +160,15 @@ class AcceptorService:
         self._durability.reply_when_durable(acceptor.sequence, sender, [answer])
 
     def _too_recent(self, keys: Sequence[bytes]) -> tuple[int, ...]:
-        """Return the indexes of the keys whose drop would bring the time floor close to the present (R15)."""
-        timestamps = [highest_timestamp(self._records.resident[key].register) for key in keys]
-        return tuple([index for index, each in enumerate(timestamps) if not self._context.is_past_retention(each)])
+        """Return the indexes of the tombstones that a forwarded write (M10) or a client's resend (R15) may need."""
+        resident, is_past_retention = self._records.resident, self._context.is_past_retention
+        return tuple(
+            [
+                index
+                for index, key in enumerate(keys)
+                if key in self._lookups or not is_past_retention(highest_timestamp(resident[key].register))
+            ]
+        )
 
 
 def _split_promises(

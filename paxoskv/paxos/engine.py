@@ -156,6 +156,7 @@ class PaxosEngine:
         self.intake = Intake(self.context, self.records, self.reader, self.proposer, self._load)
         self.anti_entropy = AntiEntropy(self.context, self.scanner.read, self.handoff, sweep_pace) if sweeps else None
         self.counters = {"operations": 0, "ignored_while_disk_hangs": 0, "forgotten_tombstones": 0}
+        self.owner_service = OwnerService(self.context, self.records, self.pending_loads, self.proposer)
         self.service = AcceptorService(
             self.context,
             self.acceptor,
@@ -163,9 +164,9 @@ class PaxosEngine:
             self.pending_loads,
             self.bootstrap,
             self.proposer.result_cache,
+            self.owner_service.recent,
             self.counters,
         )
-        self.owner_service = OwnerService(self.context, self.records, self.pending_loads, self.proposer)
         self.page_source = PageSource(self.context, self.acceptor, self.pages, self._load, self.durability.reply_now)
         storage = (self.context, self.maps, self.acceptor, self.durability, self.pending_loads)
         self.sync = Sync(*storage, self._deliver_locally, self._propose_read)

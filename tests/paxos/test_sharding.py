@@ -8,10 +8,10 @@ from paxoskv.cluster.map import Member
 from paxoskv.cluster.placement import Placement
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
-from paxoskv.core.operations import APPEND, INCR, OK, PUT, Operation
+from paxoskv.core.operations import APPEND, DELETE, INCR, OK, PUT, Operation
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
-from paxoskv.paxos.messages import Accepted, SyncRequest
+from paxoskv.paxos.messages import Accepted, GcRequest, SyncRequest
 from paxoskv.sim.run import Simulations, Totals
 
 KEYS = sorted(b"key %d" % number for number in range(70))
@@ -83,6 +83,56 @@ def test_a_floor_that_the_home_does_not_know_costs_a_non_replica_no_result():
     for node in (5, 6):
         cluster.engine(node).acceptor.raise_floor(2**40)
     assert cluster.call(cluster.up, INCR, 1, key).value == 1
+
+
+def cluster_with_tombstone():
+    cluster = MovingCluster(6, 3, capacity=Capacity(tombstones=1))
+    key = key_where(cluster.map(1), lambda _, home: home == 4)
+    cluster.put((4, 5, 6), b"old", key)
+    cluster.call((4, 5, 6), DELETE, None, key)
+    cluster.run_among()
+    return cluster, key
+
+
+def collect(cluster, key, *nodes):
+    """Run a collection of the key's tombstone without a grace period, in which only `nodes` get the order to drop."""
+    tombstone = (key,), (cluster.record(4, key).accepted,)
+    for node in (4, 5, 6):
+        cluster.engine(node).receive(2, [GcRequest(1, False, *tombstone)], cluster.now)
+        [reply] = cluster.engine(node).take_effects().sends[2]
+        if reply.exceptions or reply.too_recent:
+            return False
+    for node in nodes:
+        cluster.engine(node).receive(2, [GcRequest(2, True, *tombstone)], cluster.now)
+        cluster.end_iteration(node)
+        cluster.commit(node)
+    return True
+
+
+def test_a_half_collected_tombstone_costs_a_non_replica_no_result():
+    cluster, key = cluster_with_tombstone()
+    assert collect(cluster, key, 5, 6)
+    for node in (5, 6):
+        cluster.engine(node).acceptor.raise_floor(2**40)
+    increment = Operation(INCR, key, 1)
+    cluster.submit(1, increment)
+    cluster.deliver(cluster.packets[-1])
+    cluster.run_among((1, 4), 0.01)
+    cluster.run_among((1, 5, 6))
+    assert cluster.result(increment).value == 1
+
+
+def test_a_tombstone_is_not_collected_between_an_owner_lookup_and_its_write():
+    cluster, key = cluster_with_tombstone()
+    increment = Operation(INCR, key, 1)
+    cluster.submit(1, increment)
+    cluster.deliver(cluster.packets[-1])
+    collect(cluster, key, 4, 5, 6)
+    cluster.run_among()
+    assert cluster.result(increment).value == 1
+    cluster.call((4, 5, 6), DELETE, None, key)
+    cluster.run_among(seconds=10)
+    assert collect(cluster, key, 4, 5, 6)
 
 
 def test_a_replica_set_without_quorum_is_refused_at_once_and_others_serve():

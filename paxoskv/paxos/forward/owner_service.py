@@ -9,10 +9,12 @@ from paxoskv.core.scan import InternalReply
 from paxoskv.paxos.admission.large_values import small_bytes
 from paxoskv.paxos.admission.pending_loads import PendingLoads
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.forward.recent_lookups import RecentLookups
 from paxoskv.paxos.messages import FindOwners, Owners
 from paxoskv.paxos.propose.key_state import Phase
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.records import Records
+from paxoskv.paxos.register import is_tombstone
 
 _TIMEOUT_S: Final = 1.0
 _WAITING_MAX: Final = 256
@@ -26,6 +28,7 @@ class OwnerService:
         self._records = records
         self._pending_loads = pending_loads
         self._proposer = proposer
+        self.recent = RecentLookups(context)
         self.requests: list[tuple[int, FindOwners]] = []
         """Requests to answer once the proposer has usable ballots for their keys."""
 
@@ -35,6 +38,7 @@ class OwnerService:
         if not self._pending_loads.has(sender, request, request.keys):
             return
         self.requests.append((sender, request))
+        self.recent.add(request.keys)
         reply = InternalReply(self._on_result, needs_accept=True)
         for key in request.keys:
             record = self._records.resident[key]
@@ -61,11 +65,14 @@ class OwnerService:
         del self.requests[:-_WAITING_MAX]
 
     def _awaits_floor(self, key: bytes) -> bool:
-        """Whether a new key's ballot may yet prove to be below a floor. A write sent to it would get no result (B6)."""
+        """Whether an absent key's ballot may prove to be below a floor. A write sent to it would get no result (B6).
+
+        This includes a tombstone, which the other replicas may have dropped already.
+        """
         state = self._proposer.states.get(key)
         if state is None or state.phase not in (Phase.PREPARING, Phase.BACKING_OFF):
             return False
-        return state.record is None or not state.record.accepted
+        return state.record is None or not state.record.accepted or is_tombstone(state.record.register)
 
     def _ballot(self, key: bytes) -> int:
         state = self._proposer.states.get(key)
