@@ -1,11 +1,13 @@
 """`paxoskv cluster`: a whole cluster on this machine."""
 
 import asyncio
+import contextlib
 import json
 import os
 import shlex
 import signal
 import time
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import FrameType
 
@@ -15,12 +17,13 @@ from paxoskv.cli import how_to_call, json_option
 from paxoskv.cli.params import Keyword, Size, UserPath
 from paxoskv.cli.streams import do_not_wait_for_output, warn
 from paxoskv.core.engine import MODE_NAMES
-from paxoskv.core.errors import ConfigurationError
-from paxoskv.local import launcher
+from paxoskv.core.errors import ConfigurationError, PaxosKVError
+from paxoskv.local import launcher, roster
 from paxoskv.server import config
 
 _POLL_S = 0.1
 _ENVIRONMENT_NAME = "client.env"
+_UNSET_CREDENTIALS = "unset PAXOSKV_TLS_CA PAXOSKV_USER PAXOSKV_PASSWORD"
 
 
 @click.command(short_help="Run a whole cluster on this machine.")
@@ -110,7 +113,7 @@ def cluster(
 
     The configuration is in DIR/cluster.toml and the logs in DIR/node-N.log. Every option except --replace has an
     environment variable: --base-port 8400 is PAXOSKV_BASE_PORT=8400. Nodes also inherit the tuning variables of
-    `paxoskv serve`.
+    `paxoskv serve`. A node that was added with `paxoskv serve --join` is restarted too if its data is in DIR/node-N.
     """
     options = ["--fault-injection"] if fault_injection else []
     if cache_bytes is not None:
@@ -163,6 +166,10 @@ def cluster(
 
         setup = SecureSetup(local.config, environment)
         setup.issue_certificates()
+
+    def client_variables() -> Mapping[str, str]:
+        return setup.read_environment() if setup else os.environ
+
     try:
         for number in local.config.nodes:
             local.start(number)
@@ -171,7 +178,10 @@ def cluster(
             seconds = local.wait_ready(number, given_up=lambda: stopping)
             if not stopping:
                 _report_ready(as_json, node, seconds)
+        if not is_new and not stopping:
+            _start_joined_nodes(as_json, local, client_variables(), given_up=lambda: stopping)
         if setup and not stopping:
+            setup.update_endpoints(local.endpoints)
             asyncio.run(setup.add_admin())
         if not stopping:
             _report_all_ready(as_json, local, environment if setup else None)
@@ -181,7 +191,7 @@ def cluster(
             for number in [number for number in local.nodes if number not in gone]:
                 if (code := local.nodes[number].process.poll()) is not None and not stopping:
                     gone.add(number)
-                    _report_ended(as_json, local, number, code)
+                    _report_ended(as_json, local, number, code, client_variables())
         _report(as_json, "stopping", event="stopping")
     finally:
         local.stop_all()
@@ -193,6 +203,37 @@ def _create_directory(folder: Path) -> None:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise ConfigurationError(f"the directory {folder} cannot be created: {error.strerror or error}") from None
+
+
+def _start_joined_nodes(
+    as_json: bool, local: launcher.LocalCluster, variables: Mapping[str, str], given_up: Callable[[], bool]
+) -> None:
+    """Start the members that are not in cluster.toml, or say why not."""
+    try:
+        members = asyncio.run(roster.fetch(local, variables)) or roster.from_config(local.config)
+    except PaxosKVError as error:
+        warn(f"only the nodes in cluster.toml were started, because the members cannot be listed: {error}")
+        return
+    running = members.running(local.config)
+    for number, address in members.addresses.items():
+        if number in local.nodes or given_up():
+            continue
+        if number in running:
+            state = "runs separately, and Ctrl-C does not stop it"
+        elif settings := roster.find_joined_node(local.config, number):
+            try:
+                _report_ready(as_json, local.adopt(settings), local.wait_ready(number, given_up=given_up))
+                continue
+            except ConfigurationError as error:
+                local.abandon(number)
+                state = f"is down: {error}"
+        else:
+            state = (
+                f"is down, and its data is not in {local.config.path.parent / f'node-{number}'}. "
+                f"To start it, in another shell:\n  {how_to_call('serve', '--data', 'ITS_DATA_DIRECTORY')}"
+            )
+        text = f"node {number} ({address}) {state}"
+        _report(as_json, text, event="not-started", node=number, client=str(address), up=number in running)
 
 
 def _report_ready(as_json: bool, node: launcher.NodeProcess, seconds: float) -> None:
@@ -215,6 +256,8 @@ def _report_all_ready(as_json: bool, local: launcher.LocalCluster, environment: 
         _report(as_json, f"dashboard: {url}", event="dashboard", url=url)
     endpoints = ",".join(local.endpoints)
     export = f". {shlex.quote(str(environment.absolute()))}" if environment else f"export PAXOSKV_ENDPOINTS={endpoints}"
+    if not any(node.tls_dir for node in local.config.nodes.values()):
+        export = f"{_UNSET_CREDENTIALS}; {export}"  # The shell may have sourced a secure cluster's client.env.
     put, get = how_to_call("put", "greeting", "hello"), how_to_call("get", "greeting")
     _report(
         as_json,
@@ -225,24 +268,25 @@ def _report_all_ready(as_json: bool, local: launcher.LocalCluster, environment: 
     )
 
 
-def _report_ended(as_json: bool, local: launcher.LocalCluster, number: int, code: int) -> None:
-    if number in launcher.departed_nodes(local.config):
+def _report_ended(
+    as_json: bool, local: launcher.LocalCluster, number: int, code: int, variables: Mapping[str, str]
+) -> None:
+    members = None
+    with contextlib.suppress(PaxosKVError):
+        members = asyncio.run(roster.fetch(local, variables))
+    if number in launcher.departed_nodes(local.config) or (members and number not in members.addresses):
         _report(
             as_json, f"node {number} was removed from the cluster and has exited", event="ended", node=number, code=code
         )
         return
     how = launcher.describe_exit(code) + ("" if code < 0 else f" ({local.nodes[number].log_tail})")
-    # Probe the ports, because a node may have been restarted from another shell.
-    nodes = local.config.nodes
-    running = sum([launcher.answers(node, local.config.cluster) for node in nodes.values()])
-    if 2 * running > len(nodes):
-        rest = "the other nodes keep running"
-    else:
-        answer = "answers" if running == 1 else "answer"
-        rest = f"nothing is read or written until a majority runs, and {running} of {len(nodes)} {answer}"
-    options = local.options_for(number, nodes[number])
+    members = members or roster.from_config(local.config)
+    rest = members.describe_availability(members.running(local.config))
+    node = local.nodes[number].config
     # Do not resolve symlinks: data paths are relative to the link.
-    again = how_to_call("serve", "--config", str(local.config.path.absolute()), "--node", str(number), *options)
+    from_file = ["--config", str(local.config.path.absolute()), "--node", str(number)]
+    identity = from_file if number in local.config.nodes else ["--data", str(node.data.absolute())]
+    again = how_to_call("serve", *identity, *local.options_for(number, node))
     _report(
         as_json,
         f"node {number} {how}; {rest}. To start it again, in another shell:\n  {again}",

@@ -319,7 +319,7 @@ class LocalCluster:
         self._options = list(options)
         self._routes = routes or {}
         self._joined: dict[int, tuple[NodeConfig, list[str]]] = {}
-        """The settings and arguments of the nodes that `join` added."""
+        """The settings and arguments of the nodes that `join` or `adopt` added."""
         self.nodes: dict[int, NodeProcess] = {}
 
     @property
@@ -360,6 +360,16 @@ class LocalCluster:
         addresses = ["--listen-client", str(clients), "--listen-peer", str(peers)]
         self._joined[number] = (node, ["--join", contacts, "--data", str(node.data), *addresses, *options])
         return self.start(number)
+
+    def adopt(self, node: NodeConfig) -> NodeProcess:
+        """Start a member that joined earlier, from its data directory alone."""
+        self._joined[node.id] = (node, ["--data", str(node.data.absolute())])
+        return self.start(node.id)
+
+    def abandon(self, number: int) -> None:
+        """Kill and forget an adopted node that failed to start."""
+        self.kill(number)
+        del self.nodes[number], self._joined[number]
 
     def options_for(self, number: int, node: NodeConfig) -> list[str]:
         """Return a node's options, other than those that identify it."""

@@ -1,14 +1,16 @@
 """What `paxoskv cluster --secure` adds to a local cluster: certificates, an admin and client.env."""
 
+import contextlib
+import re
 import secrets
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from paxoskv.client.calls import call
 from paxoskv.client.client import connect
-from paxoskv.core.errors import AuthenticationFailed
+from paxoskv.core.errors import AuthenticationFailed, ConfigurationError
 from paxoskv.security import tls
 from paxoskv.security.certificates import CA_LIFETIME, Authority, write_file
 from paxoskv.security.users import Rights
@@ -20,7 +22,7 @@ _TIMEOUT_S: Final = 30.0
 
 
 class SecureSetup:
-    """Both steps keep what exists, so they can run at every start. They raise PaxosKVError."""
+    """The steps keep existing certificates and users, so they can run at every start. They raise PaxosKVError."""
 
     def __init__(self, config: ClusterConfig, environment_path: Path) -> None:
         self._config = config
@@ -50,6 +52,23 @@ class SecureSetup:
                 await call(kv, wire.ADD, wire.UserChange(_ADMIN, password, Rights(admin=True)), type(None))
         except AuthenticationFailed:
             return
+
+    def read_environment(self) -> dict[str, str]:
+        """Return the variables in client.env, or none if it is unreadable."""
+        try:
+            words = shlex.split(self._environment_path.read_text(errors="surrogateescape"), comments=True)
+        except (OSError, ValueError):
+            return {}
+        return dict(word.split("=", 1) for word in words if "=" in word)
+
+    def update_endpoints(self, endpoints: Sequence[str]) -> None:
+        """Put the current nodes into client.env, and keep its other lines."""
+        self._endpoints = ",".join(endpoints)
+        with contextlib.suppress(OSError, ConfigurationError):  # A full disk is no reason not to serve.
+            old = self._environment_path.read_bytes()
+            new = re.sub(rb"(?m)(?<=^export PAXOSKV_ENDPOINTS=).*", shlex.quote(self._endpoints).encode(), old)
+            if new != old:
+                write_file(self._environment_path, new, 0o600)
 
     def _write_environment(self, credentials: Mapping[str, str]) -> None:
         variables = {"PAXOSKV_ENDPOINTS": self._endpoints, "PAXOSKV_TLS_CA": str(self._ca), **credentials}

@@ -19,8 +19,11 @@ from cli.conftest import PROGRAM, program
 from harness.processes import running_cluster, started
 
 import paxoskv.sync
+from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.local.launcher import BEGUN_NAME, answers, free_base_port, prepare
+from paxoskv.local.launcher import BEGUN_NAME, LocalCluster, answers, free_base_port, prepare
+from paxoskv.local.roster import Roster
+from paxoskv.local.secure import SecureSetup
 from paxoskv.server import config
 
 
@@ -77,7 +80,10 @@ def test_it_reports_ready_nodes_and_a_working_next_command(tmp_path: Path) -> No
             )
             assert cluster.line().startswith(ready)
         assert cluster.line() == "all 3 nodes ready. Next, in another shell:"
-        pasted = subprocess.run(cluster.line(), shell=True, capture_output=True, text=True, cwd="/", check=True)
+        stale = os.environ | dict.fromkeys(["PAXOSKV_TLS_CA", "PAXOSKV_USER", "PAXOSKV_PASSWORD"], "stale")
+        pasted = subprocess.run(
+            cluster.line(), shell=True, capture_output=True, text=True, cwd="/", env=stale, check=True
+        )
         assert pasted.stdout.splitlines()[1:] == ["hello"]
         assert config.load(folder / "cluster.toml").nodes.keys() == {1, 2, 3}
         assert all((folder / f"node-{number}.log").stat().st_size for number in (1, 2, 3))
@@ -301,3 +307,44 @@ def test_every_option_can_be_an_environment_variable(tmp_path: Path) -> None:
         assert cluster.end()[0] == 0
     assert config.load(folder / "cluster.toml").mode == "raft"
     assert os.listdir(traces) == ["node-1.jsonl"]
+
+
+def test_a_restart_runs_joined_nodes_in_its_directory_and_names_the_others(tmp_path: Path) -> None:
+    folder = tmp_path / "data"
+    local = LocalCluster(prepare(folder, 1, free_base_port(2), None))
+    try:
+        local.start_all()
+        local.join(2)
+        local.wait_ready(2)
+    finally:
+        local.stop_all()
+    with running("--dir", str(folder), PAXOSKV_USER="stale", PAXOSKV_PASSWORD="stale") as cluster:
+        assert cluster.until("all ").startswith("all 2 nodes ready")
+        os.kill(int(cluster.lines[1].split()[-1]), signal.SIGKILL)
+        assert "1 of 2 answers" in cluster.until("node 2 was killed")
+        assert cluster.line().endswith(f"serve --data {folder}/node-2")
+        os.kill(int(cluster.lines[0].split()[-1]), signal.SIGKILL)  # Without a quorum, a clean stop can take 5 s.
+    (folder / "node-2").rename(folder / "node-2.copy")
+    with running("--dir", str(folder)) as cluster:
+        cluster.until("all 1 nodes ready")
+        assert cluster.lines[1].startswith(f"node 2 ({local.endpoints[1]}) is down")
+        assert "serve --data" in cluster.lines[2]
+        os.kill(int(cluster.lines[0].split()[-1]), signal.SIGKILL)
+
+
+@pytest.mark.parametrize(
+    ("up", "text"), [({1, 2, 4, 5}, "the other nodes"), ({1, 2, 3, 4}, "some keys"), ({1, 4}, "nothing")]
+)
+def test_availability_is_judged_per_replica_set(up: set[int], text: str) -> None:
+    members = Roster({node: Address("127.0.0.1", node) for node in range(1, 7)}, [[1, 2, 3], [4, 5, 6]])
+    assert members.describe_availability(up).startswith(text)
+
+
+def test_a_restart_updates_only_the_endpoints_in_client_env(tmp_path: Path) -> None:
+    path = tmp_path / "client.env"
+    setup = SecureSetup(prepare(tmp_path, 1, None, None, secure=True), path)
+    rest = "# Ada's login\nexport PAXOSKV_PASSWORD='a b'\n"
+    path.write_text("export PAXOSKV_ENDPOINTS=127.0.0.1:1\n" + rest)
+    setup.update_endpoints(["127.0.0.1:2"])
+    assert path.read_text() == "export PAXOSKV_ENDPOINTS=127.0.0.1:2\n" + rest
+    assert setup.read_environment()["PAXOSKV_PASSWORD"] == "a b"
