@@ -100,7 +100,8 @@ def prepare(
     if lost and (len(missing) < len(found.nodes) or (folder / BEGUN_NAME).exists()):
         raise ConfigurationError(
             f"the data of {_named(lost)} is gone from {folder}, and an empty disk under an old id "
-            f"would break the promises that it made; restore the directory, or {_remedy(found, lost)}"
+            f"would break the promises that it made; put back the original directory (never a copy), "
+            f"or {_remedy(found, lost)}"
         )
     return found
 
@@ -191,7 +192,9 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
             raise ConfigurationError(f"the data of node {number} is intact; to replace it anyway, remove {data}")
     named = _named(lost)
     if not _majority_stays(found, lost):
-        raise ConfigurationError(f"{named} cannot be replaced; restore the directory, or {_remedy(found, lost)}")
+        raise ConfigurationError(
+            f"{named} cannot be replaced; put back the original directory (never a copy), or {_remedy(found, lost)}"
+        )
     for other in found.nodes.values():
         if other.id not in new:
             identity = Identity(found.cluster, other.id, found.mode, nodes, found.epoch + 1)

@@ -90,7 +90,7 @@ def test_a_lost_data_directory_is_not_recreated(tmp_path: Path) -> None:
         (found.node(number).data / datafile.FILE).touch()
     sentence = refusal(tmp_path)
     assert "the data of node 2 is gone" in sentence
-    assert "restore the directory, or give --replace 2, which puts a new node in its place" in sentence
+    assert "(never a copy), or give --replace 2, which puts a new node in its place" in sentence
 
 
 def with_data(folder: Path, nodes: int, *numbers: int) -> config.ClusterConfig:
