@@ -316,6 +316,7 @@ def test_a_restart_runs_joined_nodes_in_its_directory_and_names_the_others(tmp_p
         local.start_all()
         local.join(2)
         local.wait_ready(2)
+        local.kill(1)
     finally:
         local.stop_all()
     with running("--dir", str(folder), PAXOSKV_USER="stale", PAXOSKV_PASSWORD="stale") as cluster:
