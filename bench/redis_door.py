@@ -29,11 +29,13 @@ from rich import box
 from rich.console import Console
 from rich.table import Table
 
-from comparison.load import Load, LoadFailed
-from comparison.processes import Missing
-from comparison.systems.contract import BUILD, Layout, System
+from comparison.install import BUILD
 from comparison.systems.etcd import Etcd
-from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft, Leaderless, Raft
+from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft
+from paxoskv.compare.load import Load, LoadFailed
+from paxoskv.compare.modes import Leaderless, Raft
+from paxoskv.compare.processes import Missing
+from paxoskv.compare.system import Layout, System
 
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 _READY_S_MAX: Final = 10.0

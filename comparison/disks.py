@@ -1,23 +1,19 @@
-"""Disks that can hang or be slow, the same way for every system.
+"""Disks that hang or are slow, for any system.
 
-A disk that hangs: each node has a small file system of its own, in a file behind a loop device, and `fsfreeze` makes
-everything that writes to it wait, as a controller does that no longer answers. That needs root. A slow disk: `strace`
-delays each fsync and fdatasync; with its seccomp filter other system calls are not slowed down.
+To hang, each node gets a file system on a loop device, which `fsfreeze` blocks. That needs root. To be slow, a node
+runs under `strace`, which delays each sync; its seccomp filter leaves other system calls alone.
 """
 
 import contextlib
 import os
 import shutil
-import statistics
 import subprocess
-import time
 from pathlib import Path
 from typing import Final
 
-from comparison.processes import Missing
+from paxoskv.compare.processes import Missing
 
 _BYTES: Final = 3 << 30
-_PROBES: Final = 60
 
 
 class Disks:
@@ -73,22 +69,6 @@ def _run(*command: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode:
         raise Missing(f"{' '.join(command)} failed: {done.stderr.strip()[-300:]}")
-
-
-def sync_ms(folder: Path) -> float:
-    """What an fdatasync of a few bytes takes there, the median."""
-    path = folder / "probe"
-    times = []
-    with path.open("wb", buffering=0) as file:
-        file.write(bytes(4096))
-        os.fsync(file.fileno())
-        for _ in range(_PROBES):
-            began = time.perf_counter()
-            os.pwrite(file.fileno(), b"probe", 0)
-            os.fdatasync(file.fileno())
-            times.append(time.perf_counter() - began)
-    path.unlink()
-    return statistics.median(times) * 1000
 
 
 def slowed(milliseconds: float) -> list[str]:

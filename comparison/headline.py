@@ -1,54 +1,36 @@
-"""Generates the tables in README.md and docs/benchmarks.md from the raw results."""
+"""Generates the table in the top-level README from the raw results."""
 
-from typing import Final
+import statistics
+from typing import Any, Final
 
-from comparison.results import Results
-from comparison.scenarios.contract import number, significant, silence, table
-from comparison.scenarios.throughput import THROUGH_ONE, by_clients
+from comparison.report import table
+from paxoskv.compare.results import Results
+from paxoskv.compare.tables import format_number
 
-_MODES: Final = {"leaderless": "Paxos mode", "raft": "Raft mode"}
-_SYSTEMS: Final = _MODES | {"etcd": "etcd 3.4"}
-_FAULTS: Final = {"kill": "Node killed", "pause": "Node paused", "stall": "Disk hangs"}
-_OVERVIEW_ROWS: Final = (
-    ("Durable writes/s, 256 clients", "ops_per_s", "writes", 256, number),
-    ("Linearizable reads/s, 256 clients", "ops_per_s", "reads", 256, number),
-    ("Median write latency in ms, 1 client", "p50_ms", "writes", 1, significant),
-)
-_THROUGHPUT_ROWS: Final = (
-    ("leaderless", "writes", "Paxos"),
-    ("leaderless", THROUGH_ONE, "Paxos, one node"),
-    ("leaderless-compiled", "writes", "Paxos, compiled"),
-    ("leaderless-compiled", THROUGH_ONE, "Paxos, compiled, one node"),
-    ("raft", "writes", "Raft"),
-    ("raft-compiled", "writes", "Raft, compiled"),
-    ("etcd", "writes", "etcd 3.4"),
-    ("etcd", THROUGH_ONE, "etcd 3.4, leader only"),
+_SYSTEMS: Final = {"leaderless": "Paxos mode", "raft": "Raft mode", "etcd": "etcd 3.4"}
+_WRITES: Final = {"mix": "writes", "connections": "shared"}
+_ROWS: Final[tuple[tuple[str, str, str, dict[str, Any]], ...]] = (
+    ("Durable writes/s, 256 tasks sharing a client", "clients", "ops_per_s", {**_WRITES, "clients": 256}),
+    ("The same with a client for each task", "clients", "ops_per_s", {"connections": "own"}),
+    ("Linearizable reads/s, 256 tasks", "clients", "ops_per_s", {"mix": "reads"}),
+    ("Median write latency in ms, one task", "clients", "p50_ms", {**_WRITES, "clients": 1}),
+    ("Outage in ms when a node (the leader, if any) is killed", "failure", "nobody_ms", {"fault": "kill"}),
+    ("Outage in ms when it is paused", "failure", "nobody_ms", {"fault": "pause"}),
+    ("Slowest successful call in ms during that pause", "failure", "slowest_ms", {"fault": "pause"}),
+    ("Failed calls during that pause, at 1,000 calls/s", "failure", "errors_count", {"fault": "pause"}),
 )
 
 
 def overview_table(results: Results) -> str:
-    """Compare the default builds of both modes with etcd."""
+    """Compare both modes with etcd, each through its public client."""
     rows = [
-        [title, *(show(results.median("throughput", system, figure, mix=mix, clients=clients)) for system in _SYSTEMS)]
-        for title, figure, mix, clients, show in _OVERVIEW_ROWS
+        [
+            title,
+            *[
+                format_number(statistics.median(results.values(scenario, system, figure, **point)))
+                for system in _SYSTEMS
+            ],
+        ]
+        for title, scenario, figure, point in _ROWS
     ]
-    return table(["Load generator, same two cores", *_SYSTEMS.values()], rows)
-
-
-def throughput_table(results: Results) -> str:
-    """Tabulate writes per second by number of clients."""
-    clients = results.points("throughput", "clients", mix="writes")
-    rows = [
-        [title, *(number(results.median("throughput", system, "ops_per_s", mix=mix, clients=n)) for n in clients)]
-        for system, mix, title in _THROUGHPUT_ROWS
-    ]
-    return by_clients(clients, rows)
-
-
-def failure_table(results: Results) -> str:
-    """Tabulate outages by fault. etcd is omitted because its results reflect the harness's client timeout."""
-    rows = [
-        [title, *(silence(results.median("failure", mode, "nobody_ms", fault=fault)) for mode in _MODES)]
-        for fault, title in _FAULTS.items()
-    ]
-    return table(["Fault", *_MODES.values()], rows)
+    return table(["Public client, default settings", *_SYSTEMS.values()], rows)

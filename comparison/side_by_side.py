@@ -20,11 +20,12 @@ from rich.console import Console
 from rich.table import Table
 
 from comparison.__main__ import Names
-from comparison.load import Load, LoadFailed
-from comparison.processes import Missing
+from comparison.install import BUILD
 from comparison.systems import ALL as SYSTEMS
-from comparison.systems.contract import BUILD, Layout, System
-from comparison.systems.paxoskv import Leaderless, Raft
+from paxoskv.compare.load import Load, LoadFailed
+from paxoskv.compare.modes import Leaderless, Raft
+from paxoskv.compare.processes import Missing
+from paxoskv.compare.system import Layout, System
 
 _FRESH_KEYS: Final = 1_000_000
 

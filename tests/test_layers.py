@@ -34,6 +34,7 @@ ALLOWED = {
     "client": {"core", "cluster", "net", "wire", "security", "watch"},
     "backup": {*ENGINES, "client", "wire", "storage", "server"},
     "load": {"core", "cluster", "client", "net"},
+    "compare": {"load", "local", "raft", "server"},
     "verify": {"core", "local", "client", "check", "server", "workload", "trace", "net", "wire", ""},
     "film": {"core", "cluster", "check", "sim", "trace", "workload"},
     "local": {"core", "cluster", "client", "storage", "wire", "check", "server", "net", "security", ""},

@@ -9,7 +9,7 @@ from multiprocessing.connection import Client, Connection
 from typing import Final
 
 from comparison.drivers.pysyncobj_node import Share
-from comparison.load import Load
+from paxoskv.compare.load import Load
 from paxoskv.load.plan import Outcome
 
 _START_S: Final = 0.1

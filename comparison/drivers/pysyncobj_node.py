@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
-from comparison.load import Load
+from paxoskv.compare.load import Load
 from paxoskv.load.plan import Outcome
 from paxoskv.load.timeline import Timeline
 

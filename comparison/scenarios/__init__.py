@@ -1,32 +1,16 @@
-"""The questions, one file each, in the order of their worth."""
+"""The scenarios of `paxoskv compare`, and further ones that take longer or need root."""
 
 from typing import Final
 
 from comparison.scenarios.bytes import Bytes
-from comparison.scenarios.contract import Scenario
-from comparison.scenarios.failure import Failure
-from comparison.scenarios.hot_key import HotKey
-from comparison.scenarios.jitter import Jitter
-from comparison.scenarios.more_nodes import MoreNodes
+from comparison.scenarios.hung_disk import FailureWithHungDisk
+from comparison.scenarios.open_loop import Jitter, OfferedLoad
 from comparison.scenarios.recovery import Recovery
 from comparison.scenarios.slow_replica import SlowReplica
-from comparison.scenarios.throughput import OfferedLoad, Throughput
-from comparison.scenarios.wide_area import WideArea
 from comparison.scenarios.ycsb import Ycsb
+from paxoskv.compare import scenarios
 
-ALL: Final[dict[str, Scenario]] = {
-    scenario.name: scenario
-    for scenario in (
-        Throughput(),
-        Failure(),
-        HotKey(),
-        WideArea(),
-        OfferedLoad(),
-        SlowReplica(),
-        Ycsb(),
-        Bytes(),
-        Recovery(),
-        MoreNodes(),
-        Jitter(),
-    )
+ALL: Final = scenarios.ALL | {
+    each.name: each
+    for each in (FailureWithHungDisk(), Ycsb(), OfferedLoad(), Jitter(), SlowReplica(), Bytes(), Recovery())
 }

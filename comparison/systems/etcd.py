@@ -1,19 +1,27 @@
-"""etcd as Debian has it, driven by its own Go client."""
+"""Debian's etcd, driven by its own Go client."""
 
 import json
-import os
+import platform
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Sequence
 from typing import Any, Final
 
-from comparison import processes
-from comparison.load import Load
-from comparison.systems.contract import Layout, System, apt, go_driver, go_load_command, output
+from comparison.install import apt, go_driver, go_load_command
+from paxoskv.compare import processes
+from paxoskv.compare.load import Load
+from paxoskv.compare.processes import output
+from paxoskv.compare.system import Layout, System
 
 _FLAGS: Final = ("--quota-backend-bytes=8589934592", "--log-level=error", "--logger=zap")
 _LEADER_S_MAX: Final = 10.0
+_GO_ARCHITECTURES: Final = {"aarch64": "arm64", "x86_64": "amd64", "armv7l": "arm", "i686": "386"}
+
+
+def _environment() -> dict[str, str]:
+    """On some architectures, etcd starts only if this variable has Go's name for it."""
+    return {"ETCD_UNSUPPORTED_ARCH": _GO_ARCHITECTURES.get(platform.machine(), platform.machine())}
 
 
 class Etcd(System):
@@ -21,18 +29,20 @@ class Etcd(System):
     title = "etcd"
     durability = "on a majority of disks"
     reads = "linearizable (ReadIndex)"
-    client = "its own Go client, 4 connections to each node"
+    client = "clientv3 (Go)"
+    election_s = (1.0, 2.0)
+    lacks = frozenset({"incr"})
 
     def install(self) -> dict[str, str]:
         apt("etcd", "etcd-server")
-        version = output(["etcd", "--version"]).splitlines()[0].rsplit(" ", 1)[-1]
-        return {"etcd": version, "go": go_driver()}
+        version = output(["env", *map("=".join, _environment().items()), "etcd", "--version"])
+        return {"etcd": version.partition("etcd Version: ")[2].split()[0], "go": go_driver()}
 
     def configuration(self) -> dict[str, Any]:
         return {"flags": [*_FLAGS, *self._timing()]}
 
     def _timing(self) -> list[str]:
-        # As its documentation says: heartbeats of a round trip, elections of ten.
+        # etcd's tuning guide: a heartbeat per round trip, and an election timeout of ten.
         milliseconds = int(self.layout.round_trip_s * 1000)
         if milliseconds <= 10:
             return []
@@ -56,10 +66,9 @@ class Etcd(System):
         command += [f"--listen-peer-urls={peer}"]
         command += [f"--initial-advertise-peer-urls=http://127.0.0.1:{self._announced[index]}"]
         command += [f"--initial-cluster={members}", "--initial-cluster-state=new", *_FLAGS, *self._timing()]
-        # It refuses to run on some architectures unless it is told that one knows.
-        return command, {"ETCD_UNSUPPORTED_ARCH": os.uname().machine}
+        return command, _environment()
 
-    def answers(self, number: int) -> bool:
+    def is_serving(self, number: int) -> bool:
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self._clients[number - 1]}/health", timeout=2) as answer:
                 return b'"true"' in answer.read()
@@ -86,7 +95,7 @@ class Etcd(System):
             leads = status.get("leader", leads)
         return members.get(leads or "")
 
-    def make_leader(self, number: int) -> bool:
+    def move_leader(self, number: int) -> None:
         limit = time.monotonic() + _LEADER_S_MAX
         while (leader := self.leader()) != number and time.monotonic() < limit:
             if leader is not None:
@@ -95,7 +104,6 @@ class Etcd(System):
                     self._call(leader, "transfer-leadership", {"targetID": target})
                 except (urllib.error.URLError, OSError):
                     time.sleep(0.2)
-        return self.leader() == number
 
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
         return go_load_command("etcd", load, [f"127.0.0.1:{self._clients[number - 1]}" for number in numbers])

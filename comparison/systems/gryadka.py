@@ -7,11 +7,12 @@ import subprocess
 from collections.abc import Sequence
 from typing import Any, Final
 
-from comparison import processes
-from comparison.load import Load
-from comparison.processes import Missing
+from comparison.install import BUILD, apt, driver
 from comparison.systems import redis
-from comparison.systems.contract import BUILD, Layout, System, apt, driver, output
+from paxoskv.compare import processes
+from paxoskv.compare.load import Load
+from paxoskv.compare.processes import Missing, output
+from paxoskv.compare.system import Layout, System
 
 _FOLDER: Final = BUILD / "gryadka"
 
@@ -20,13 +21,10 @@ class Gryadka(System):
     name = "gryadka"
     title = "Gryadka"
     durability = "on a majority of disks (three Redis, appendfsync always)"
-    reads = "linearizable, each a round of accepts, disks included"
-    client = "proposers inside the load generator (Node.js)"
-    # Its nodes are acceptors alone: the proposers live where the clients do.
-    faults = frozenset({"kill", "pause", "stall"})
-    open_loop = False
-    inserts = False
-    unordered = "it has no list of its keys"
+    reads = "linearizable (an identity write)"
+    client = "its proposer, inside the load process (Node.js)"
+    scenarios = frozenset({"clients", "hot-key", "failure", "wide-area"})
+    lacks = frozenset({"open-loop", "client-each", "insert", "scan", "rmw"})
 
     def install(self) -> dict[str, str]:
         found = redis.version()
@@ -52,7 +50,7 @@ class Gryadka(System):
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
         return redis.server_command(self._ports[number - 1], self.folder(number)), {}
 
-    def answers(self, number: int) -> bool:
+    def is_serving(self, number: int) -> bool:
         return redis.serves(self._ports[number - 1])
 
     def _acceptors(self, region: int | None) -> list[int]:

@@ -11,13 +11,13 @@ from importlib.metadata import version
 from multiprocessing.connection import Client
 from typing import Any, Final
 
-from comparison import processes
-from comparison.load import Load
-from comparison.processes import Missing
-from comparison.systems.contract import REPOSITORY, Layout, System
+from comparison.install import REPOSITORY
+from paxoskv.compare import processes
+from paxoskv.compare.load import Load
+from paxoskv.compare.processes import Missing
+from paxoskv.compare.system import Layout, System
 
-# Measured to be the quickest. With its defaults a lonely write waits for several ticks of 50 ms; and it would write all
-# its data again every 5,000 entries.
+# With the defaults, a single write waits for several 50 ms ticks, and all data is rewritten every 5,000 entries.
 _SETTINGS: Final = {
     "appendEntriesUseBatch": 0,
     "autoTickPeriod": 0.002,
@@ -29,14 +29,13 @@ _SETTINGS: Final = {
 class PySyncObj(System):
     name = "pysyncobj"
     title = "PySyncObj"
-    durability = "in the page cache of a majority: its journal is a file that it never syncs"
-    reads = "through the log: a read of its own is what the node has, which may be old"
-    client = "inside its nodes (Python), their clients die with them"
-    # It never waits for a disk, so a disk that hangs only stops the pages that are written behind it.
-    faults = frozenset({"kill", "pause"})
-    open_loop = False
-    inserts = False
-    unordered = "its dictionary has no order of keys"
+    durability = "in the page cache of a majority; it never syncs"
+    reads = "through the log"
+    client = "callbacks inside its nodes (Python)"
+    election_s = (0.4, 1.4)
+    syncs = False
+    scenarios = frozenset({"clients", "hot-key", "failure"})
+    lacks = frozenset({"open-loop", "client-each", "insert", "scan", "rmw"})
 
     def install(self) -> dict[str, str]:
         if importlib.util.find_spec("pysyncobj") is None:
@@ -83,7 +82,7 @@ class PySyncObj(System):
         except (OSError, EOFError):
             return None
 
-    def answers(self, number: int) -> bool:
+    def is_serving(self, number: int) -> bool:
         return bool(self._ask(number, "ready"))
 
     def leader(self) -> int | None:

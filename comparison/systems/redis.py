@@ -1,12 +1,14 @@
-"""Redis as Debian has it: one server, whose log is on disk before it answers. The ceiling: nothing is replicated."""
+"""One unreplicated Redis server that syncs every write, as a reference."""
 
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from comparison import processes
-from comparison.load import Load
-from comparison.systems.contract import Layout, System, apt, go_driver, go_load_command, output
+from comparison.install import apt, go_driver, go_load_command
+from paxoskv.compare import processes
+from paxoskv.compare.load import Load
+from paxoskv.compare.processes import output
+from paxoskv.compare.system import Layout, System
 
 _OPTIONS: Final = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
 
@@ -32,10 +34,10 @@ class Redis(System):
     title = "Redis (one node)"
     durability = "on one disk (appendfsync always): not replicated"
     reads = "from the one server's memory"
-    client = "redigo (Go), a connection for each client"
+    client = "redigo (Go), whose pool always has a connection per task"
     nodes_max = 1
-    faults = frozenset()
-    unordered = "SCAN has no order of keys"
+    scenarios = frozenset({"clients", "hot-key"})
+    lacks = frozenset({"scan"})
 
     def install(self) -> dict[str, str]:
         return {"redis": version(), "go": go_driver()}
@@ -49,7 +51,7 @@ class Redis(System):
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
         return server_command(self._port, self.folder(number)), {}
 
-    def answers(self, number: int) -> bool:
+    def is_serving(self, number: int) -> bool:
         return serves(self._port)
 
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:

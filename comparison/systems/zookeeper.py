@@ -1,12 +1,14 @@
-"""ZooKeeper as Debian has it, driven by samuel/go-zookeeper."""
+"""Debian's ZooKeeper, driven by samuel/go-zookeeper."""
 
 import re
 from collections.abc import Sequence
 from typing import Any, Final
 
-from comparison import processes
-from comparison.load import Load
-from comparison.systems.contract import Layout, System, apt, go_driver, go_load_command, output
+from comparison.install import apt, go_driver, go_load_command
+from paxoskv.compare import processes
+from paxoskv.compare.load import Load
+from paxoskv.compare.processes import output
+from paxoskv.compare.system import Layout, System
 
 _JAR: Final = "/usr/share/java/zookeeper.jar"
 _SETTINGS: Final = {
@@ -23,9 +25,12 @@ class ZooKeeper(System):
     name = "zookeeper"
     title = "ZooKeeper"
     durability = "on a majority of disks (forceSync)"
-    reads = "sync, then a read of the node at hand: its nearest to linearizable"
-    client = "samuel/go-zookeeper (Go), 4 sessions to each node"
-    unordered = "getChildren lists all names under a node, in no order"
+    reads = "sync, then a local read (not quite linearizable)"
+    client = "go-zookeeper (Go)"
+    election_s = (10.0, 10.0)  # syncLimit times tickTime, as in the sample configuration.
+    warmup_s = 45.0  # For the JIT compiler.
+    scenarios = frozenset({"clients", "throughput", "hot-key", "failure", "offered-load"})
+    lacks = frozenset({"incr", "scan"})
 
     def install(self) -> dict[str, str]:
         apt(_JAR, "zookeeper", "default-jre-headless")
@@ -53,7 +58,7 @@ class ZooKeeper(System):
             lines += [f"dataDir={folder / 'data'}", f"clientPort={self._clients[number - 1]}"]
             lines += ["clientPortAddress=127.0.0.1"]
             for other in range(1, count + 1):
-                # Its own ports are those that it listens on.
+                # A node listens on the ports in its own entry.
                 own = (self._quorum[number - 1], self._election[number - 1])
                 quorum, election = own if other == number else announced[other - 1]
                 lines.append(f"server.{other}=127.0.0.1:{quorum}:{election}")
@@ -70,7 +75,7 @@ class ZooKeeper(System):
         found = re.search(rb"Mode: (\w+)", processes.ask(self._clients[number - 1], b"srvr\n"))
         return found[1].decode() if found else ""
 
-    def answers(self, number: int) -> bool:
+    def is_serving(self, number: int) -> bool:
         return self._mode(number) != ""
 
     def leader(self) -> int | None:

@@ -48,13 +48,13 @@ _SECTIONS = {
     "Read and write keys": (*_DATA_COMMANDS, "watch", "lock"),
     "Secure a cluster": ("certs", "user"),
     "Back up and recover": _BACKUP_COMMANDS,
-    "Test and measure": ("demo", "bench", "verify", "check"),
+    "Test and measure": ("demo", "bench", "compare", "verify", "check"),
     "Study the protocols": ("simulate", "explore", "film"),
 }
 _COMMANDS = {name: f"paxoskv.cli.{_SHARED_MODULES.get(name, name)}" for names in _SECTIONS.values() for name in names}
 # Interrupting these commands cannot leave a write in doubt.
 _READ_ONLY = {"get", "ttl", "scan", "status", "health", "watch", "backup", "compact"}
-_OFFLINE = {"simulate", "explore", "check", "film", "salvage", "certs"}
+_OFFLINE = {"simulate", "explore", "check", "film", "salvage", "certs", "compare"}
 
 
 class _Group(click.Group):
@@ -301,7 +301,7 @@ def value_fields(value: bytes | None, name: str = "value") -> dict[str, object]:
         74   I/O error on a file or standard stream
         130  interrupted; a write in flight may have taken effect
 
-    For bench, demo, verify, simulate, explore and check, see the command's --help for codes 1 and 3.
+    For bench, compare, demo, verify, simulate, explore and check, see the command's --help for codes 1 and 3.
     """,
 )
 @click.version_option(

@@ -7,7 +7,7 @@ import os
 import secrets
 import time
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any
 
 import click
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
@@ -17,36 +17,17 @@ from rich.text import Text
 from paxoskv import sync
 from paxoskv.cli import DEFINITE_ERROR, Number, json_option, make_console
 from paxoskv.cli.data import endpoints_option
-from paxoskv.cli.params import Keyword, Size
+from paxoskv.cli.params import Keyword
+from paxoskv.cli.workload import plan_of, workload_options
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.load.plan import Outcome, Plan
 from paxoskv.load.processes import Show
 from paxoskv.load.processes import run as run_load
 
-# The scan ratio and maximum scan length of YCSB workload E.
-_SCANS: Final = 0.95
-_SCAN_LENGTH: Final = 100
-
 
 @click.command(short_help="Measure throughput and latency.")
 @endpoints_option
-@click.option(
-    "--clients",
-    type=click.IntRange(1, 100_000),
-    metavar="N",
-    default=256,
-    show_default=True,
-    help="Number of clients, each with one operation in flight. Ignored with --rate.",
-)
-@click.option(
-    "--processes",
-    type=click.IntRange(1, 64),
-    metavar="N",
-    default=1,
-    show_default=True,
-    help="Number of load generator processes.",
-)
 @click.option(
     "--duration",
     type=Number(0.1),
@@ -56,94 +37,14 @@ _SCAN_LENGTH: Final = 100
     help="Length of the measurement.",
 )
 @click.option(
-    "--warmup",
-    type=Number(0),
-    metavar="SECONDS",
-    default=0.0,
+    "--driver",
+    type=Keyword(["generator", "client", "client-each"]),
+    default="generator",
     show_default=True,
-    help="Length of the unmeasured warm-up.",
+    help="generator pipelines raw requests to measure server capacity. client runs tasks that share one Python client "
+    "with default settings, like an application. client-each gives each task its own client and connections.",
 )
-@click.option(
-    "--timeout",
-    type=Number(0.01, 3600),
-    metavar="SECONDS",
-    default=5.0,
-    envvar="PAXOSKV_TIMEOUT",
-    show_default=True,
-    help="Time limit for each operation.",
-)
-@click.option(
-    "--keys",
-    type=click.IntRange(1, 100_000_000),
-    metavar="N",
-    default=10_000,
-    show_default=True,
-    help="Number of distinct keys. Each uses about 70 bytes per process.",
-)
-@click.option(
-    "--value-size",
-    type=Size(minimum=0),
-    default=64,
-    show_default=True,
-    help="Size of each written value, such as 100 or 1.5Ki.",
-)
-@click.option(
-    "--read-ratio",
-    type=Number(0, 1),
-    metavar="SHARE",
-    help="Fraction of operations that are gets, or scans with --op scan.  [default: 0; 0.95 with --op scan]",
-)
-@click.option(
-    "--distribution",
-    type=Keyword(["uniform", "zipf", "latest", "one-key", "sequential"]),
-    default="uniform",
-    show_default=True,
-    help="Key distribution. sequential cycles through the keys. latest inserts new keys and mostly reads recent ones.",
-)
-@click.option(
-    "--op",
-    type=Keyword(["put", "incr", "rmw", "scan"]),
-    default="put",
-    show_default=True,
-    help="Operation mixed with the reads. rmw retries a get and a conditional put until it succeeds. scan mixes "
-    "range scans with inserts.",
-)
-@click.option(
-    "--scan-length",
-    type=click.IntRange(1, 1_000_000),
-    metavar="N",
-    help="With --op scan, read 1 to N keys per scan, chosen uniformly.  [default: 100]",
-)
-@click.option(
-    "--route",
-    type=Keyword(["key", "any"]),
-    help="key routes like the client library: by key hash, with Raft writes sent to the leader. any keeps each "
-    "client on one node until it is refused.  [default: key; any with one-key]",
-)
-@click.option(
-    "--linger/--no-linger",
-    default=True,
-    help="Batch writes for up to 5 ms when that lowers latency, like the client library. The delay counts as "
-    "latency.  [default: linger]",
-)
-@click.option(
-    "--rate",
-    type=Number(0),
-    metavar="N",
-    default=0.0,
-    help="Send N operations per second in an open loop, measuring latency from each scheduled time.  [default: "
-    "closed loop]",
-)
-@click.option(
-    "--seed", type=int, metavar="N", default=0, show_default=True, help="Random seed for key and operation selection."
-)
-@click.option("--prefix", default="bench/", metavar="TEXT", show_default=True, help="Prefix of all benchmark keys.")
-@click.option(
-    "--load/--no-load",
-    default=True,
-    help="Write every key once before measuring. Use --no-load and a new --prefix to measure first writes.  "
-    "[default: load]",
-)
+@workload_options
 @click.option(
     "--timeline",
     is_flag=True,
@@ -151,35 +52,16 @@ _SCAN_LENGTH: Final = 100
     "standard error when the load starts.",
 )
 @json_option("Print the result or error as JSON.")
-def bench(
-    endpoints: str,
-    clients: int,
-    processes: int,
-    duration: float,
-    warmup: float,
-    timeout: float,
-    keys: int,
-    value_size: int,
-    read_ratio: float | None,
-    distribution: str,
-    op: str,
-    scan_length: int | None,
-    route: str | None,
-    linger: bool,
-    rate: float,
-    seed: int,
-    prefix: str,
-    load: bool,
-    timeline: bool,
-    as_json: bool,
-) -> None:
+def bench(endpoints: str, duration: float, driver: str, timeline: bool, as_json: bool, **options: Any) -> None:
     """Measure the throughput, latency and errors of a running cluster. Ctrl-C stops early.
 
-    The benchmark overwrites keys that start with --prefix. It connects only to --endpoints, so list every node.
+    The benchmark overwrites keys that start with --prefix. The generator connects only to --endpoints, so list
+    every node.
 
     \b
     Examples:
         paxoskv bench                            # 256 clients write for 10 s
+        paxoskv bench --driver client            # through the Python client
         paxoskv bench --read-ratio 0.9           # mostly reads
         paxoskv bench --rate 20000               # latency at 20,000 a second
         paxoskv bench --clients 96 --op incr --distribution one-key
@@ -192,44 +74,25 @@ def bench(
 
     Exits with 3 if no operation succeeds, or if the final value of a one-key counter is wrong or unreadable.
     """
-    if op != "scan" and scan_length is not None:
-        raise click.UsageError("--scan-length applies only to scans; add --op scan")
-    if op == "scan" and read_ratio == 0:
-        raise click.UsageError("--op scan with --read-ratio 0 makes no scan at all: the ratio is that of scans")
-    if op == "scan" and distribution == "one-key":
-        raise click.UsageError("--op scan reads many keys, and --distribution one-key has one; take another one")
-    if distribution == "latest" and op in ("incr", "rmw"):
-        raise click.UsageError(f"with --distribution latest writes insert new keys, and --op {op} changes old ones")
-    if rate and rate * duration <= 1:
-        raise click.UsageError(f"at --rate {rate:g} no operation is due within --duration {duration:g}; raise one")
-    plan = Plan(
-        endpoints=list(map(str, parse_endpoints(endpoints))),
-        clients=clients,
-        duration_s=duration,
-        warmup_s=warmup,
-        keys=keys,
-        value_size=value_size,
-        read_ratio=(_SCANS if op == "scan" else 0.0) if read_ratio is None else read_ratio,
-        distribution=distribution,
-        op=op,
-        scan_length=scan_length or _SCAN_LENGTH,
-        route=route or ("any" if distribution == "one-key" else "key"),
-        linger=linger,
-        rate=rate,
-        seed=seed,
-        prefix=prefix,
-        load=load,
-        timeout_s=timeout,
-        timeline=timeline,
+    if driver != "generator" and options["route"]:
+        raise click.UsageError("--route applies only to --driver generator; the client chooses its own nodes")
+    plan = plan_of(list(map(str, parse_endpoints(endpoints))), duration, **options)
+    plan = dataclasses.replace(
+        plan, driver=driver, timeline=timeline, route=plan.route if driver == "generator" else "key"
     )
+    processes = plan.parts
     counted = plan.op == "incr" and plan.distribution == "one-key"
     if counted:
         # Use a unique key, so that only this run's increments are counted.
         plan = dataclasses.replace(plan, prefix=f"{plan.prefix}{secrets.token_hex(4)}/")
-    if not plan.rate:
-        processes = min(processes, plan.clients)  # Every process needs at least one client.
     outcome = _run(plan, processes)
-    result = {**outcome.to_json(), "clients": plan.clients, "processes": processes, "route": plan.route}
+    result = {
+        **outcome.to_json(),
+        "clients": plan.clients,
+        "processes": processes,
+        "route": plan.route,
+        "driver": driver,
+    }
     if counted:
         result["counter"] = _count(plan, outcome)
     if as_json:

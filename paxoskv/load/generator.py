@@ -33,12 +33,12 @@ _CONNECT_S: Final = 5.0
 _REDIAL_S: Final = 0.1
 # Time to avoid a node that has no quorum.
 _AVOID_S: Final = 1.0
-_OPEN_LOOP_TICK_S: Final = 0.001
+OPEN_LOOP_TICK_S: Final = 0.001
 # Maximum interval between checks for timed-out operations.
 _SWEEP_S_MAX: Final = 1.0
 _LOAD_IN_FLIGHT: Final = 512
 # Operations that an open loop lets pile up before it counts new ones as not sent.
-_OPEN_LOOP_IN_FLIGHT_MAX: Final = 100_000
+OPEN_LOOP_IN_FLIGHT_MAX: Final = 100_000
 _MAP_CHECK_S: Final = 0.25
 _VALUES: Final = 64
 
@@ -110,11 +110,12 @@ class Generator:
             raise BadRequest(self._mismatches[0])
         return self.outcome
 
-    async def load(self) -> None:
-        """Write every key once, and nothing else. Raises as `run` does."""
+    async def prepare(self) -> None:
+        """Check the plan against the cluster's limits, and preload the keys if it says so. Raises as `run` does."""
         try:
             await self._connect()
-            await self._load()
+            if self.plan.load:
+                await self._load()
         finally:
             await self._close()
 
@@ -501,7 +502,7 @@ class Generator:
         while True:
             due = int((clock() - began) * self.plan.rate)
             for number in range(sent, due):
-                if self._in_flight >= _OPEN_LOOP_IN_FLIGHT_MAX:
+                if self._in_flight >= OPEN_LOOP_IN_FLIGHT_MAX:
                     # No reply can arrive during this loop, so all remaining operations are dropped too.
                     if self._measuring:
                         self.outcome.errors["not-sent"] += due - number
@@ -516,4 +517,4 @@ class Generator:
                     break
                 self._shots.append(shot)
             sent = due
-            await asyncio.sleep(_OPEN_LOOP_TICK_S)
+            await asyncio.sleep(OPEN_LOOP_TICK_S)

@@ -24,6 +24,8 @@ class Plan:
     """The write operation: put, incr or rmw. With scan, reads are scans and writes are inserts."""
     scan_length: int = 100
     """Maximum keys per scan. Lengths are uniform from 1 to this value."""
+    driver: str = "generator"
+    """generator, client (one shared public client) or client-each (one for each task)."""
     route: str = "key"
     linger: bool = True
     """Batch writes adaptively, like the client library."""

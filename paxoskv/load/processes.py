@@ -7,12 +7,13 @@ import multiprocessing
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from multiprocessing.connection import Connection as Pipe
 from types import FrameType
 from typing import Any, Final
 
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.load.application import Application
 from paxoskv.load.generator import Generator
 from paxoskv.load.plan import Outcome, Plan
 from paxoskv.net import loops
@@ -39,15 +40,27 @@ def run(plan: Plan, processes: int, show: Show) -> Outcome:
 
 
 async def _load(plan: Plan) -> int:
-    await Generator(plan).load()
+    await Generator(plan).prepare()
     return 0
+
+
+def _driver_of(plan: Plan) -> Generator | Application:
+    return Generator(plan) if plan.driver == "generator" else Application(plan)
+
+
+def _run_loop(plan: Plan, main: Callable[[], Coroutine[Any, Any, int]]) -> None:
+    """Run the generator on uvloop, and the public client on the loop that an application gets by default."""
+    if plan.driver == "generator":
+        loops.run(main)
+    else:
+        asyncio.run(main())
 
 
 def _run_here(plan: Plan, show: Show) -> Outcome:
     found: list[Outcome] = []
 
     async def main() -> int:
-        generator = Generator(plan)
+        generator = _driver_of(plan)
         loop = asyncio.get_running_loop()
         showing: list[asyncio.Task[None]] = []
 
@@ -73,11 +86,11 @@ def _run_here(plan: Plan, show: Show) -> Outcome:
             restore()
         return 0
 
-    loops.run(main)
+    _run_loop(plan, main)
     return found[0]
 
 
-async def _show(generator: Generator, show: Show) -> None:
+async def _show(generator: Generator | Application, show: Show) -> None:
     while True:
         show(generator.outcome.histogram.total)
         await asyncio.sleep(_PROGRESS_S)
@@ -168,7 +181,7 @@ def _work(plan: Plan, started: Any, begun: Any, stop: Any, progress: Any, pipe: 
     results: list[Outcome | PaxosKVError] = []
 
     async def main() -> int:
-        generator = Generator(plan)
+        generator = _driver_of(plan)
 
         async def begin_together() -> None:
             # Rates can be summed only if all workers measure the same interval.
@@ -198,7 +211,7 @@ def _work(plan: Plan, started: Any, begun: Any, stop: Any, progress: Any, pipe: 
         return 0
 
     try:
-        loops.run(main)
+        _run_loop(plan, main)
     except PaxosKVError as error:
         results.append(error)
         started.abort()

@@ -40,7 +40,7 @@ _WRITE: Final = 23
 _COMPLETION: Final = struct.Struct("<QiI")
 _NUMBER: Final = struct.Struct("<I")
 
-IO_URING = sys.platform == "linux" and sys.byteorder == "little"
+IO_URING = sys.platform == "linux" and sys.byteorder == "little" and os.environ.get("PAXOSKV_IO_URING") != "0"
 """Whether to try io_uring first."""
 _ABANDONED: list[Any] = []
 """Files closed with a write in flight. The kernel may still read their buffers, so they are never freed."""

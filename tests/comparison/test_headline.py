@@ -3,7 +3,7 @@
 from harness.manual import REPOSITORY, assert_generated
 
 from comparison import headline
-from comparison.results import Results
+from paxoskv.compare.results import Results
 
 
 def test_published_tables_match_the_raw_results() -> None:

@@ -5,12 +5,12 @@ import re
 from pathlib import Path
 
 import pytest
+from comparison.scenarios.failure import _judge
 
 from comparison import choosing, plots, report
-from comparison.results import Results
 from comparison.scenarios import ALL
-from comparison.scenarios.failure import _judge
 from comparison.systems import ALL as SYSTEMS
+from paxoskv.compare.results import Results
 
 RECORDED = Path(__file__).parent / "recorded.json"
 

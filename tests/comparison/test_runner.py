@@ -10,17 +10,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-
-from comparison import runner
-from comparison.__main__ import SCENARIOS, SYSTEMS, asked_by_default
-from comparison.load import Load, LoadFailed
-from comparison.processes import Missing
-from comparison.results import Point, Results
-from comparison.runner import Plan
 from comparison.scenarios.contract import Pace, Scenario, Section, Turn
+
+from comparison.__main__ import SCENARIOS, SYSTEMS, asked_by_default
 from comparison.scenarios.ycsb import Ycsb
-from comparison.systems.contract import Layout, System
-from comparison.systems.paxoskv import Leaderless, Raft
+from paxoskv.compare import runner
+from paxoskv.compare.load import Load, LoadFailed
+from paxoskv.compare.modes import Leaderless, Raft
+from paxoskv.compare.processes import Missing
+from paxoskv.compare.results import Point, Results
+from paxoskv.compare.runner import Plan
+from paxoskv.compare.system import Layout, System
 
 REPOSITORY = Path(__file__).parents[2]
 PACE = Pace(0.1, quick=True)
@@ -45,7 +45,7 @@ class Idle(System):
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
         return ["sleep", "60"], {}
 
-    def answers(self, number: int) -> bool:
+    def is_serving(self, number: int) -> bool:
         return True
 
     def load_command(self, load: Load, numbers: Any) -> list[str]:

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from comparison import processes
-from comparison.load import Load
-from comparison.processes import Missing
 from comparison.systems import ALL
-from comparison.systems.contract import Layout, System
+from paxoskv.compare import processes
+from paxoskv.compare.load import Load
+from paxoskv.compare.processes import Missing
+from paxoskv.compare.system import Layout, System
 from paxoskv.server import config
 
 LOAD = Load(7, 1.5, 0.25, "rmw", "zipf", keys=123, value_size=9, timeout_s=2.0, prefix="p/", route="any")

@@ -320,7 +320,7 @@ async def test_an_overloaded_open_loop_counts_unsent_operations(
     nodes: list[FakeNode], monkeypatch: pytest.MonkeyPatch, rate: int
 ) -> None:
     """Missed operations are counted in bulk, or an unreachable rate would keep the loop from ending."""
-    monkeypatch.setattr(generator_module, "_OPEN_LOOP_IN_FLIGHT_MAX", 10)
+    monkeypatch.setattr(generator_module, "OPEN_LOOP_IN_FLIGHT_MAX", 10)
     clock = Clock()
     nodes[0].hold = True
     async with running(plan_for(nodes[:1], rate=float(rate)), clock) as generator:

@@ -10,9 +10,8 @@ import (
 
 type etcd struct{ client *clientv3.Client }
 
-func openEtcd(address string) (store, error) {
-	// One endpoint each: every member takes requests, and who goes where is the load generator's matter.
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{address}, DialTimeout: 5 * time.Second})
+func openEtcd(addresses []string) (store, error) {
+	client, err := clientv3.New(clientv3.Config{Endpoints: addresses, DialTimeout: 5 * time.Second})
 	return etcd{client}, err
 }
 

@@ -22,6 +22,7 @@ import (
 var (
 	system       = flag.String("system", "etcd", "etcd, zookeeper or redis")
 	endpoints    = flag.String("endpoints", "127.0.0.1:2379", "client addresses, separated by commas")
+	driver       = flag.String("driver", "generator", "generator, client or client-each, as in paxoskv bench")
 	clients      = flag.Int("clients", 256, "each has one operation outstanding; not with --rate")
 	duration     = flag.Float64("duration", 5, "seconds to measure")
 	warmup       = flag.Float64("warmup", 0, "seconds of load before that")
@@ -84,6 +85,7 @@ type tally struct {
 	errors    map[string]int
 	done      int64
 	unknown   int64
+	late      int
 	last      time.Time
 	gap       time.Duration
 }
@@ -107,6 +109,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, refusal)
 		os.Exit(2)
 	}
+	rand.Seed(time.Now().UnixNano()) // The ZooKeeper client picks its server with this generator.
 	this := &load{nodes: dial(), value: strings.Repeat("v", *valueSize)}
 	if !*noLoad && *distribution != "one-key" {
 		this.fill()
@@ -121,6 +124,7 @@ func main() {
 	} else {
 		tallies = this.closedLoops(&group)
 	}
+	fmt.Fprintln(os.Stderr, "measuring")
 	time.Sleep(seconds(*warmup))
 	used := cpu()
 	this.began = time.Now()
@@ -128,12 +132,11 @@ func main() {
 		one.last = this.began
 	}
 	atomic.StoreInt32(&this.measuring, 1)
-	fmt.Fprintln(os.Stderr, "measuring")
 	time.Sleep(seconds(*duration))
+	atomic.StoreInt32(&this.stopping, 1)
 	atomic.StoreInt32(&this.measuring, 0)
 	ended := time.Now()
 	used = cpu() - used
-	atomic.StoreInt32(&this.stopping, 1)
 	group.Wait()
 	this.report(tallies, ended, used)
 }
@@ -154,22 +157,45 @@ func refuse() string {
 
 func seconds(number float64) time.Duration { return time.Duration(number * float64(time.Second)) }
 
+// dial opens a few connections to each node for the generator. The other drivers give all endpoints to the client
+// library and leave routing and failover to it.
 func dial() []*node {
-	open := map[string]func(string) (store, error){"etcd": openEtcd, "zookeeper": openZooKeeper, "redis": openRedis}[*system]
+	addresses := strings.Split(*endpoints, ",")
+	switch *driver {
+	case "client":
+		return []*node{openNode(addresses, 1)}
+	case "client-each":
+		return []*node{openNode(addresses, *clients)}
+	}
+	count := connections
+	if *clients < count {
+		count = *clients
+	}
 	var nodes []*node
-	for _, address := range strings.Split(*endpoints, ",") {
-		one := &node{}
-		for len(one.stores) < connections && len(one.stores) < *clients {
-			opened, err := open(address)
-			if err != nil {
-				fmt.Fprintln(os.Stderr, "cannot connect:", err)
-				os.Exit(1)
-			}
-			one.stores = append(one.stores, opened)
-		}
-		nodes = append(nodes, one)
+	for _, address := range addresses {
+		nodes = append(nodes, openNode([]string{address}, count))
 	}
 	return nodes
+}
+
+func openNode(addresses []string, count int) *node {
+	open := map[string]func([]string) (store, error){"etcd": openEtcd, "zookeeper": openZooKeeper, "redis": openRedis}[*system]
+	one := &node{}
+	for len(one.stores) < count {
+		opened, err := open(addresses)
+		if err == nil {
+			// Some libraries connect in the background, which must not count as latency.
+			ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+			err = opened.get(ctx, key(0))
+			cancel()
+		}
+		if err != nil {
+			fmt.Fprintln(os.Stderr, "cannot connect:", err)
+			os.Exit(1)
+		}
+		one.stores = append(one.stores, opened)
+	}
+	return one
 }
 
 func (this *load) store(place, lane int) store {
@@ -315,6 +341,13 @@ func (this *load) count(into *tally, began time.Time, err error) {
 		into.unknown++
 	}
 	if atomic.LoadInt32(&this.measuring) == 0 {
+		// Calls in flight at the end count towards latency and errors, so that a final stall is visible.
+		if atomic.LoadInt32(&this.stopping) == 1 && err != nil {
+			into.errors[reason(err)]++
+		} else if atomic.LoadInt32(&this.stopping) == 1 {
+			into.latencies = append(into.latencies, now.Sub(began))
+			into.late++
+		}
 		return
 	}
 	bin := int(now.Sub(this.began).Seconds() / binSeconds)
@@ -344,6 +377,7 @@ func (this *load) report(tallies []*tally, ended time.Time, used float64) {
 	var latencies []time.Duration
 	errors := map[string]int{}
 	var done, unknown int64
+	operations := 0
 	gaps := []float64{}
 	longest := time.Duration(0)
 	for _, one := range tallies {
@@ -351,6 +385,7 @@ func (this *load) report(tallies []*tally, ended time.Time, used float64) {
 		for text, count := range one.errors {
 			errors[text] += count
 		}
+		operations += len(one.latencies) - one.late
 		done += one.done
 		unknown += one.unknown
 		// A client that waits still has waited so long already.
@@ -375,14 +410,14 @@ func (this *load) report(tallies []*tally, ended time.Time, used float64) {
 	}
 	elapsed := ended.Sub(this.began).Seconds()
 	result := map[string]interface{}{
-		"ops_per_s":      float64(len(latencies)) / elapsed,
+		"ops_per_s":      float64(operations) / elapsed,
 		"p50_ms":         percentile(0.5),
 		"p90_ms":         percentile(0.9),
 		"p99_ms":         percentile(0.99),
 		"p999_ms":        percentile(0.999),
 		"max_ms":         percentile(1),
 		"errors":         errors,
-		"operations":     len(latencies),
+		"operations":     operations,
 		"duration_s":     elapsed,
 		"longest_gap_ms": milliseconds(longest),
 		"load_cpu_s":     used,

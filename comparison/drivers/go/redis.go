@@ -12,11 +12,11 @@ const redisConnectionsMax = 1024
 
 type redisServer struct{ pool *redis.Pool }
 
-func openRedis(address string) (store, error) {
+func openRedis(addresses []string) (store, error) {
 	pool := &redis.Pool{
 		MaxIdle: redisConnectionsMax, MaxActive: redisConnectionsMax, Wait: true,
 		Dial: func() (redis.Conn, error) {
-			return redis.Dial("tcp", address, redis.DialConnectTimeout(5*time.Second),
+			return redis.Dial("tcp", addresses[0], redis.DialConnectTimeout(5*time.Second),
 				redis.DialReadTimeout(seconds(*timeout)), redis.DialWriteTimeout(seconds(*timeout)))
 		},
 	}

@@ -14,9 +14,9 @@ import (
 
 type zookeeper struct{ connection *zk.Conn }
 
-func openZooKeeper(address string) (store, error) {
+func openZooKeeper(addresses []string) (store, error) {
 	quiet := log.New(ioutil.Discard, "", 0)
-	connection, events, err := zk.Connect([]string{address}, 10*time.Second,
+	connection, events, err := zk.Connect(addresses, 10*time.Second,
 		zk.WithLogInfo(false), zk.WithLogger(quiet))
 	if err != nil {
 		return nil, err
@@ -26,7 +26,7 @@ func openZooKeeper(address string) (store, error) {
 		select {
 		case <-events:
 		case <-limit:
-			return nil, fmt.Errorf("%s gives no session", address)
+			return nil, fmt.Errorf("%s gives no session", addresses)
 		}
 	}
 	go func() {

@@ -1,8 +1,7 @@
-"""Links between nodes that take time: one listener before each node's peer port, the same for every system.
+"""TCP relays that delay the traffic between nodes.
 
-A system announces one peer address for a node, whoever connects, and etcd insists on it. So there is one listener for
-each node, which finds out who connected (the process that owns the other end of the socket) and delays what passes
-by what lies between these two.
+Some systems, such as etcd, advertise one peer address to all nodes. Their relay identifies the caller by finding the
+process that owns the other end of the socket, which needs /proc.
 """
 
 import asyncio
@@ -20,7 +19,7 @@ Delays = Mapping[frozenset[int], float]
 
 
 class Links:
-    """Runs in a thread of its own, between `start` and `stop`."""
+    """The relays of one cluster. They run on their own thread until `stop`."""
 
     def __init__(self, delays: Delays) -> None:
         self._delays = delays
@@ -31,16 +30,16 @@ class Links:
         self._servers: list[asyncio.Server] = []
         self._pipes: set[_Pipe] = set()
 
-    def belongs(self, pid: int, number: int) -> None:
-        """That process is that node. Before it connects to anybody."""
+    def register(self, pid: int, number: int) -> None:
+        """Record a node's process before it connects."""
         self._owners[pid] = number
 
     def before(self, number: int, port: int) -> int:
-        """A port in front of a node's own, for its peers to connect to."""
+        """Return a relay port to a node, for all registered processes."""
         return asyncio.run_coroutine_threadsafe(self._listen(number, port), self._loop).result()
 
     def between(self, source: int, number: int, port: int) -> int:
-        """A port in front of a node's own, for one that stands where `source` is, and is no process of a node."""
+        """Return a relay port to a node, for callers at node `source`."""
         listening = self._listen(number, port, source)
         return asyncio.run_coroutine_threadsafe(listening, self._loop).result()
 
@@ -51,16 +50,16 @@ class Links:
         return found
 
     def set_delays(self, delays: Delays) -> None:
-        """From now on, also for connections that are there."""
+        """Change the delays, including those of open connections."""
         self._delays = delays
 
     def pair(self, number: int, port: int, source: int | None) -> frozenset[int]:
-        """That node and `source`, or whoever owns the socket bound to `port`."""
+        """Return the two nodes of a connection. Without `source`, the caller is the owner of `port`."""
         source = source or self._owner(port)
         return frozenset((number,) if source is None else (source, number))
 
     def delay(self, pair: frozenset[int]) -> float:
-        """Between these two, just now."""
+        """Return the current one-way delay."""
         return self._delays.get(pair, 0.0)
 
     def _owner(self, port: int) -> int | None:
@@ -76,9 +75,9 @@ class Links:
                                 return number
         return None
 
-    def track(self, pipe: "_Pipe", there: bool) -> None:
-        """Keep it, or forget it."""
-        (self._pipes.add if there else self._pipes.discard)(pipe)
+    def track(self, pipe: "_Pipe", is_open: bool) -> None:
+        """Track the open connections, for `stop`."""
+        (self._pipes.add if is_open else self._pipes.discard)(pipe)
 
     def stop(self) -> None:
         """Close everything."""
@@ -92,7 +91,7 @@ class Links:
             for task in connecting:
                 task.cancel()
             await asyncio.gather(*connecting, return_exceptions=True)
-            # What they had opened is closed in the loop's next rounds.
+            # Transports take a few iterations to close.
             for _ in range(3):
                 await asyncio.sleep(0)
             self._loop.stop()
@@ -112,7 +111,7 @@ def _holds(pid: int, inode: str) -> bool:
 
 
 class _Pipe(asyncio.Protocol):
-    """One end of a connection that is carried on; `other` is the far one."""
+    """One side of a relayed connection."""
 
     def __init__(self, links: Links, number: int, port: int, source: int | None, other: "_Pipe | None" = None) -> None:
         self._links = links
@@ -140,7 +139,7 @@ class _Pipe(asyncio.Protocol):
             _, far = await loop.create_connection(
                 lambda: _Pipe(self._links, self._number, self._port, self._source, self), "127.0.0.1", self._port
             )
-        except OSError:  # Nobody listens there just now.
+        except OSError:  # The node is down.
             self.abort()
             return
         self._other = far
@@ -155,7 +154,7 @@ class _Pipe(asyncio.Protocol):
             self._pass_on()
 
     def _pass_on(self) -> None:
-        """What is due; and again when the next is. A queue, because timers of one moment come in any order."""
+        """Forward the data that is due. A timer per chunk could reorder them."""
         loop = asyncio.get_running_loop()
         assert self._other is not None
         while self._late and self._late[0][0] <= loop.time():
@@ -164,7 +163,7 @@ class _Pipe(asyncio.Protocol):
             loop.call_at(self._late[0][0], self._pass_on)
 
     def write(self, data: bytes) -> None:
-        """Send on what came in at the other end."""
+        """Send data from the other side."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.write(data)
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from comparison.links import Links
+from paxoskv.compare.links import Links
 
 DELAY_S = 0.15
 
@@ -57,7 +57,7 @@ def ask(port: int, data: bytes) -> tuple[bytes, float]:
 
 
 def test_what_passes_between_two_nodes_comes_whole_and_late(links: Links, echo: int) -> None:
-    links.belongs(os.getpid(), 1)
+    links.register(os.getpid(), 1)
     data = os.urandom(3_000_000)
     heard, seconds = ask(links.before(2, echo), data)
     assert heard == data
@@ -66,7 +66,7 @@ def test_what_passes_between_two_nodes_comes_whole_and_late(links: Links, echo: 
 
 def test_who_connects_is_known_by_its_process(links: Links, echo: int) -> None:
     """This process is node 3, and it is the way from 1 to 2 that is slow."""
-    links.belongs(os.getpid(), 3)
+    links.register(os.getpid(), 3)
     port = links.before(2, echo)
     assert ask(port, b"x")[0] == b"x"
     with socket.create_connection(("127.0.0.1", port)) as connection:
@@ -79,7 +79,7 @@ def test_a_client_may_stand_where_a_node_is(links: Links, echo: int) -> None:
 
 
 def test_delays_change_for_connections_that_are_there(links: Links, echo: int) -> None:
-    links.belongs(os.getpid(), 3)
+    links.register(os.getpid(), 3)
     with socket.create_connection(("127.0.0.1", links.before(2, echo))) as connection:
         connection.sendall(b"a")
         assert connection.recv(1) == b"a"

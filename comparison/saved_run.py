@@ -1,0 +1,69 @@
+"""A run that is saved after every trial and can be resumed."""
+
+import contextlib
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from comparison.install import REPOSITORY
+from paxoskv.compare import processes, runner
+from paxoskv.compare.results import Results
+from paxoskv.compare.runner import Plan
+
+
+def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = False, again: bool = False) -> Results:
+    """Run the plan. `again` repeats its finished trials too. Raises ValueError if the saved run cannot be resumed."""
+    results = runner.new_results(plan)
+    about = results.about
+    about["commit"] = _commit()
+    if resume and path.exists():
+        results = Results.load(path)
+        _continue(results, about, again)
+        for name in {step.scenario.name for step in runner.schedule(plan, results)}:
+            _check_machine(results, name, about["machine"])
+    runner.run(plan, results, show, lambda: results.save(path))
+    return results
+
+
+def _continue(results: Results, about: dict[str, Any], again: bool) -> None:
+    old, new = results.about["options"], about["options"]
+    for name in ("seconds", "quick"):
+        if new[name] != old[name]:
+            raise ValueError(f"cannot resume: {name} is {new[name]}, and was {old[name]}; use another --out")
+    resumed = {name: about[name] for name in ("began", "commit", "machine")}
+    if again:
+        resumed["again"] = new["scenarios"]
+        for name in new["scenarios"]:
+            _reopen(results, name, new["repeats"])
+    results.about.setdefault("resumed", []).append(resumed)
+    old["repeats"] = max(old["repeats"], new["repeats"])
+    old["scenarios"] = list(dict.fromkeys(old["scenarios"] + new["scenarios"]))
+    results.complete, results.predictions = False, {}
+
+
+def _reopen(results: Results, scenario: str, repeats: int) -> None:
+    """Mark a scenario's trials as not done. Each keeps its records until it runs again."""
+    results.done = [each for each in results.done if each["scenario"] != scenario]
+    results.failures = [each for each in results.failures if each["scenario"] != scenario]
+    results.records = [each for each in results.records if each["scenario"] != scenario or each["repeat"] < repeats]
+    results.skipped = [name for name in results.skipped if not name.startswith(f"{scenario}, ")]
+
+
+def _check_machine(results: Results, scenario: str, here: dict[str, Any]) -> None:
+    """Refuse to mix figures from two machines in one scenario."""
+    restarts = [each for each in results.about["resumed"] if scenario in each.get("again", ())]
+    there = [results.about, *restarts][-1]["machine"]
+    for part in ("processors", "model", "kernel"):
+        if here[part] != there[part]:
+            raise ValueError(
+                f"cannot resume {scenario}: {part} is {here[part]}, and was {there[part]}; "
+                f"add --again --scenario {scenario}, or use another --out"
+            )
+
+
+def _commit() -> str:
+    with contextlib.suppress(processes.Missing):
+        return processes.output(
+            ["git", "-C", str(REPOSITORY), "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
+        )
+    return ""

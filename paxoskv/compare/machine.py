@@ -1,0 +1,54 @@
+"""Describes the machine that a run is measured on."""
+
+import contextlib
+import os
+import platform
+import re
+import statistics
+import tempfile
+import time
+import timeit
+from pathlib import Path
+from typing import Any, Final
+
+_SYNC_SAMPLES: Final = 60
+_LOOP_STEPS: Final = 100_000
+
+
+def describe(folder: Path) -> dict[str, Any]:
+    """Return the hardware, the software, and the speeds of Python and of the disk under `folder`."""
+    return {
+        "processors": len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count(),
+        "model": _processor_model(),
+        "memory_gib": round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30, 1),
+        "kernel": platform.release(),
+        "python": platform.python_version(),
+        "python_step_ns": round(_step_ns(), 1),
+        "load_before": round(os.getloadavg()[0], 2),
+        "fdatasync_ms": round(sync_ms(folder), 3),
+    }
+
+
+def _processor_model() -> str:
+    with contextlib.suppress(OSError):
+        if match := re.search(r"model name\s*: *(.+)", Path("/proc/cpuinfo").read_text()):
+            return match[1]
+    return platform.machine()
+
+
+def _step_ns() -> float:
+    """Time one step of a small loop. Builds of the same Python version differ by up to a third."""
+    loop = f"for number in range({_LOOP_STEPS}): total += table[number & 15]"
+    return min(timeit.repeat(loop, "total, table = 0, dict(enumerate(range(16)))", number=1)) * 1e9 / _LOOP_STEPS
+
+
+def sync_ms(folder: Path) -> float:
+    """Return the median time of a small write and fdatasync."""
+    times = []
+    with tempfile.TemporaryFile(dir=folder) as file:
+        for _ in range(_SYNC_SAMPLES):
+            began = time.perf_counter()
+            os.pwrite(file.fileno(), b"probe", 0)
+            getattr(os, "fdatasync", os.fsync)(file.fileno())
+            times.append(time.perf_counter() - began)
+    return statistics.median(times) * 1000
