@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, Protocol
 
 from paxoskv.core import operations
 from paxoskv.core.engine import Scan
+from paxoskv.core.listings import Listings
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 
@@ -98,6 +99,8 @@ class KeyOrder:
         self._saved: dict[bytes, int] = {}
         """For each saved key, the value of `asked` when it was last saved."""
         self.size = len(everything)
+        self.listings = Listings()
+        """What storage has listed during this index's lifetime. Any key stored later is in the index."""
 
     def add(self, key: bytes) -> None:
         """Add an unsaved key."""
@@ -211,7 +214,7 @@ class LocalPages:
         limit: int | None = None,
         heads: bool = False,
     ) -> None:
-        """Call `found` with up to `limit` keys from `start` on. If the disk hangs, it may never be called.
+        """Call `found` with up to `limit` keys from `start` on. That may be at once, or never if the disk hangs.
 
         With `heads`, stored records may be cut to HEAD_BYTES.
         """
@@ -219,8 +222,25 @@ class LocalPages:
         if len(self._waiting) >= _PAGES_WAITING_MAX:
             return
         hopeful = self._was_in_memory and not heads and limit is not None and limit <= FEW_KEYS
-        self._waiting.append(_PageRequest(start, end, limit, found, heads, hopeful))
-        self._begin()
+        wanted = _PageRequest(start, end, limit, found, heads, hopeful)
+        if not self._serve_from_listings(wanted):
+            self._waiting.append(wanted)
+            self._begin()
+
+    def _serve_from_listings(self, wanted: _PageRequest) -> bool:
+        """Deliver the page at once if its keys are known and all their records are resident."""
+        order, limit = self._records.order, wanted.limit
+        if order is None or not limit or limit >= FEW_KEYS:
+            return False
+        stored = order.listings.first(wanted.start, wanted.end, limit)
+        if stored is None:
+            return False
+        newer = order.first(wanted.start, stored[-1] if len(stored) == limit else wanted.end, limit)
+        keys = sorted({*stored, *newer})[:limit] if newer else stored
+        if not all(map(self._records.resident.__contains__, keys)):
+            return False
+        wanted.found(keys, {}, after(keys[-1]) if len(keys) == limit else None)
+        return True
 
     def _begin(self) -> None:
         """Send waiting requests to storage. An index rebuild first waits for the requests that use the old index."""
@@ -275,6 +295,8 @@ class LocalPages:
             if hopeful and not self._was_in_memory:
                 self._waiting.appendleft(wanted._replace(hopeful=False))
                 continue
+            if self._was_in_memory and limit is not None and limit < FEW_KEYS:
+                order.listings.add(start, until, sorted([key for key, _ in records]))
             goes_on = until if beyond is not None else None
             # The two lists are disjoint and sorted, so this is a merge.
             keys = sorted([*unsaved, *blobs])

@@ -151,6 +151,7 @@ def test_storage_reads_no_values_while_short_pages_turn_out_to_be_in_memory() ->
     found: list[tuple[list[bytes], dict[bytes, bytes]]] = []
 
     def heads_asked_for(stored: bytes, limit: int | None = 5) -> list[bool]:
+        records.order = None  # Forget the earlier listings.
         pages.page(b"", None, lambda keys, blobs, _: found.append((keys, blobs)), 1.0, limit)
         heads = []
         while asked:

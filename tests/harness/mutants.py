@@ -404,8 +404,8 @@ PAXOS_SCANS = (
     Mutant(
         "scan returns unchosen values",
         "section 4",
-        _SCANNER + "_proceed",
-        "all([page.get(key, 0) == version for page in voters])",
+        "paxoskv.paxos.read.scanner:_reports_of",
+        "versions.get(key) == version",
         "True",
     ),
     Mutant(

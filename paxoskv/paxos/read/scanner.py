@@ -5,7 +5,9 @@ that a quorum of the key's replicas reports is chosen. Other keys, and expired o
 includes a replica that has each key chosen before the scan began.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
 from typing import Any
 
 from paxoskv.cluster.placement import ReplicaSet
@@ -199,7 +201,9 @@ class Scanner:
         ends = [following for _, following in scan.answers.values() if following is not None]
         following = min(ends, default=None)
         pages = [versions for versions, _ in scan.answers.values()]
-        keys = sorted({key for page in pages for key in page if following is None or key < following})
+        keys = sorted(dict.fromkeys(chain.from_iterable(pages)))
+        if following is not None:
+            del keys[bisect_left(keys, following) :]
         if operation.limit is not None and len(keys) > operation.limit:
             # The union of the pages can exceed the limit.
             following = keys[operation.limit]
@@ -207,11 +211,10 @@ class Scanner:
         found: list[tuple[bytes, tuple[bytes | None, int, int] | None]] = []
         reports = {group: _reports_of(scan, group, context.node) for group in context.placement.groups}
         for key in keys:
-            voters, sources = reports[context.placement.replicas(key)]
-            version = voters[0].get(key, 0)
+            agreed, sources = reports[context.placement.replicas(key)]
             register = sources.get(key)
             known = None
-            if version and register is not None and all([page.get(key, 0) == version for page in voters]):
+            if register is not None and agreed.get(key):
                 known = registers.user_view(register)
                 if known[0] is None:
                     continue
@@ -232,7 +235,8 @@ class Scanner:
                 self._context.answer(scan.operation, _UNAVAILABLE)
                 continue
             self._ask_own(scan)
-            self._proceed(scan)
+            if scan.number in self._scans:
+                self._proceed(scan)
             if scan.number in self._scans and scan.wake <= now:
                 self._ask(scan)
 
@@ -246,10 +250,14 @@ class Scanner:
         return dict(self.counters)
 
 
-def _reports_of(scan: _Scan, group: ReplicaSet, node: int) -> tuple[list[dict[bytes, int]], Mapping[bytes, bytes]]:
-    """Return the versions that the group's replicas reported, and the registers of one of them, `node` if possible."""
+def _reports_of(scan: _Scan, group: ReplicaSet, node: int) -> tuple[dict[bytes, int], Mapping[bytes, bytes]]:
+    """Return the versions on which the group's replicas agree, and the registers of one, `node` if possible."""
     voters = [voter for voter in scan.answers if voter in group.nodes]
-    return [scan.answers[voter][0] for voter in voters], scan.registers[node if node in voters else voters[0]]
+    agreed = scan.answers[voters[0]][0]
+    for voter in voters[1:]:
+        if (versions := scan.answers[voter][0]) != agreed:
+            agreed = {key: version for key, version in agreed.items() if versions.get(key) == version}
+    return agreed, scan.registers[node if node in voters else voters[0]]
 
 
 _UNAVAILABLE = Result(
