@@ -18,6 +18,7 @@ import msgspec
 
 from paxoskv.client.answers import error_of
 from paxoskv.client.credentials import Credentials
+from paxoskv.client.receiving import ReceivingProtocol
 from paxoskv.core import features
 from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, ProtocolError
 from paxoskv.core.operations import GET, Argument, Expiry
@@ -58,7 +59,7 @@ PageCallback = Callable[[int, Any, tuple[Any, ...], bytes | None], object]
 """Receives a scan page: status, error message, items and next cursor."""
 
 
-class Connection(asyncio.Protocol):
+class Connection(ReceivingProtocol):
     """A connection in use. Make one with `open`.
 
     `submit` and `submit_scan` call their callback exactly once, from the loop, unless `forget` came first.
