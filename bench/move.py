@@ -27,8 +27,8 @@ def _replace(cluster: LocalCluster, old: int, new: int) -> tuple[float, float]:
 
 
 def measure(quick: bool) -> Figures:
-    """Compare client throughput during a move with that just before it."""
-    keys, baseline_s = (10_000, 1.0) if quick else (150_000, 5.0)
+    """Compare client throughput during a move with that before it, over long enough to include checkpoints."""
+    keys, baseline_s = (10_000, 1.0) if quick else (150_000, 15.0)
     with local_cluster(3, "paxos", 3) as cluster:
         with write_load(cluster, keys, 300) as load:
             time.sleep(baseline_s)

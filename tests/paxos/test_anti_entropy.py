@@ -250,3 +250,17 @@ def test_repair_loads_only_one_batch_of_records() -> None:
     cluster.settle(60)
     assert len(held(cluster, 3)) == 30
     assert cluster.engine(1).records.loads <= 40
+
+
+def test_a_pass_over_equal_replicas_yields_to_requests() -> None:
+    def audited_keys(requests_per_tick):
+        cluster = Cluster(sweeps=True)
+        cluster.scan_records = 4
+        put(cluster, 1, *[b"%d" % number for number in range(200)])
+        cluster.checkpoint(1)
+        for _ in range(100):
+            cluster.engine(1).context.requests += requests_per_tick
+            cluster.settle(0.05)
+        return cluster.engine(1).anti_entropy.counters["audited_keys"]
+
+    assert 0 < 3 * audited_keys(20) < audited_keys(0)

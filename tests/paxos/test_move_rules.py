@@ -172,7 +172,7 @@ def test_neither_replica_set_serves_alone_during_a_move():
         assert cluster.call(nodes, PUT, b"y").status != OK
 
 
-@catches("M5", SYNC + "on_sync_page", "is_majority(old, self._received)", "3 in self._received")
+@catches("M5", SYNC + "on_sync_page", "is_majority(group.old, self._received)", "3 in self._received")
 @catches("M5", MERGE, "disputed.append(key)", "pass")
 @catches("M6", COORDINATOR + "tick", " and self._is_synced()", "")
 def test_a_write_on_a_bare_majority_survives_a_move():

@@ -3,6 +3,7 @@
 import msgspec
 import pytest
 from harness.moves import KEY, MovingCluster, key_where
+from harness.mutants import Mutant, planted
 
 from paxoskv.cluster.map import Member
 from paxoskv.cluster.placement import Placement
@@ -133,6 +134,27 @@ def test_a_tombstone_is_not_collected_between_an_owner_lookup_and_its_write():
     cluster.call((4, 5, 6), DELETE, None, key)
     cluster.run_among(seconds=10)
     assert collect(cluster, key, 4, 5, 6)
+
+
+@pytest.mark.parametrize(
+    ("schedule", "method", "old"),
+    [
+        (
+            test_a_half_collected_tombstone_costs_a_non_replica_no_result,
+            "_awaits_floor",
+            "is_tombstone(state.record.register)",
+        ),
+        (
+            test_a_tombstone_is_not_collected_between_an_owner_lookup_and_its_write,
+            "on_find_owners",
+            "self.recent.add(request.keys)",
+        ),
+    ],
+)
+def test_the_tombstone_schedules_catch_their_mutants(schedule, method, old):
+    mutant = Mutant(old, "M10", f"paxoskv.paxos.forward.owner_service:OwnerService.{method}", old, "False")
+    with planted(mutant), pytest.raises(AssertionError, match="may or may not"):
+        schedule()
 
 
 def test_a_replica_set_without_quorum_is_refused_at_once_and_others_serve():

@@ -22,6 +22,9 @@ _REST_TIMES: Final = 20
 _PAGE_S: Final = 0.05
 _BUSY_S: Final = 0.005
 _BUSY_KEYS: Final = 32
+# Delay after a page without differences while the node serves requests. At _PAGE_S, a pass takes a fifth of its CPU.
+_YIELD_S: Final = 0.4
+_LOADED_REQUESTS: Final = 8
 _TIMEOUT_S: Final = 10.0
 _KEYS_MAX: Final = 256
 # Repair backlog above which the pass pauses.
@@ -64,6 +67,7 @@ class AntiEntropy:
         self._theirs: dict[int, dict[bytes, int] | None] = {}
         """Each peer's versions; None until it replies."""
         self._lost_hints = 0
+        self._requests = 0
         self._wake = 0.0
 
     def peer_up(self) -> None:
@@ -131,13 +135,16 @@ class AntiEntropy:
     def _compare(self) -> None:
         end = min(self._ends, default=None)
         own = [(key, version) for key, version in self._own.items() if end is None or key < end]
-        pause = _PAGE_S
+        pause = _YIELD_S if self._context.requests - self._requests > _LOADED_REQUESTS else _PAGE_S
+        self._requests = self._context.requests
         for peer, theirs in self._theirs.items():
             assert theirs is not None
             lacking = [key for key, version in own if self._lacks(peer, key, version, theirs.get(key))]
             self._handoff.add(peer, lacking)
             if len(lacking) >= _BUSY_KEYS:
                 pause = _BUSY_S
+            elif lacking:
+                pause = min(pause, _PAGE_S)
         self.counters["audited_keys"] += len(own)
         self._number = 0
         self._own, self._deleted, self._theirs = {}, set(), {}

@@ -29,6 +29,7 @@ from paxoskv.paxos.move.throttle import Throttle
 _PROPOSAL_TIMEOUT_S: Final = 10.0
 # How often the cursor is journaled, so that a restart loses little progress.
 _SAVE_PAGES: Final = 8
+_READ_TIMES: Final = 3
 
 
 class Sync:
@@ -56,6 +57,9 @@ class Sync:
         self._throttle = Throttle(context)
         self._responsive: set[int] = set()
         """The senders of the last page, which are asked first."""
+        self._requested_at = 0.0
+        self._read_s = 0.0
+        """How long the last page took to collect."""
         self.restart()
 
     def restart(self) -> None:
@@ -63,9 +67,7 @@ class Sync:
         context = self._context
         self.pages = self.copied_keys = 0
         self.fraction = 0.0
-        self._sources = [
-            group.old for group in context.placement.groups if group.is_joint and context.node in group.new
-        ]
+        self._sources = [group for group in context.placement.groups if group.is_joint and context.node in group.new]
         self._cursor = self._store.latest.cursor if self._sources else None
         """Start of the current page, or None when there is nothing left to do."""
         self._received: dict[int, SyncPage] = {}
@@ -105,11 +107,16 @@ class Sync:
         context = self._context
         if self._attempt == 1:
             self._throttle.begin_page()
+            self._requested_at = context.now
+        # A page takes far longer than a round trip, and an early retry would have it read twice.
+        self._wake += min(_READ_TIMES * self._read_s, context.timing.timeout_s_max)
         asked: set[int] = set()
-        for old in self._sources:
-            nodes = [node for node in old if node == context.node or node in context.up]
+        for group in self._sources:
+            nodes = [node for node in group.old if node == context.node or node in context.up]
+            # Spread the reads: staying replicas prefer leaving ones, and new replicas prefer staying ones.
+            nodes.sort(key=group.new.__contains__, reverse=context.node not in group.old)
             nodes.sort(key=lambda node: (node != context.node, node not in self._responsive))
-            asked.update(nodes[: majority(old)] if self._attempt == 1 else nodes)
+            asked.update(nodes[: majority(group.old)] if self._attempt == 1 else nodes)
         request = SyncRequest(context.next_batch(), start, epoch=context.epoch)
         for node in sorted(asked.difference(self._received)):
             if node == context.node:
@@ -125,9 +132,12 @@ class Sync:
         # Any page of this epoch was read behind the fence, so its request number does not matter.
         elif self._merged is None and page.epoch == context.epoch and page.following != page.start == self._cursor:
             self._received[sender] = page
-            if all([is_majority(old, self._received) for old in self._sources]):
+            if all([is_majority(group.old, self._received) for group in self._sources]):
                 merged, disputed = merge_pages(context.placement, context.node, self._received)
                 self._merged, self._disputed = merged, dict.fromkeys(disputed)
+                self._read_s = context.now - self._requested_at
+                self._wake = context.now + context.timeout(context.timing.resend_s)
+                context.wake_by(self._wake)
                 self._responsive, self._received = set(self._received), {}
                 self._install(merged)
 
