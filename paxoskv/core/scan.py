@@ -216,6 +216,7 @@ class LocalPages:
     ) -> None:
         """Call `found` with up to `limit` keys from `start` on. That may be at once, or never if the disk hangs.
 
+        Only a limit below FEW_KEYS is served at once, so background passes neither recurse nor fill the listings.
         With `heads`, stored records may be cut to HEAD_BYTES.
         """
         self._used_at = now

@@ -415,6 +415,7 @@ class PaxosEngine:
     def _on_versions(self, sender: int, message: Versions) -> None:
         if not message.versions:
             self.detector.on_pong(sender, message.number)
+            self.context.note_floor(ballots.ballot_of(message.floor))
         self.reader.on_versions(sender, message)
 
     def _on_missed(self, sender: int, message: Missed) -> None:

@@ -103,7 +103,10 @@ class Reads(Fields, tag=4):
 
 
 class Versions(Fields, tag=5):
-    """The durable accepted versions, in request order, and the acceptor's floor."""
+    """The durable accepted versions, in request order, and the acceptor's floor.
+
+    Without versions, it answers a ping or announces a coming floor.
+    """
 
     number: Number
     versions: tuple[VersionOrZero, ...]

@@ -2,6 +2,7 @@
 
 import pytest
 from harness.cluster import Cluster
+from harness.moves import MovingCluster
 
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
@@ -254,13 +255,14 @@ def test_repair_loads_only_one_batch_of_records() -> None:
 
 def test_a_pass_over_equal_replicas_yields_to_requests() -> None:
     def audited_keys(requests_per_tick):
-        cluster = Cluster(sweeps=True)
+        cluster = MovingCluster(sweeps=True)
         cluster.scan_records = 4
-        put(cluster, 1, *[b"%d" % number for number in range(200)])
+        cluster.submit(1, *[Operation(operations.PUT, b"%d" % number, b"v") for number in range(200)])
+        cluster.run_among(seconds=4.5)
         cluster.checkpoint(1)
-        for _ in range(100):
+        for _ in range(40):
             cluster.engine(1).context.requests += requests_per_tick
-            cluster.settle(0.05)
+            cluster.run_among(seconds=0.05)
         return cluster.engine(1).anti_entropy.counters["audited_keys"]
 
-    assert 0 < 3 * audited_keys(20) < audited_keys(0)
+    assert 0 < 2 * audited_keys(20) < audited_keys(2) == audited_keys(0)

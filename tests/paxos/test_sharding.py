@@ -142,7 +142,7 @@ def test_a_tombstone_is_not_collected_between_an_owner_lookup_and_its_write():
         (
             test_a_half_collected_tombstone_costs_a_non_replica_no_result,
             "_awaits_floor",
-            "is_tombstone(state.record.register)",
+            "is_tombstone(record.register)",
         ),
         (
             test_a_tombstone_is_not_collected_between_an_owner_lookup_and_its_write,
@@ -155,6 +155,45 @@ def test_the_tombstone_schedules_catch_their_mutants(schedule, method, old):
     mutant = Mutant(old, "M10", f"paxoskv.paxos.forward.owner_service:OwnerService.{method}", old, "False")
     with planted(mutant), pytest.raises(AssertionError, match="may or may not"):
         schedule()
+
+
+def test_a_ballot_on_the_fast_path_is_reported_only_after_its_promises():
+    cluster = MovingCluster(6, 3)
+    key = key_where(cluster.map(1), lambda _, home: home == 4)
+    for node, floor in ((4, 1), (5, 2**40), (6, 2**40)):
+        cluster.engine(node).acceptor.raise_floor(floor)
+    first, second = Operation(INCR, key, 1), Operation(INCR, key, 1)
+    cluster.submit(4, first)
+    cluster.submit(1, second)
+    cluster.deliver(cluster.packets[-1])
+    cluster.run_among()
+    assert {cluster.result(first).value, cluster.result(second).value} == {1, 2}
+
+
+def test_a_superseded_ballot_is_not_reported():
+    cluster = MovingCluster(6, 3)
+    key = key_where(cluster.map(1), lambda _, home: home == 4)
+    cluster.submit(1, Operation(INCR, key, 1))
+    cluster.deliver(cluster.packets[-1])
+    cluster.packets.clear()
+    cluster.submit(6, Operation(INCR, key, 1))
+    for source, target in ((6, 5), (5, 6)):
+        cluster.commit(source)
+        cluster.deliver(cluster.of(source, target)[0])
+    for packet in cluster.of(6, 4):
+        cluster.deliver(packet)
+    assert [packet.message.ballots for packet in cluster.of(4, 1)] == [(cluster.record(6, key).promised,)]
+
+
+def test_all_nodes_learn_a_floor_before_any_replica_has_it():
+    cluster, key = cluster_with_tombstone()
+    tombstone = cluster.record(4, key)
+    cluster.engine(4).tombstone_gc.offer(key, tombstone.accepted)
+    cluster.engine(4).tombstone_gc.tick()
+    cluster.end_iteration(4)
+    cluster.run_among(seconds=0.2)
+    assert cluster.engine(5).acceptor.floor == 0
+    assert {cluster.engine(node).context.floor_ballot for node in cluster.up} == {tombstone.promised}
 
 
 def test_a_replica_set_without_quorum_is_refused_at_once_and_others_serve():

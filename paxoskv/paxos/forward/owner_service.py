@@ -11,6 +11,7 @@ from paxoskv.paxos.admission.pending_loads import PendingLoads
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.recent_lookups import RecentLookups
 from paxoskv.paxos.messages import FindOwners, Owners
+from paxoskv.paxos.propose.batch import FastPrepares
 from paxoskv.paxos.propose.key_state import Phase
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.records import Records
@@ -69,19 +70,21 @@ class OwnerService:
 
         This includes a tombstone, which the other replicas may have dropped already.
         """
-        state = self._proposer.states.get(key)
-        if state is None or state.phase not in (Phase.PREPARING, Phase.BACKING_OFF):
-            return False
-        return state.record is None or not state.record.accepted or is_tombstone(state.record.register)
+        state, record = self._proposer.states.get(key), self._records.resident.get(key)
+        if state is not None:
+            is_preparing = state.phase in (Phase.PREPARING, Phase.BACKING_OFF)
+        else:
+            is_preparing = record is not None and isinstance(record.fast_batch, FastPrepares)
+        return is_preparing and (record is None or not record.accepted or is_tombstone(record.register))
 
     def _ballot(self, key: bytes) -> int:
-        state = self._proposer.states.get(key)
+        state, record = self._proposer.states.get(key), self._records.resident.get(key)
+        promised = 0 if record is None else record.promised
         if state is not None and state.phase in (Phase.PREPARING, Phase.OWNING):
-            return state.ballot
+            return max(state.ballot, promised)
         if state is not None and state.phase is Phase.FORWARDING:
-            return state.forward_ballot
-        record = self._records.resident.get(key)
-        return 0 if record is None else record.promised
+            return max(state.forward_ballot, promised)
+        return promised
 
     def _size(self, key: bytes) -> int:
         record = self._records.resident.get(key)

@@ -22,9 +22,9 @@ _REST_TIMES: Final = 20
 _PAGE_S: Final = 0.05
 _BUSY_S: Final = 0.005
 _BUSY_KEYS: Final = 32
-# Delay after a page without differences while the node serves requests. At _PAGE_S, a pass takes a fifth of its CPU.
-_YIELD_S: Final = 0.4
-_LOADED_REQUESTS: Final = 8
+# Delay after a page without differences while the node is under load. At _PAGE_S, a pass takes a fifth of its CPU.
+_YIELD_S: Final = 0.25
+_LOADED_BATCHES_PER_S: Final = 100
 _TIMEOUT_S: Final = 10.0
 _KEYS_MAX: Final = 256
 # Repair backlog above which the pass pauses.
@@ -68,6 +68,7 @@ class AntiEntropy:
         """Each peer's versions; None until it replies."""
         self._lost_hints = 0
         self._requests = 0
+        self._compared_at = 0.0
         self._wake = 0.0
 
     def peer_up(self) -> None:
@@ -135,8 +136,10 @@ class AntiEntropy:
     def _compare(self) -> None:
         end = min(self._ends, default=None)
         own = [(key, version) for key, version in self._own.items() if end is None or key < end]
-        pause = _YIELD_S if self._context.requests - self._requests > _LOADED_REQUESTS else _PAGE_S
-        self._requests = self._context.requests
+        now, requests = self._context.now, self._context.requests
+        is_loaded = requests - self._requests > _LOADED_BATCHES_PER_S * (now - self._compared_at)
+        self._requests, self._compared_at = requests, now
+        pause = _YIELD_S if is_loaded else _PAGE_S
         for peer, theirs in self._theirs.items():
             assert theirs is not None
             lacking = [key for key, version in own if self._lacks(peer, key, version, theirs.get(key))]
@@ -149,8 +152,8 @@ class AntiEntropy:
         self._number = 0
         self._own, self._deleted, self._theirs = {}, set(), {}
         self._start = end
-        now = self._context.now
         self._wake = now + pause * self._pace
+        self._began += max(pause - _PAGE_S, 0.0) * self._pace  # Yielding must not lengthen the rest between passes.
         if end is None:
             self.counters["audits"] += 1
             self._due_at = min(self._due_at, now + max(_REST_S * self._pace, _REST_TIMES * (now - self._began)))

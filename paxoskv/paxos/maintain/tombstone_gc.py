@@ -15,7 +15,7 @@ from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import GcReply, GcRequest
+from paxoskv.paxos.messages import GcReply, GcRequest, Versions
 
 _KEYS_MAX: Final = 2048
 """Tombstones per round. Dropping this many takes a few milliseconds."""
@@ -131,8 +131,16 @@ class TombstoneCollector:
         for node in group.nodes:
             if node != context.node:
                 context.send(node, message)
+        if not drop:
+            self._announce_floor(group, max(versions))
         if not drop or len(group.nodes) == 1:
             self._own(message)
+
+    def _announce_floor(self, group: ReplicaSet, floor: int) -> None:
+        """Tell the other nodes to prepare new keys above the coming floor, which covers all of a replica's slots."""
+        for node in self._context.placement.map.ids:
+            if node not in group.nodes:
+                self._context.send(node, Versions(0, (), floor))
 
     def on_gc_reply(self, sender: int, message: GcReply) -> None:
         """Handle a replica's reply."""

@@ -55,11 +55,6 @@ class Sync:
         self._read_own = read_own
         self._propose = propose
         self._throttle = Throttle(context)
-        self._responsive: set[int] = set()
-        """The senders of the last page, which are asked first."""
-        self._requested_at = 0.0
-        self._read_s = 0.0
-        """How long the last page took to collect."""
         self.restart()
 
     def restart(self) -> None:
@@ -75,6 +70,11 @@ class Sync:
         self._is_installed = False
         self._disputed: dict[bytes, Operation | None] = {}
         """The current page's unresolved keys, each with its proposal if one is in flight."""
+        self._responsive: set[int] = set()
+        """The senders of the last page, which are asked first."""
+        self._requested_at = 0.0
+        self._read_s = 0.0
+        """How long the last page took to collect."""
         self._attempt = 0
         self._wake = 0.0
 
