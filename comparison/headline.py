@@ -16,8 +16,6 @@ _ROWS: Final[tuple[tuple[str, str, str, dict[str, Any]], ...]] = (
     ("Median write latency in ms, one task", "clients", "p50_ms", {**_WRITES, "clients": 1}),
     ("Outage in ms when a node (the leader, if any) is killed", "failure", "nobody_ms", {"fault": "kill"}),
     ("Outage in ms when it is paused", "failure", "nobody_ms", {"fault": "pause"}),
-    ("Slowest successful call in ms during that pause", "failure", "slowest_ms", {"fault": "pause"}),
-    ("Failed calls during that pause, at 1,000 calls/s", "failure", "errors_count", {"fault": "pause"}),
 )
 
 

@@ -17,7 +17,8 @@ _COMMANDS: Final = """\
     .venv/bin/python -m comparison --render                     # regenerate this page
 
 As root on Debian, the harness installs the other systems; elsewhere it skips missing ones. To save time, most scenarios
-include only some systems; `--only` adds any other. ZooKeeper's JVM gets 45 s of load before throughput is measured."""
+include only some systems; `--only` adds any other. ZooKeeper's JVM gets 45 s of load before throughput is measured,
+and its client picks one server at random. An empty cell means that the system or its driver lacks the operation."""
 _LIMITS: Final = """\
 ## What was not measured
 
@@ -45,10 +46,17 @@ def render(results: Results, source: Path) -> dict[str, str]:
         "# paxoskv compared with other systems",
         *[f"> {' '.join(each.split())}" for each in content.problems(results)],
     ]
+    if results.has_old_methods:
+        parts.append("> Measured by release 0.1.0, with load generators only. Its client timeout inflates outages.")
     parts += ["## Method", content.describe_run(results), _provenance(results, source), _COMMANDS, _systems(results)]
     plots = {}
     for scenario, tables, notes in sections:
-        parts += [f"## {scenario.title}", " ".join([scenario.method, *notes, f"(`--scenario {scenario.name}`)"])]
+        parts += [
+            f"## {scenario.title}",
+            " ".join(
+                [*([] if results.has_old_methods else [scenario.method, *notes]), f"(`--scenario {scenario.name}`)"]
+            ),
+        ]
         for index, filled in enumerate(tables, 1):
             if filled.table.plot:
                 name = f"plots/{scenario.name}-{index}.svg"
@@ -56,7 +64,7 @@ def render(results: Results, source: Path) -> dict[str, str]:
                 parts.append(f"![{filled.table.title}]({name})")
             rows = [[row.title, *[str(cell or "") for cell in row.cells]] for row in filled.rows]
             parts.append(table([filled.table.title, *filled.labels], rows))
-    if results.predictions:
+    if results.predictions and not results.has_old_methods:
         parts += ["## Larger clusters", extrapolation.METHOD, _extrapolated(results)]
     if summary := verdict.summary(sections):
         parts += ["## Paxos or Raft", verdict.RULE]

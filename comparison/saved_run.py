@@ -21,11 +21,19 @@ def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = F
         _continue(results, about, again)
         for name in {step.scenario.name for step in runner.schedule(plan, results)}:
             _check_machine(results, name, about["machine"])
-    runner.run(plan, results, show, lambda: results.save(path))
+    replaces = path.exists() and not resume
+
+    def save() -> None:
+        if results.records or not replaces:
+            results.save(path)
+
+    runner.run(plan, results, show, save)
     return results
 
 
 def _continue(results: Results, about: dict[str, Any], again: bool) -> None:
+    if results.has_old_methods:
+        raise ValueError("cannot resume: release 0.1.0 measured with other methods; use another --out")
     old, new = results.about["options"], about["options"]
     for name in ("seconds", "quick"):
         if new[name] != old[name]:

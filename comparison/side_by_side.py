@@ -150,7 +150,7 @@ def main(only: str, ask: tuple[str, ...], rounds: int, seconds: float, builds: t
                     each.mkdir(parents=True)
                 stack.callback(system.stop)
                 system.start(Layout(folders))
-                system.drive(Load(seconds=1.0, fill=True))
+                system.drive(Load(seconds=system.warmup_s, fill=True))
             found = measure(systems, ask, seconds, rounds, lambda text: print(text, file=sys.stderr, flush=True))
         except (Missing, LoadFailed) as error:
             raise click.ClickException(str(error)) from None

@@ -11,16 +11,19 @@ T = TypeVar("T")
 
 @contextlib.contextmanager
 def ended_by_sigterm() -> Iterator[None]:
-    """Raise KeyboardInterrupt on SIGTERM within this block."""
+    """Raise KeyboardInterrupt within this block on SIGTERM, and on SIGHUP unless it is ignored."""
 
     def on_terminate(number: int, frame: object) -> None:
         raise KeyboardInterrupt
 
-    before = signal.signal(signal.SIGTERM, on_terminate)
+    before = {signal.SIGTERM: signal.signal(signal.SIGTERM, on_terminate)}
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
+        before[signal.SIGHUP] = signal.signal(signal.SIGHUP, on_terminate)
     try:
         yield
     finally:
-        signal.signal(signal.SIGTERM, before)
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 def run_until_sigterm(main: Coroutine[Any, Any, T]) -> T:

@@ -65,8 +65,13 @@ class Load:
         shares = ((1 - self.read_ratio, write), (self.read_ratio, read))
         mix = " and ".join(f"{100 * share:g}% {name}" for share, name in shares if share)
         keys = "one key" if self.distribution == "one-key" else f"{self.keys:,} keys ({self.distribution})"
-        rate = f", at {self.rate:,.0f} per second" if self.rate else ""
-        return f"{mix} on {keys} with {self.value_size:,}-byte values{rate}"
+        changes = {
+            f"at a fixed {self.rate:,.0f} per second, which shows latency and not capacity": self.rate,
+            "without preloading, so reads may find no key": not self.fill,
+            f"from {self.processes} processes instead of one": self.processes > 1,
+            "with linger turned off": not self.linger,
+        }
+        return ", ".join([f"{mix} on {keys} with {self.value_size:,}-byte values", *filter(changes.get, changes)])
 
     def options(self) -> list[str]:
         """Return the options that all load processes share."""

@@ -68,9 +68,14 @@ class Results:
         self.failures = [each for each in self.failures if _trial_of(each) != (scenario, system, repeat)]
 
     @property
+    def has_old_methods(self) -> bool:
+        """Whether release 0.1.0 measured these. The scenarios' descriptions do not apply to them."""
+        return "workload" not in self.about["options"]
+
+    @property
     def workload(self) -> Load:
         """The workload of the scenarios that do not define their own."""
-        return Load(**self.about["options"].get("workload", {}))
+        return Load(**self.about["options"].get("workload", {"fill": True}))
 
     def select(self, scenario: str, system: str | None = None, **point: Any) -> Iterator[dict[str, Any]]:
         """Yield the scenario's records whose point has these values."""

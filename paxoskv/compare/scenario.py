@@ -1,5 +1,6 @@
 """The interface of a scenario, and the context in which it measures one system."""
 
+import secrets
 import tempfile
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -103,7 +104,11 @@ class Trial:
     def sample(self, point: Point, load: Load, numbers: Sequence[int] = ()) -> dict[str, Any]:
         """Measure the load for the length of one sample, and record the result."""
         self.show(" ".join(f"{name}={value}" for name, value in point.items()))
-        found = self.system.drive(replace(load, seconds=self.pace.seconds, fill=False), numbers)
+        inserts = load.fill and (load.op == "scan" or load.distribution == "latest")
+        if inserts or not self.workload.fill:
+            # Otherwise its first writes would overwrite those of the previous sample.
+            load = replace(load, prefix=f"{load.prefix}{secrets.token_hex(2)}/")
+        found = self.system.drive(replace(load, seconds=self.pace.seconds, fill=inserts), numbers)
         self.record(point, found)
         return found
 

@@ -103,7 +103,7 @@ class Application:
                 await (self._read(kv) if is_read else self._write(kv))
             except PaxosKVError as error:
                 self.outcome.unknown_increments += is_increment and not error.definite
-                self._record_error(error)
+                self._record_error(error, began)
                 await asyncio.sleep(_PAUSE_AFTER_ERROR_S)
                 began = time.perf_counter()
             else:
@@ -156,10 +156,11 @@ class Application:
             outcome.timeline.note(now - self._start, True)
         return now
 
-    def _record_error(self, error: PaxosKVError) -> None:
+    def _record_error(self, error: PaxosKVError, began: float) -> None:
         now, outcome = time.perf_counter(), self.outcome
         if now >= self._start:
             outcome.errors[error.code] += 1
+            outcome.slowest_failure_s = max(outcome.slowest_failure_s, now - began)
             outcome.unknown += not error.definite
             if outcome.timeline is not None and now <= self._end:
                 outcome.timeline.note(now - self._start, False)

@@ -454,6 +454,7 @@ class Generator:
             outcome.unknown_increments += 1
         if self._measuring or self.stopping:
             outcome.errors[kind.code] += 1
+            outcome.slowest_failure_s = max(outcome.slowest_failure_s, now - began)
             if self._measuring and outcome.timeline is not None:
                 outcome.timeline.note(now - self.started_at, False)
             if not kind.definite:

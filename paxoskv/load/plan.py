@@ -56,6 +56,7 @@ class Outcome:
     seconds: float = 0.0
     errors: Counter[str] = field(default_factory=Counter)
     unknown: int = 0
+    slowest_failure_s: float = 0.0
     coordinators: Counter[str] = field(default_factory=Counter)
     acknowledged_increments: int = 0
     unknown_increments: int = 0
@@ -81,6 +82,7 @@ class Outcome:
         self.late += other.late
         self.seconds = max(self.seconds, other.seconds)
         self.errors += other.errors
+        self.slowest_failure_s = max(self.slowest_failure_s, other.slowest_failure_s)
         self.unknown += other.unknown
         self.coordinators += other.coordinators
         self.acknowledged_increments += other.acknowledged_increments
@@ -105,6 +107,7 @@ class Outcome:
             "p999_ms": round(histogram.percentile_ms(99.9), 3),
             "max_ms": histogram.max_us / 1000,
             "errors": dict(sorted(self.errors.items())),
+            "slowest_failure_ms": round(self.slowest_failure_s * 1000, 3),
             "unknown": self.unknown,
             "operations": self.operations,
             "duration_s": round(self.seconds, 3),

@@ -227,3 +227,16 @@ def test_a_setup_failure_is_one_line(paxoskv: Call, processes: str) -> None:
     result = paxoskv(*SHORT, "--processes", processes, "--value-size", "2000000")
     assert result.exit_code == 3
     assert result.stderr == "out-of-limits: values of 2000000 bytes; this cluster takes 1048576 at most\n"
+
+
+@pytest.mark.parametrize("options", [("client",), ("client-each", "--warmup", "0.1"), ("client", "--rate", "200")])
+def test_increments_through_the_public_client_add_up(paxoskv, options):
+    result = paxoskv(*SHORT, "--op", "incr", "--distribution", "one-key", "--timeline", "--json", "--driver", *options)
+    found = json.loads(result.stdout)
+    assert found["counter"]["final"] == found["counter"]["acknowledged"] >= found["operations"] > 0
+    assert sum(found["timeline"]["ok"]) == found["operations"]
+
+
+def test_the_public_client_scans_up_to_the_scan_length(paxoskv):
+    found = json.loads(paxoskv(*SHORT, "--driver", "client", "--op", "scan", "--scan-length", "5", "--json").stdout)
+    assert 1 < found["keys_per_scan"] < 5

@@ -9,11 +9,13 @@ from typing import Any
 import pytest
 
 from comparison.systems import ALL
+from paxoskv import sync
 from paxoskv.compare import processes
 from paxoskv.compare.load import Load
 from paxoskv.compare.processes import Missing
 from paxoskv.compare.system import Layout, System
 from paxoskv.server import config
+from paxoskv.storage.durable import ThreadedFile
 
 LOAD = Load(7, 1.5, 0.25, "rmw", "zipf", keys=123, value_size=9, timeout_s=2.0, prefix="p/", route="any")
 
@@ -37,6 +39,9 @@ class Shifted:
     """Stands for links: whoever wants to reach a peer is sent ten thousand ports further."""
 
     def before(self, number: int, port: int) -> int:
+        return port + 10_000
+
+    def between(self, source, number, port):
         return port + 10_000
 
 
@@ -70,9 +75,19 @@ def test_only_scans_have_a_length() -> None:
     assert "--scan-length" not in LOAD.options()
 
 
-def test_who_cannot_be_scanned_in_order_says_why() -> None:
-    lacking = {name for name, kind in ALL.items() if kind.unordered}
-    assert lacking == {"zookeeper", "gryadka", "pysyncobj", "redis"}
+def test_etcd_gets_the_go_name_of_the_architecture(folders, monkeypatch):
+    monkeypatch.setattr("platform.machine", lambda: "aarch64")
+    assert prepared("etcd", folders).command(1)[1] == {"ETCD_UNSUPPORTED_ARCH": "arm64"}
+
+
+def test_the_threaded_variant_runs_without_io_uring(folders):
+    system = ALL["leaderless-threaded"]()
+    system.start(Layout(folders[:1]))
+    try:
+        with sync.connect(system.endpoints([1])) as kv:
+            assert kv.status()[0]["storage"]["journal_written_by"] == ThreadedFile.backend
+    finally:
+        system.stop()
 
 
 @pytest.mark.parametrize("name", ["pysyncobj", "gryadka"])
@@ -100,8 +115,7 @@ def test_paxoskv_takes_the_configuration_that_is_written(mode: str, folders: lis
     found = config.load(Path(option(command, "--config")))
     assert found.mode == mode
     assert [node.data for node in found.nodes.values()] == [folder / "data" for folder in folders]
-    for node in found.nodes.values():
-        assert node.peer.port == node.listen_peer.port + 10_000, "peers reach it through the link"
+    assert command[-3:] == ["--peer-route", str(found.node(3).peer), f"127.0.0.1:{found.node(3).peer.port + 10_000}"]
 
 
 def test_etcd_announces_its_links_and_waits_as_long_as_they_take(folders: list[Path]) -> None:
@@ -156,17 +170,17 @@ def test_ports_that_are_taken_are_passed_over(monkeypatch: pytest.MonkeyPatch) -
         taken.listen()
         port = taken.getsockname()[1]
         monkeypatch.setattr(processes, "_PORTS", range(port, port + 1))
-        with pytest.raises(Missing, match=f"of ports {port} to {port} no 1 are free; stop what uses them"):
+        with pytest.raises(Missing, match=f"ports {port} to {port} are free"):
             processes.free_ports(1)
 
 
 def test_a_node_that_ends_is_told_with_what_it_said(tmp_path: Path) -> None:
     log = tmp_path / "log"
     process = processes.spawn(["sh", "-c", "echo the disk is full; exit 7"], log)
-    with pytest.raises(Missing, match="node 1: ended with exit code 7; the end of its log: the disk is full"):
+    with pytest.raises(Missing, match="node 1 ended with exit code 7; last in its log: the disk is full"):
         processes.wait_until(
             lambda: False,
             "node 1",
-            lambda: None if process.poll() is None else f"ended with exit code {process.poll()}",
+            process,
             log,
         )

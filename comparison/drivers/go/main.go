@@ -81,13 +81,14 @@ type node struct {
 
 // A tally is what one client measured.
 type tally struct {
-	latencies []time.Duration
-	errors    map[string]int
-	done      int64
-	unknown   int64
-	late      int
-	last      time.Time
-	gap       time.Duration
+	latencies      []time.Duration
+	errors         map[string]int
+	done           int64
+	unknown        int64
+	late           int
+	slowestFailure time.Duration
+	last           time.Time
+	gap            time.Duration
 }
 
 type load struct {
@@ -339,6 +340,9 @@ func (this *load) count(into *tally, began time.Time, err error) {
 		into.done++
 	} else {
 		into.unknown++
+		if now.Sub(began) > into.slowestFailure {
+			into.slowestFailure = now.Sub(began)
+		}
 	}
 	if atomic.LoadInt32(&this.measuring) == 0 {
 		// Calls in flight at the end count towards latency and errors, so that a final stall is visible.
@@ -378,6 +382,7 @@ func (this *load) report(tallies []*tally, ended time.Time, used float64) {
 	errors := map[string]int{}
 	var done, unknown int64
 	operations := 0
+	slowestFailure := time.Duration(0)
 	gaps := []float64{}
 	longest := time.Duration(0)
 	for _, one := range tallies {
@@ -386,6 +391,9 @@ func (this *load) report(tallies []*tally, ended time.Time, used float64) {
 			errors[text] += count
 		}
 		operations += len(one.latencies) - one.late
+		if one.slowestFailure > slowestFailure {
+			slowestFailure = one.slowestFailure
+		}
 		done += one.done
 		unknown += one.unknown
 		// A client that waits still has waited so long already.
@@ -422,6 +430,7 @@ func (this *load) report(tallies []*tally, ended time.Time, used float64) {
 		"longest_gap_ms": milliseconds(longest),
 		"load_cpu_s":     used,
 	}
+	result["slowest_failure_ms"] = milliseconds(slowestFailure)
 	if this.scans > 0 {
 		result["keys_per_scan"] = float64(this.scanned) / float64(this.scans)
 	}

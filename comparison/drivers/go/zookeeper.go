@@ -67,6 +67,11 @@ func (this zookeeper) read(key string) (string, int32, error) {
 	if _, err := this.connection.Sync("/" + key); err != nil {
 		return "", 0, err
 	}
+	return this.readLocal(key)
+}
+
+// readLocal may return an old value. That is enough before a conditional write.
+func (this zookeeper) readLocal(key string) (string, int32, error) {
 	value, found, err := this.connection.Get("/" + key)
 	if err == zk.ErrNoNode {
 		return "", -1, nil
@@ -101,7 +106,7 @@ func (this zookeeper) modify(ctx context.Context, key, value string) error {
 func (this zookeeper) change(ctx context.Context, key string, to func(string) string) error {
 	return within(ctx, func() error {
 		for ctx.Err() == nil {
-			before, version, err := this.read(key)
+			before, version, err := this.readLocal(key)
 			if err != nil {
 				return err
 			}

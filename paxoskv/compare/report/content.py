@@ -52,9 +52,10 @@ def describe_run(results: Results) -> str:
         f"cluster has three nodes, and the workload is {results.workload.describe()}. "
         f"Samples last {options['seconds']:g} s. "
     )
-    if options["repeats"] == 1:
+    rounds = 1 + max((record["repeat"] for record in results.records), default=0)
+    if rounds == 1:
         return text + "There is one round, so the spread is unknown and only large differences count."
-    return text + f"Figures are medians of {options['repeats']} interleaved rounds, with the range in parentheses."
+    return text + f"Figures are medians of up to {rounds} interleaved rounds, with the range in parentheses."
 
 
 def problems(results: Results) -> list[str]:

@@ -26,7 +26,8 @@ class Failure(Scenario):
         f"The public client starts {_LOAD.rate:,.0f} writes per second while one node of three fails for good: the "
         "leader, if there is one. The outage is the longest time in which no write succeeded, in steps of 10 ms. New "
         "calls start whether or not earlier ones have returned, so it does not depend on the call timeout of "
-        f"{_LOAD.timeout_s:g} s. Calls that reach that timeout count as errors."
+        f"{_LOAD.timeout_s:g} s. A call that reaches that timeout counts as failed and as that slow. "
+        "The load continues for 4 s after the fault (2 s in a quick run), or for 1.2 election timeouts."
     )
     faults: ClassVar[dict[str, str]] = {"kill": "node killed", "pause": "node paused"}
     samples, other_s = (0, 0), (18.0, 9.0)
@@ -43,7 +44,9 @@ class Failure(Scenario):
         trial.show(self.faults[fault])
         victim = system.require_leader() or 1
         before_s = trial.pace.pick(1.0, 0.5)
-        after_s = max(system.election_s[1] if system.election_s else 0.0, 1.0) + trial.pace.pick(2.0, 0.5)
+        # Only a killed node closes its connections. Otherwise an election waits for its timeout.
+        election_s = system.election_s[1] if system.election_s and fault != "kill" else 0.0
+        after_s = max(trial.pace.pick(4.0, 2.0), 1.2 * election_s)
         load = replace(_LOAD, seconds=before_s + after_s, fill=True)
         if "open-loop" in system.lacks:
             load = replace(load, rate=0.0, timeout_s=CLOSED_LOOP_TIMEOUT_S)
@@ -57,7 +60,10 @@ class Failure(Scenario):
         found["fault_s"] = injected_at - found["began_unix"]
         found |= measure_outage(found["timeline"]["ok"], found["fault_s"], load.seconds)
         if load.rate:
-            found |= {"errors_count": sum(found["errors"].values()), "slowest_ms": found["max_ms"]}
+            found |= {
+                "errors_count": sum(found["errors"].values()),
+                "slowest_ms": max(found["max_ms"] or 0, found["slowest_failure_ms"]),
+            }
         trial.record({"fault": fault}, found)
 
     def tables(self, results: Results) -> list[Table]:
@@ -66,7 +72,7 @@ class Failure(Scenario):
 
         return [
             Table("Outage in ms", columns("nobody_ms"), "bars", "lower", _RESOLUTION_MS),
-            Table("Slowest successful call in ms", columns("slowest_ms"), "bars", "lower", _RESOLUTION_MS),
+            Table("Slowest call in ms", columns("slowest_ms"), "bars", "lower", _RESOLUTION_MS),
             Table("Failed calls", columns("errors_count"), None, "lower"),
         ]
 

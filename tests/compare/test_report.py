@@ -1,0 +1,99 @@
+"""Verdicts, outages and report formats."""
+
+from xml.etree import ElementTree
+
+import pytest
+
+from paxoskv.compare import runner, scenarios
+from paxoskv.compare.report import content, page, svg, verdict
+from paxoskv.compare.scenario import Pace
+from paxoskv.compare.scenarios.failure import measure_outage
+from paxoskv.compare.tables import Cell
+
+WRITES = {"mix": "writes", "connections": "shared", "clients": 16}
+
+
+@pytest.fixture
+def results(tmp_path):
+    found = runner.new_results(runner.Plan([], [], 3, Pace(), tmp_path))
+    found.about["systems"] = {
+        "leaderless": {"title": "Paxos mode"},
+        "raft": {"title": "Raft mode", "election_s": [0.4, 0.8]},
+    }
+    return found
+
+
+def add(results, scenario, point, figure, paxos, raft, **data):
+    for system, values in (("leaderless", paxos), ("raft", raft)):
+        for repeat, value in enumerate(values):
+            trial = {"scenario": scenario, "system": system, "repeat": repeat}
+            results.records.append(trial | {"point": point, "data": {figure: value, **data}})
+    return content.sections(results, scenarios.ALL.values())
+
+
+@pytest.mark.parametrize(
+    ("figure", "paxos", "raft", "winner"),
+    [
+        ("ops_per_s", [120, 121, 122], [100, 101, 102], "paxos"),
+        ("ops_per_s", [100, 101, 102], [120, 121, 122], "raft"),
+        ("p99_ms", [120, 121, 122], [100, 101, 102], "raft"),
+        ("ops_per_s", [90, 200, 210], [100, 101, 102], None),
+        ("ops_per_s", [105, 106, 107], [100, 101, 102], None),
+        ("ops_per_s", [120], [100], None),
+        ("ops_per_s", [200], [100], "paxos"),
+        ("ops_per_s", [0], [0], None),
+    ],
+)
+def test_a_mode_wins_only_beyond_the_noise(results, figure, paxos, raft, winner):
+    [finding] = verdict.findings(add(results, "clients", WRITES, figure, paxos, raft))
+    assert finding.winner == winner
+
+
+def test_the_summary_names_wins_beyond_the_resolution(results):
+    add(results, "failure", {"fault": "kill"}, "nobody_ms", [0], [20])
+    sections = add(results, "failure", {"fault": "pause"}, "nobody_ms", [0], [500])
+    assert verdict.summary(sections) == {
+        "Where Paxos mode wins": ["Node failure, outage in ms: 0 against 500 (node paused)."],
+        "Where Raft mode wins": ["No clear win in this run."],
+    }
+    assert "Raft mode 0.4 to 0.8 s" in sections[0].notes[0]
+
+
+def test_a_mode_that_was_not_measured_does_not_lose(results):
+    assert verdict.summary(add(results, "clients", WRITES, "ops_per_s", [100], [])) == {}
+
+
+def test_failed_calls_are_reported(results):
+    [section] = add(results, "clients", WRITES, "ops_per_s", [1, 2], [], errors={"unavailable": 7})
+    assert section.notes == ["Failed calls in all rounds: Paxos mode 14."]
+
+
+@pytest.mark.parametrize(
+    ("successes", "outage_ms", "unfinished"),
+    [([0] * 50 + [1] * 150, 0, False), ([1] * 100 + [0] * 30 + [1] * 70, 300, False), ([1] * 100, 1000, True)],
+)
+def test_an_outage_is_the_longest_gap_after_the_fault(successes, outage_ms, unfinished):
+    assert measure_outage(successes, 1.0, 2.0) == {"nobody_ms": outage_ms, "unfinished": unfinished}
+
+
+def test_a_cell_shows_the_median_and_range():
+    assert str(Cell.of([12345, 999.9, 20000])) == "12,300 (1,000\N{EN DASH}20,000)"
+
+
+@pytest.mark.parametrize("values", [[0, 0], [1, 1], [0.01, 1e6]])
+def test_plots_stay_inside_their_canvas(results, values):
+    add(results, "clients", WRITES | {"clients": 1}, "ops_per_s", values, [])
+    [section] = add(results, "clients", WRITES, "ops_per_s", values, values)
+    root = ElementTree.fromstring(svg.plot(section.tables[0], ["leaderless", "raft"]))
+    *_, width, height = map(float, root.get("viewBox").split())
+    points = [(each.get("x", each.get("cx")), each.get("y", each.get("cy"))) for each in root]
+    assert all(0 <= float(x) <= width and 0 <= float(y) <= height for x, y in points if x)
+    assert "Raft mode" in "".join(root.itertext())
+
+
+def test_text_stays_text_in_the_page(results):
+    results.about["systems"]["raft"]["title"] = "<script>"
+    results.failures.append({"scenario": "clients", "system": "raft", "repeat": 0, "text": "<script>"})
+    html = page.render(results, add(results, "clients", WRITES, "ops_per_s", [1], [2]))
+    assert "<script>" not in html
+    assert "round 1 failed: &lt;script&gt;" in html
