@@ -39,7 +39,7 @@ help:
 	@echo "make verify        inject faults into a live cluster for a minute and check its history"
 	@echo "make agreement     compare the checker with exhaustive search on 200,000 random histories"
 	@echo "make bench         run the micro-benchmarks; AGAINST=COMMIT compares with that commit"
-	@echo "make compare       compare with etcd, ZooKeeper, Redis, Gryadka and PySyncObj (QUICK=1: 5 minutes)"
+	@echo "make compare       compare with etcd, ZooKeeper, Redis, Gryadka and PySyncObj (QUICK=1: 8 minutes)"
 	@echo "make compiled      compile the hot modules with mypyc into $(COMPILED_VENV); needs a C compiler"
 	@echo "make clean         remove the virtual environments and caches"
 	@echo "Add MODE=raft to demo, sim or verify for the Raft baseline."
@@ -126,7 +126,7 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 	@$(MAKE) --no-print-directory can-compile
 	@rm -rf build
 	@$(COMPILED_PYTHON) $(call MAKE_VENV,$(COMPILED_VENV))
-	@echo "compiling into $(COMPILED_VENV), a minute or two ..."
+	@echo "compiling into $(COMPILED_VENV), several minutes ..."
 	@$(COMPILED_VENV)/bin/python -m pip install --quiet --disable-pip-version-check 'setuptools>=77' 'mypy==2.5.0' msgspec aiosqlite aiohttp cryptography prometheus-client
 	@rm -rf dist
 	@PAXOSKV_COMPILE=1 MYPY_CACHE_DIR=build/mypy $(COMPILED_VENV)/bin/python -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir dist .

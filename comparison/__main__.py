@@ -53,7 +53,7 @@ class Names(click.ParamType[tuple[str, ...]]):
     metavar="NAME,...",
     help=f"Run these scenarios: {', '.join(SCENARIOS)}.",
 )
-@click.option("--quick", is_flag=True, help="Run one short round of the main scenarios, in about six minutes.")
+@click.option("--quick", is_flag=True, help="Run one short round of the main scenarios, in about eight minutes.")
 @click.option("--repeat", type=click.IntRange(1), metavar="N", help="Number of rounds.  [default: 3; 1 with --quick]")
 @click.option(
     "--seconds", type=click.FloatRange(0.1), metavar="S", help="Length of one sample.  [default: 3; 1 with --quick]"

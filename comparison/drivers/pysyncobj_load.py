@@ -13,6 +13,7 @@ from paxoskv.compare.load import Load
 from paxoskv.load.plan import Outcome
 
 _START_S: Final = 0.1
+_RESULT_S: Final = 3.0
 
 
 def main() -> None:
@@ -42,7 +43,10 @@ def main() -> None:
     lost = 0
     for control in controls:
         try:
-            merged.merge(control.recv())
+            if control.poll(max(start + load.seconds + load.timeout_s + _RESULT_S - time.time(), 0)):
+                merged.merge(control.recv())
+            else:
+                lost += 1  # The node is paused.
         except (EOFError, ConnectionError):
             lost += 1
     result = merged.to_json()

@@ -27,7 +27,7 @@ class Failure(Scenario):
         "leader, if there is one. The outage is the longest time in which no write succeeded, in steps of 10 ms. New "
         "calls start whether or not earlier ones have returned, so it does not depend on the call timeout of "
         f"{_LOAD.timeout_s:g} s. A call that reaches that timeout counts as failed and as that slow. "
-        "The load continues for 4 s after the fault (2 s in a quick run), or for 1.2 election timeouts."
+        "The load continues for 4 s after the fault (2 s in a quick run), or for 1.5 election timeouts."
     )
     faults: ClassVar[dict[str, str]] = {"kill": "node killed", "pause": "node paused"}
     samples, other_s = (0, 0), (18.0, 9.0)
@@ -46,7 +46,7 @@ class Failure(Scenario):
         before_s = trial.pace.pick(1.0, 0.5)
         # Only a killed node closes its connections. Otherwise an election waits for its timeout.
         election_s = system.election_s[1] if system.election_s and fault != "kill" else 0.0
-        after_s = max(trial.pace.pick(4.0, 2.0), 1.2 * election_s)
+        after_s = max(trial.pace.pick(4.0, 2.0), 1.5 * election_s)
         load = replace(_LOAD, seconds=before_s + after_s, fill=True)
         if "open-loop" in system.lacks:
             load = replace(load, rate=0.0, timeout_s=CLOSED_LOOP_TIMEOUT_S)
