@@ -86,8 +86,8 @@ def test_a_floor_that_the_home_does_not_know_costs_a_non_replica_no_result():
     assert cluster.call(cluster.up, INCR, 1, key).value == 1
 
 
-def cluster_with_tombstone():
-    cluster = MovingCluster(6, 3, capacity=Capacity(tombstones=1))
+def cluster_with_tombstone(**capacity):
+    cluster = MovingCluster(6, 3, capacity=Capacity(tombstones=1, **capacity))
     key = key_where(cluster.map(1), lambda _, home: home == 4)
     cluster.put((4, 5, 6), b"old", key)
     cluster.call((4, 5, 6), DELETE, None, key)
@@ -168,6 +168,18 @@ def test_a_ballot_on_the_fast_path_is_reported_only_after_its_promises():
     cluster.deliver(cluster.packets[-1])
     cluster.run_among()
     assert {cluster.result(first).value, cluster.result(second).value} == {1, 2}
+
+
+def test_a_replica_that_does_not_acquire_a_confirmed_tombstone_reports_no_owner():
+    """With this window every record counts as large, and is left to the sender."""
+    cluster, key = cluster_with_tombstone(window_bytes=1)
+    assert collect(cluster, key)
+    increment = Operation(INCR, key, 1)
+    cluster.submit(1, increment)
+    cluster.deliver(cluster.packets[-1])
+    assert cluster.packets[-1].message.ballots == (0,)
+    cluster.run_among()
+    assert cluster.result(increment).value == 1
 
 
 def test_a_superseded_ballot_is_not_reported():

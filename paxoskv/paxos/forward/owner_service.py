@@ -84,6 +84,8 @@ class OwnerService:
             return max(state.ballot, promised)
         if state is not None and state.phase is Phase.FORWARDING:
             return max(state.forward_ballot, promised)
+        if record is not None and not record.held and record.fast_write is None and is_tombstone(record.register):
+            return 0  # Its collection may be confirmed already, which has ended that ballot's ownership.
         return promised
 
     def _size(self, key: bytes) -> int:
