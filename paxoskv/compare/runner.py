@@ -92,7 +92,8 @@ def new_results(plan: Plan) -> Results:
 
 def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callable[[], None] = lambda: None) -> None:
     """Add the plan's missing trials to `results`, calling `save` after each. They stay valid after an interrupt."""
-    plan = dataclasses.replace(plan, systems=[each for each in plan.systems if _install(plan, results, each, show)])
+    wanted = [each for each in plan.systems if plan.exhaustive or each.scenarios != frozenset()]
+    plan = dataclasses.replace(plan, systems=[each for each in wanted if _install(plan, results, each, show)])
     steps = schedule(plan, results)
     minutes = sum(_expected_s(plan, results, step) for step in steps) / 60
     show(f"{count_of(len(steps), 'trial')}, about {count_of(max(1, round(minutes)), 'minute')}")

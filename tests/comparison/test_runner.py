@@ -126,7 +126,7 @@ def test_missing_and_skipped_systems_are_named(run):
             raise Missing("not installed")
 
     class Optional(Other):
-        scenarios = frozenset()
+        scenarios = frozenset({"another"})
 
     found = run(Probe(), [Absent, Optional, Idle])
     assert (found.left_out, found.unfit) == ({"absent": "not installed"}, {"probe": {"other": "skipped by default"}})
