@@ -14,8 +14,9 @@ _NO_OPEN_LOOP: Final = (
 )
 _NOTES: Final = {
     "etcd": "etcd's client has no keepalive by default, so it keeps sending a third of its calls to a paused node; its "
-    "failed calls grow with the length of the fault.",
-    "zookeeper": "ZooKeeper is not warmed up here, and its figures depend on whether its session is on the leader.",
+    "failed calls grow with the length of the fault. Its outage varies widely, because it can take several elections.",
+    "zookeeper": "ZooKeeper is not warmed up here, and its figures depend on whether its session is on the leader. "
+    "They include this Go client's reconnection; the Java client may recover sooner.",
     "gryadka": f"Gryadka {_NO_OPEN_LOOP}",
     "pysyncobj": f"PySyncObj {_NO_OPEN_LOOP}",
 }
