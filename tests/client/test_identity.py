@@ -51,7 +51,7 @@ async def test_a_node_without_negotiation_is_used_until_an_id_is_pinned(pair: Pa
 @pytest.mark.parametrize("initial", ["", None])
 async def test_the_load_generator_works_with_forming_and_old_clusters(node: FakeNode, initial: str | None) -> None:
     node.cluster_id = initial
-    loading = asyncio.create_task(Generator(Plan([node.address], keys=3)).load())
+    loading = asyncio.create_task(Generator(Plan([node.address], keys=3)).prepare())
     if initial == "":
         await asyncio.wait([loading], timeout=0.05)
         assert node.seen == []
