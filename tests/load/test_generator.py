@@ -368,7 +368,7 @@ async def test_loading_writes_every_key_once_before_anything_is_measured(nodes: 
 
 
 async def test_loading_makes_counters_zero(nodes: list[FakeNode]) -> None:
-    await Generator(plan_for(nodes, op="incr")).prepare()
+    await Generator(plan_for(nodes, op="incr", load=True)).prepare()
     assert {value for key, (value, _, _) in nodes[0].store.items() if key} == {b"0"}
     await _idle(nodes)
 
