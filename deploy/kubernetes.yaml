@@ -101,7 +101,7 @@ spec:
               app.kubernetes.io/name: paxoskv
       containers:
         - name: paxoskv
-          image: paxoskv:0.1.0
+          image: paxoskv:0.2.0.dev0
           args: [serve]
           env:
             - name: PAXOSKV_CONFIG
