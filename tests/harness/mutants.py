@@ -1,13 +1,13 @@
 """Seeded bugs that the tests must catch.
 
-A mutant replaces source text in one function. Planting fails if the text is gone, so a refactoring cannot silently
-disable it.
+A `MethodMutant` replaces a whole method, and a `Mutant` replaces source text in one. Prefer the first, which survives
+renamed locals. Planting fails if the method or the text is gone, so a refactoring cannot silently disable a mutant.
 """
 
 import importlib
 import inspect
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -30,8 +30,24 @@ class Mutant:
         return self.name
 
 
+@dataclass(frozen=True, slots=True)
+class MethodMutant:
+    """`where` is "module:function" or "module:Class.method", which `function` replaces. A property stays one."""
+
+    name: str
+    rule: str
+    """The protocol rule that it breaks."""
+    where: str
+    function: Callable[..., object]
+    also: tuple[str, ...] = ()
+    """Modules that have imported the function by name."""
+
+    def __str__(self) -> str:
+        return self.name
+
+
 @contextmanager
-def planted(mutant: Mutant) -> Iterator[None]:
+def planted(mutant: Mutant | MethodMutant) -> Iterator[None]:
     """Apply the mutant for the duration of the context."""
     module_name, _, path = mutant.where.partition(":")
     module = importlib.import_module(module_name)
@@ -41,11 +57,17 @@ def planted(mutant: Mutant) -> Iterator[None]:
         owner = getattr(owner, parent)
     original = inspect.getattr_static(owner, name)
     function = original.fget if isinstance(original, property) else original
-    source = textwrap.dedent(inspect.getsource(function)).replace("@property\n", "")
-    assert source.count(mutant.old) >= 1, f"{mutant.name}: {mutant.where} has no {mutant.old!r} any more"
-    names = dict(module.__dict__)
-    exec(compile(source.replace(mutant.old, mutant.new), f"<mutant {mutant.name}>", "exec"), names)
-    broken = property(names[name]) if isinstance(original, property) else names[name]
+    if isinstance(mutant, MethodMutant):
+        # Otherwise a TypeError would pass for the mutant being caught.
+        inspect.signature(mutant.function).bind(*inspect.signature(function).parameters)
+        replacement = mutant.function
+    else:
+        source = textwrap.dedent(inspect.getsource(function)).replace("@property\n", "")
+        assert source.count(mutant.old) >= 1, f"{mutant.name}: {mutant.where} has no {mutant.old!r} any more"
+        names = dict(module.__dict__)
+        exec(compile(source.replace(mutant.old, mutant.new), f"<mutant {mutant.name}>", "exec"), names)
+        replacement = names[name]
+    broken = property(replacement) if isinstance(original, property) else replacement
     owners = [owner, *[importlib.import_module(other) for other in mutant.also]]
     for each in owners:
         setattr(each, name, broken)
@@ -77,8 +99,8 @@ SCANS_OF_BOTH = (
         "scan omits unsaved keys",
         "section 4",
         _PAGES + "_begin",
-        "records.order = KeyOrder(records.unsaved())",
-        "records.order = KeyOrder(())",
+        "KeyOrder(records.unsaved(),",
+        "KeyOrder((),",
     ),
     Mutant(
         "scan omits newly added keys",
