@@ -70,5 +70,27 @@ class Capacity:
     """Raft: entries that a node may lag. Beyond this it rejects client operations, so that clients fail over."""
     page_bytes: int = 256 * 1024
     """Total size of keys and values in a scan page. A page always has room for one key."""
+    page_keys: int = 2048
+    """Unsaved keys that one page of local keys may cover."""
+    run_keys: int = 8192
+    """Unsaved keys that the scan index sorts in one iteration."""
+    batch_bytes: int = 512 * 1024
+    """Size at which a batch of proposals, promises, registers or Raft writes is split, to fit into a frame."""
+    message_bytes: int = 256 * 1024
+    """Size at which other messages with several items are split: reads, forwarded writes, hints and tombstones."""
+    iteration_bytes: int = 32 * 1024 * 1024
+    """Paxos: size after which proposals wait for the next iteration, to bound a journal row."""
+    iteration_operations: int = 20_000
+    """Raft: operations applied in one iteration, so that a backlog does not delay heartbeats."""
+    pending_batches: int = 32
+    """Raft: a node's batches of writes in flight. Further operations wait and form a larger batch."""
+    sync_save_pages: int = 8
+    """Paxos: pages of a sync between two journal entries of its cursor, so that a restart loses little progress."""
+    purge_keys: int = 1024
+    """Keys in one step of a purge: of moved slots in Paxos mode, and of tombstones in Raft mode."""
+    checkpoint_slice: tuple[int, int] = (128, SLICE_BYTES)
+    """Records and bytes that a checkpoint writes between two commits. This costs about as much as a commit."""
+    large_checkpoint_slice: tuple[int, int] = (1024, 16 * 1024 * 1024)
+    """The same while checkpoints are behind. It doubles their throughput, but makes commits 2 to 3 times slower."""
     retention: Retention = field(default_factory=Retention)
     """Stored results of retryable writes. Raft replicas must apply the same limits."""

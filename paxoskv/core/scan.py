@@ -13,15 +13,15 @@ from typing import Final, NamedTuple, Protocol
 
 from paxoskv.core import operations
 from paxoskv.core.engine import Scan
+from paxoskv.core.limits import Capacity
 from paxoskv.core.listings import Listings
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 
-PAGE_KEYS_MAX: Final = 2048
+PAGE_KEYS_MAX: Final = Capacity().page_keys
 FEW_KEYS: Final = 256
 """Largest limit for which storage is asked for record headers only. More headers could run far past the page's end."""
 LIMIT_MAX: Final = 2**63 - 1
-_RUN_KEYS: Final = 8192
 # Concurrent reads per page. Values may be large, so the window starts small and grows fourfold.
 _GETS_FIRST: Final = 4
 _GETS_MAX: Final = 64
@@ -88,9 +88,10 @@ class KeyOrder:
     It keeps short sorted runs, sorts one per iteration and merges them only for a page, so it never blocks for long.
     """
 
-    def __init__(self, keys: Iterable[bytes]) -> None:
+    def __init__(self, keys: Iterable[bytes], run_keys: int) -> None:
         everything = list(keys)
-        self._unsorted = [everything[i : i + _RUN_KEYS] for i in range(0, len(everything), _RUN_KEYS)]
+        self._run_keys = run_keys
+        self._unsorted = [everything[i : i + run_keys] for i in range(0, len(everything), run_keys)]
         self._runs: list[list[bytes]] = []
         self._fresh: list[bytes] = []
         self._added: set[bytes] = set()
@@ -130,7 +131,7 @@ class KeyOrder:
         assert not self._unsorted
         if self._fresh:
             fresh, self._fresh = self._fresh, []
-            if self._runs and len(self._runs[-1]) + len(fresh) <= _RUN_KEYS:
+            if self._runs and len(self._runs[-1]) + len(fresh) <= self._run_keys:
                 fresh += self._runs.pop()
             fresh.sort()
             self._runs.append(fresh)
@@ -185,6 +186,7 @@ class LocalPages:
 
     def __init__(self, records: ScannableCache, ask: Callable[[Scan], None]) -> None:
         """`ask` sends a range request to storage, whose result must be passed to `scanned`."""
+        self.capacity = Capacity()
         self._records = records
         self._ask = ask
         self._number = 0
@@ -251,7 +253,7 @@ class LocalPages:
             if self._asked or self.ready:
                 return
             # Built before the request, so that it covers keys saved while storage answers.
-            order = records.order = KeyOrder(records.unsaved())
+            order = records.order = KeyOrder(records.unsaved(), self.capacity.run_keys)
         while self._waiting and len(self._asked) < _PAGES_MAX:
             wanted = self._waiting.popleft()
             self._number += 1
@@ -261,7 +263,7 @@ class LocalPages:
 
     def _is_bloated(self, order: KeyOrder) -> bool:
         """Whether most keys in the index have been saved."""
-        return order.size > 2 * _RUN_KEYS + 2 * self._records.unsaved_count
+        return order.size > 2 * self.capacity.run_keys + 2 * self._records.unsaved_count
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], beyond: bytes | None) -> None:
         """Accept the result of a range request."""
@@ -284,7 +286,7 @@ class LocalPages:
             start, end, limit, found, _, hopeful = wanted
             blobs = dict(records)
             until = end if beyond is None else after(beyond)
-            most = PAGE_KEYS_MAX if limit is None else min(limit, PAGE_KEYS_MAX)
+            most = self.capacity.page_keys if limit is None else min(limit, self.capacity.page_keys)
             memory = order.first(start, until, most)
             unsaved: list[bytes] = []
             for key in memory:

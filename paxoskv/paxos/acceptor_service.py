@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import Final
 
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
@@ -29,8 +28,6 @@ from paxoskv.paxos.messages import (
     Versions,
 )
 from paxoskv.paxos.register import highest_timestamp
-
-_ANSWER_BYTES_MAX: Final = 512 * 1024
 
 
 class AcceptorService:
@@ -80,7 +77,15 @@ class AcceptorService:
                 message.prepare_keys, message.prepare_ballots, message.prepare_known
             )
             if not self._context.joining:
-                answers = _split_promises(message, accepted, registers, refusals, acceptor.floor, acceptor.time_floor)
+                answers = _split_promises(
+                    message,
+                    accepted,
+                    registers,
+                    refusals,
+                    acceptor.floor,
+                    acceptor.time_floor,
+                    self._context.capacity.batch_bytes,
+                )
         if message.accept_keys:
             refused, accept_wait = acceptor.accept(
                 message.accept_keys, message.accept_versions, message.accept_registers, message.begins
@@ -121,7 +126,7 @@ class AcceptorService:
         for fetch, version, register in zip(here, versions, registers, strict=True):
             items.append(Fetched(fetch.number, version, register))
             size += len(register)
-            if size > _ANSWER_BYTES_MAX:
+            if size > self._context.capacity.batch_bytes:
                 self._context.send(sender, Registers(tuple(items)))
                 items, size = [], 0
         if items:
@@ -178,6 +183,7 @@ def _split_promises(
     refusals: list[Refusal],
     floor: int,
     time_floor: int,
+    bytes_max: int,
 ) -> list[Message]:
     """Build the reply to a batch's Prepares, in parts that each fit a frame."""
     if not any(registers):
@@ -187,7 +193,7 @@ def _split_promises(
     for index, register in enumerate(registers):
         if register is not None:
             size += len(register)
-        if size > _ANSWER_BYTES_MAX and index > bounds[-1]:
+        if size > bytes_max and index > bounds[-1]:
             bounds.append(index)
             size = len(register or b"")
     # A part may arrive alone, so it carries its own refusals. Without them, a refused key would look like a promise

@@ -1,16 +1,11 @@
 """Feeds committed entries to the state machine, a bounded amount per iteration."""
 
-from typing import Final
-
 from paxoskv.raft.context import Context
 from paxoskv.raft.journal import Journal
 from paxoskv.raft.loads import Loads
 from paxoskv.raft.log import Log
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.origin import Origin
-
-# Maximum operations applied per iteration, so that a backlog does not delay heartbeats.
-_APPLY_MAX: Final = 20_000
 
 
 class Applier:
@@ -36,8 +31,8 @@ class Applier:
         machine = self._machine
         log = self._log
         self.has_backlog = False
-        enough = machine.applied_operations + _APPLY_MAX
         capacity = self._context.capacity
+        enough = machine.applied_operations + capacity.iteration_operations
         # This limit is above the one for accepting entries, because reads wait for entries already accepted.
         if self._journal.is_full and self._machine.records.exceeds(2 * capacity.excess_bytes):
             return

@@ -22,13 +22,10 @@ from paxoskv.raft.machine import ALREADY_APPLIED, Session, StateMachine
 from paxoskv.raft.messages import Forward
 from paxoskv.raft.records import Record
 
-BATCH_BYTES_MAX: Final = 256 * 1024
 _REQUEST_BITS: Final = 39
 # Limits on batches in flight. Further operations wait and form a larger batch.
-PENDING_MAX: Final = 32
 PENDING_BYTES_MAX: Final = 4 * 1024 * 1024
 REQUESTS_MAX: Final = 4
-_FORWARD_BYTES_MAX: Final = 512 * 1024
 
 
 class Pending:
@@ -144,7 +141,7 @@ class Origin:
         batches: list[Batch] = []
         size = 0
         for batch in self.batches(0):
-            if batches and size + len(batch.encoded) > _FORWARD_BYTES_MAX:
+            if batches and size + len(batch.encoded) > self._context.capacity.batch_bytes:
                 self._context.send(leader, Forward(term, tuple(batches)))
                 batches, size = [], 0
             batches.append(batch)
@@ -155,11 +152,13 @@ class Origin:
 
     def _fill(self) -> None:
         """Group waiting writes into batches."""
-        waiting = self._waiting
+        waiting, capacity = self._waiting, self._context.capacity
         start, count = 0, len(waiting)
-        while start < count and len(self._pending) < PENDING_MAX and self._pending_bytes < PENDING_BYTES_MAX:
+        while (
+            start < count and len(self._pending) < capacity.pending_batches and self._pending_bytes < PENDING_BYTES_MAX
+        ):
             end, size = start + 1, _size(waiting[start])
-            while end < count and (size := size + _size(waiting[end])) <= BATCH_BYTES_MAX:
+            while end < count and (size := size + _size(waiting[end])) <= capacity.message_bytes:
                 end += 1
             operations_ = waiting[start:end]
             start = end

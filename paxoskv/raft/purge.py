@@ -31,8 +31,6 @@ from paxoskv.records.timer_wheel import ENTRY_BYTES
 _PURGED_MAX: Final = 32_768
 # After a page with this many tombstones, request the next one without waiting for a tick.
 _BUSY_KEYS: Final = 32
-# Queued tombstones purged per tick, plus two for each one created since the last tick so that purging outpaces writers.
-_BATCH_KEYS: Final = 1024
 _BATCH_KEYS_MAX: Final = 16_384
 
 
@@ -141,7 +139,8 @@ class Purge:
 
     def _purge_batch(self) -> None:
         """Purge the oldest queued tombstones."""
-        most = min((_BATCH_KEYS if self._has_room else 0) + 2 * self._made, _BATCH_KEYS_MAX)
+        # Two more for each tombstone created since the last tick, so that purging outpaces writers.
+        most = min((self._context.capacity.purge_keys if self._has_room else 0) + 2 * self._made, _BATCH_KEYS_MAX)
         self._made = 0
         keys: list[bytes] = []
         for key, index in self._remembered.items():

@@ -1,30 +1,29 @@
 """Checkpoints: write dirty records to storage in slices, then truncate the journal."""
 
 import asyncio
-import time
 from collections.abc import Callable
 from typing import Any, Final
 
 from paxoskv.core.engine import Engine
-from paxoskv.core.limits import SLICE_BYTES
+from paxoskv.core.limits import Capacity
 from paxoskv.server.context import NodeContext
 from paxoskv.server.loader import Loader
 from paxoskv.server.stall import WriteStall
 from paxoskv.storage.contract import Storage
 
-# Records and bytes written between two commits. A normal slice costs about as much as a commit. Large slices double
-# checkpoint throughput, but make commits two to three times slower.
-_SLICE: Final = (128, SLICE_BYTES)
-_LARGE_SLICE: Final = (1024, 16 * 1024 * 1024)
+_DEFAULTS: Final = Capacity()
 
 
-def slice_limits(journal_bytes: int, target_bytes: int, is_urgent: bool) -> tuple[int, int]:
+def slice_limits(
+    journal_bytes: int, target_bytes: int, is_urgent: bool, capacity: Capacity = _DEFAULTS
+) -> tuple[int, int]:
     """Return the maximum number of records and bytes in the next slice.
 
     A journal at twice its target size, or an engine short of memory (`is_urgent`), means that checkpoints are falling
     behind. Bounding memory and recovery time then matters more than commit latency.
     """
-    return _LARGE_SLICE if is_urgent or journal_bytes > 2 * target_bytes else _SLICE
+    is_behind = is_urgent or journal_bytes > 2 * target_bytes
+    return capacity.large_checkpoint_slice if is_behind else capacity.checkpoint_slice
 
 
 class Checkpointer:
@@ -69,7 +68,8 @@ class Checkpointer:
 
     async def _checkpoint(self) -> None:
         context, storage, engine = self._context, self._storage, self._engine
-        started = time.monotonic()
+        capacity = context.options.capacity
+        started = context.now()
         waiting, self._waiting = self._waiting, []
         boundary = storage.boundary()
         count = engine.begin_checkpoint(self._committed)
@@ -77,7 +77,7 @@ class Checkpointer:
         for _ in iter(engine.order_checkpoint, False):
             await asyncio.sleep(0)
         while records := engine.checkpoint_slice(
-            *slice_limits(storage.journal_bytes, context.options.journal_bytes, engine.wants_checkpoint)
+            *slice_limits(storage.journal_bytes, context.options.journal_bytes, engine.wants_checkpoint, capacity)
         ):
             self.stall.saving(len(records), context.now())
             await storage.write_records(records)
@@ -86,7 +86,7 @@ class Checkpointer:
         if engine.may_trim:
             await storage.trim(boundary)
         self.running = False
-        context.log.debug("checkpoint", records=count, seconds=time.monotonic() - started)
+        context.log.debug("checkpoint", records=count, seconds=context.now() - started)
         for done in waiting:
             done.set()
         if engine.is_under_memory_pressure or self._waiting:

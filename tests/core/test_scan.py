@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from paxoskv.core import operations
 from paxoskv.core.engine import Scan
+from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, KeyOrder, LocalPages, PageBuilder, ScanOperation, after, prefix_end
@@ -19,7 +20,7 @@ keys = st.binary(min_size=1, max_size=3)
 def test_an_order_answers_what_sorting_everything_would(
     first: list[bytes], later: list[bytes], start: bytes, end: bytes | None, count: int
 ) -> None:
-    order = KeyOrder(first)
+    order = KeyOrder(first, Capacity().run_keys)
     for key in later[::2]:
         order.add(key)
     while not order.advance():
@@ -35,7 +36,7 @@ def test_an_order_answers_what_sorting_everything_would(
 
 def test_a_large_order_is_sorted_in_several_iterations() -> None:
     names = [b"%06d" % (number * 7919 % 50_000) for number in range(50_000)]
-    order = KeyOrder(names)
+    order = KeyOrder(names, Capacity().run_keys)
     iterations = 1
     while not order.advance():
         iterations += 1
@@ -280,7 +281,7 @@ def test_the_order_is_not_forgotten_under_a_page_that_needs_it() -> None:
 
 def test_a_key_that_is_written_again_and_again_is_kept_once() -> None:
     """While pages overlap, an order lives on; it grew with every write."""
-    order = KeyOrder([b"b"])
+    order = KeyOrder([b"b"], Capacity().run_keys)
     while not order.advance():
         pass
     for _ in range(1000):

@@ -101,9 +101,9 @@ def test_a_request_filled_by_in_doubt_operations_takes_no_new_ones() -> None:
     cas = Operation(operations.CAS, KEY, value, value)
     put = Operation(operations.PUT, KEY, value)
     small = Operation(operations.PUT, KEY, b"v")
-    assert count_fitting([cas], [put]) == 0
-    assert count_fitting([], [cas, put]) == 1
-    assert count_fitting([small], [small, small, put]) == 2
+    assert count_fitting([cas], [put], MEGABYTE // 4) == 0
+    assert count_fitting([], [cas, put], MEGABYTE // 4) == 1
+    assert count_fitting([small], [small, small, put], MEGABYTE // 4) == 2
     assert not exceeds_frame([cas], MEGABYTE)
     assert exceeds_frame([cas, put], MEGABYTE)
 
@@ -186,7 +186,7 @@ def test_in_doubt_operations_too_large_to_forward_cause_a_takeover() -> None:
     [([], [[]]), ([9], [[9]]), ([9 << 20, 1], [[9 << 20], [1]]), ([100_000] * 3, [[100_000] * 2, [100_000]])],
 )
 def test_messages_carry_as_much_as_fits_and_one_at_least(sizes: list[int], parts: list[list[int]]) -> None:
-    assert [list(part) for part in split_by_size(sizes, lambda size: size)] == parts
+    assert [list(part) for part in split_by_size(sizes, lambda size: size, MEGABYTE // 4)] == parts
 
 
 def test_fetches_of_many_long_keys_are_split() -> None:
@@ -362,9 +362,7 @@ def test_throttling_large_prepares_is_not_quadratic(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(proposer, "LARGE_BYTES", 100)
     monkeypatch.setattr(rounds, "LARGE_BYTES", 100)
     monkeypatch.setattr(fast_path, "LARGE_BYTES", 100)
-    monkeypatch.setattr(proposer, "ITERATION_BYTES_MAX", 512 * 250)
-    monkeypatch.setattr(rounds, "ITERATION_BYTES_MAX", 512 * 250)
-    monkeypatch.setattr(rounds, "BATCH_BYTES_MAX", 8 * 250)
+    cluster.engine(2).context.capacity = Capacity(iteration_bytes=512 * 250, batch_bytes=8 * 250)
     cluster.submit(2, *[Operation(operations.DELETE, key, deadline=1e9) for key in keys])
     looks = 0
     is_preparing = vars(Batch)["is_preparing"].fget
@@ -379,10 +377,9 @@ def test_throttling_large_prepares_is_not_quadratic(monkeypatch: pytest.MonkeyPa
     assert looks < 10 * len(keys)
 
 
-def test_retransmissions_do_not_use_the_next_iterations_budget(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = Cluster()
+def test_retransmissions_do_not_use_the_next_iterations_budget() -> None:
+    cluster = Cluster(capacity=Capacity(iteration_bytes=1000))
     cluster.run(1, Operation(operations.PUT, KEY, b"v", deadline=1e9))
-    monkeypatch.setattr(rounds, "ITERATION_BYTES_MAX", 1000)
     put = Operation(operations.PUT, KEY, bytes(600), deadline=1e9)
     cluster.submit(1, put)
     for _ in range(5):
@@ -393,9 +390,7 @@ def test_retransmissions_do_not_use_the_next_iterations_budget(monkeypatch: pyte
 
 def test_proposals_caused_by_flushing_a_full_batch_are_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     """The local floor refuses the first Prepare, so the second is queued during the flush."""
-    for module in (rounds, fast_path):
-        monkeypatch.setattr(module, "BATCH_BYTES_MAX", 1)
-    cluster = Cluster()
+    cluster = Cluster(capacity=Capacity(batch_bytes=1))
     engine = cluster.engine(1)
     engine.acceptor.restore_floor(ballots.make_ballot(5, 1) << ballots.STEP_BITS)
     monkeypatch.setattr(engine.proposer, "back_off", engine.proposer._prepare)

@@ -338,9 +338,9 @@ def test_tombstones_from_before_startup_are_found_by_a_scan() -> None:
     assert not stored(cluster, 3)
 
 
-def test_purging_keeps_up_with_writers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxoskv.raft.purge._BATCH_KEYS", 1)
+def test_purging_keeps_up_with_writers() -> None:
     cluster = purging(1)
+    cluster.engine(1).context.capacity = Capacity(purge_keys=1)
     for wave in range(20):
         keys = [b"%d/%d" % (wave, number) for number in range(50)]
         cluster.submit(1, *[put(b"v", key=key) for key in keys], *[delete(key=key) for key in keys])

@@ -179,12 +179,9 @@ def test_acknowledged_writes_survive_repeated_full_crashes(seed: int) -> None:
 
 
 @pytest.mark.parametrize("crashes", [False, True])
-def test_a_long_journal_that_does_not_fit_into_memory_stays_until_it_is_applied(
-    crashes: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_long_journal_that_does_not_fit_into_memory_stays_until_it_is_applied(crashes: bool) -> None:
     """Copying all unapplied entries into the base could exceed SQLite's row size limit."""
-    monkeypatch.setattr("paxoskv.raft.applier._APPLY_MAX", 4)
-    capacity = Capacity(excess_bytes=10_000, unapplied_bytes=20_000)
+    capacity = Capacity(excess_bytes=10_000, unapplied_bytes=20_000, iteration_operations=4)
     cache_bytes = 1 << 28
 
     def build(*arguments: Any, **options: Any) -> RaftEngine:

@@ -54,7 +54,7 @@ class Publisher:
                 self._send(peer, subscription, hints)
 
     def _send(self, peer: int, subscription: _Subscription, hints: list[Interest]) -> None:
-        for part in split_by_size(hints, _size):
+        for part in split_by_size(hints, _size, self._context.capacity.message_bytes):
             self._context.send(peer, Hints(subscription.session, subscription.sent, subscription.received, part))
             subscription.sent += 1
 

@@ -45,7 +45,7 @@ class Subscriber:
             self._maintain()
 
     def _send(self, peer: int, session: _Session, updates: list[tuple[Interest, bool]]) -> None:
-        for part in split_by_size(updates, _size):
+        for part in split_by_size(updates, _size, self._context.capacity.message_bytes):
             self._context.send(peer, Subscribe(session.number, session.sent, part))
             session.sent += 1
 

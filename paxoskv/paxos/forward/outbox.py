@@ -12,8 +12,8 @@ from paxoskv.paxos.messages import ForwardedOperation, ForwardItem, ForwardRepli
 ItemT = TypeVar("ItemT")
 
 _OPERATIONS_MAX: Final = 1024
-MESSAGE_BYTES_MAX: Final = 256 * 1024
-"""Size limit for a message with more than one item."""
+_FRAME_SLACK_BYTES: Final = 256 * 1024
+"""What the operations of one request may add to two maximum values."""
 OPERATION_BYTES: Final = 48
 """Approximate overhead of one forwarded operation."""
 
@@ -42,7 +42,7 @@ class ForwardOutbox:
         start = size = 0
         for index, result in enumerate(results):
             bytes_here = len(result.value) if type(result.value) is bytes else 0
-            if index > start and size + bytes_here > MESSAGE_BYTES_MAX:
+            if index > start and size + bytes_here > self._context.capacity.message_bytes:
                 answers.append(ForwardReply(number, promised, start, tuple(results[start:index])))
                 start, size = index, 0
             size += bytes_here + 16
@@ -57,22 +57,24 @@ class ForwardOutbox:
         """Send everything queued."""
         if self.items:
             for peer, items in self.items.items():
-                for part in split_by_size(items, _item_size):
+                for part in split_by_size(items, _item_size, self._context.capacity.message_bytes):
                     self._context.send(peer, Forwards(part))
             self.items = {}
         if self.answers:
             for peer, answers in self.answers.items():
-                for parts in split_by_size(answers, _answer_size):
+                for parts in split_by_size(answers, _answer_size, self._context.capacity.message_bytes):
                     self._context.send(peer, ForwardReplies(parts))
             self.answers = {}
 
 
-def split_by_size(items: Sequence[ItemT], size_of: Callable[[ItemT], int]) -> Iterator[tuple[ItemT, ...]]:
+def split_by_size(
+    items: Sequence[ItemT], size_of: Callable[[ItemT], int], bytes_max: int
+) -> Iterator[tuple[ItemT, ...]]:
     """Split items, in order, into groups that each fit one message."""
     start = size = 0
     for index, item in enumerate(items):
         here = size_of(item)
-        if index > start and size + here > MESSAGE_BYTES_MAX:
+        if index > start and size + here > bytes_max:
             yield tuple(items[start:index])
             start, size = index, 0
         size += here
@@ -95,12 +97,12 @@ def handled_bytes(forwarded: Sequence[Operation], register: bytes) -> int:
 
 def exceeds_frame(in_doubt: Sequence[Operation], value_bytes_max: int) -> bool:
     """Whether the operations, which must travel together, are too large for one frame."""
-    return sum(map(_size, in_doubt)) > 2 * value_bytes_max + MESSAGE_BYTES_MAX
+    return sum(map(_size, in_doubt)) > 2 * value_bytes_max + _FRAME_SLACK_BYTES
 
 
-def count_fitting(in_doubt: Sequence[Operation], new: Sequence[Operation]) -> int:
+def count_fitting(in_doubt: Sequence[Operation], new: Sequence[Operation], bytes_max: int) -> int:
     """Return how many `new` operations fit beside those in doubt; at least one if none is in doubt."""
-    room = MESSAGE_BYTES_MAX - sum(map(_size, in_doubt))
+    room = bytes_max - sum(map(_size, in_doubt))
     count = sum(size <= room for size in accumulate(map(_size, new)))
     return min(len(new), max(0 if in_doubt else 1, min(count, _OPERATIONS_MAX - len(in_doubt))))
 

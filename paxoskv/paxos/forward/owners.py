@@ -59,7 +59,7 @@ class OwnerLookup:
         context = self._context
         queued, self.queued = self.queued, {}
         for replica, states in queued.items():
-            for part in split_by_size(states, _size):
+            for part in split_by_size(states, _size, self._context.capacity.message_bytes):
                 number = context.next_batch()
                 self._sent[number] = _Lookup(replica, part)
                 context.send(replica, FindOwners(number, tuple([state.key for state in part]), context.epoch))

@@ -59,7 +59,7 @@ class ResultCache:
 
     def broadcast(self, group: ReplicaSet, items: Sequence[Evaluated]) -> None:
         """Send results to the other replicas. Call this before sending the Accepts."""
-        for part in split_by_size(items, _size):
+        for part in split_by_size(items, _size, self._context.capacity.message_bytes):
             message = Evaluations(part)
             for node in group.nodes:
                 if node != self._context.node:

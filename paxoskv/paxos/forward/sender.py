@@ -115,7 +115,7 @@ class ForwardSender:
             self._yield_to_rival(state, ballot)
             return
         # All in-doubt operations must go. New ones that do not fit wait for the next request.
-        taken = sizing.count_fitting(state.in_doubt, pending)
+        taken = sizing.count_fitting(state.in_doubt, pending, context.capacity.message_bytes)
         for operation in pending[:taken]:
             operation.number = context.next_operation()
             operation.exposed = ballot

@@ -18,7 +18,6 @@ from paxoskv.paxos.messages import Purged
 from paxoskv.paxos.move.store import MapStore
 from paxoskv.paxos.move.throttle import Throttle
 
-_PAGE_KEYS: Final = 1024
 _RETRY_S: Final = 1.0
 
 
@@ -73,7 +72,7 @@ class Purge:
             self.apply(context.node, Purged(epoch, start, tuple(doomed), following))
 
         # Whole records are read, although only keys are needed, so that a page of large values fits into memory.
-        self._pages.page(start, None, found, context.now, _PAGE_KEYS)
+        self._pages.page(start, None, found, context.now, context.capacity.purge_keys)
 
     def apply(self, sender: int, page: Purged) -> None:
         """Delete a page's records once they are in memory."""

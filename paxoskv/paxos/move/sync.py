@@ -27,8 +27,6 @@ from paxoskv.paxos.move.store import MapStore
 from paxoskv.paxos.move.throttle import Throttle
 
 _PROPOSAL_TIMEOUT_S: Final = 10.0
-# How often the cursor is journaled, so that a restart loses little progress.
-_SAVE_PAGES: Final = 8
 _READ_TIMES: Final = 3
 
 
@@ -196,7 +194,7 @@ class Sync:
         self.pages += 1
         self.fraction += self._merged.fraction
         self._merged, self._is_installed, self._attempt = None, False, 0
-        if self._cursor is None or not self.pages % _SAVE_PAGES:
+        if self._cursor is None or not self.pages % self._context.capacity.sync_save_pages:
             self._store.save_cursor(self._cursor)
         self._wake = self._throttle.next_page_at()
         self._context.wake_by(self._wake)

@@ -15,10 +15,6 @@ PARALLEL: Final = 0  # At the same time as the peers.
 UNLOADED: Final = 1  # After storage has loaded all of the batch's records.
 LOCAL_FIRST: Final = 2  # First: peers get the batch once the local vote is durable.
 
-BATCH_BYTES_MAX: Final = 512 * 1024
-"""Size at which an outbox is flushed, to keep frames below their limit."""
-ITERATION_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Size after which proposals wait for the next iteration, to bound a journal row."""
 LARGE_BYTES: Final = 64 * 1024
 """Records and batches above this size count as large."""
 ROW_BYTES: Final = 24

@@ -21,8 +21,6 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Promised
 from paxoskv.paxos.propose.ballot_history import BallotHistory
 from paxoskv.paxos.propose.batch import (
-    BATCH_BYTES_MAX,
-    ITERATION_BYTES_MAX,
     LARGE_BYTES,
     LOCAL_FIRST,
     PARALLEL,
@@ -124,17 +122,18 @@ class FastPath:
         context = self._context
         host = self._host
         count = 0
+        batch_bytes_max, iteration_bytes_max = context.capacity.batch_bytes, context.capacity.iteration_bytes
         outbox: Outbox | None = None
         for record in records:
             key = record.key
             group = context.placement.replicas(key)
-            if outbox is None or outbox.group is not group or outbox.bytes > BATCH_BYTES_MAX:
+            if outbox is None or outbox.group is not group or outbox.bytes > batch_bytes_max:
                 outbox = self._rounds.outbox(group, PARALLEL)
             operation = record.fast_write
             if operation is None or record.fast_batch is not None:
                 continue  # Already demoted, or listed twice.
             round_ = host.history.last_round(record)
-            if round_ >= ballots.ROUND_MAX or context.iteration_bytes > ITERATION_BYTES_MAX:
+            if round_ >= ballots.ROUND_MAX or context.iteration_bytes > iteration_bytes_max:
                 self._open(key, record)
                 continue
             fast = outbox.fast_prepares
@@ -202,17 +201,18 @@ class FastPath:
         wall_ms = context.wall_ms
         sole: SoleResult | None = None
         count = 0
+        batch_bytes_max, iteration_bytes_max = context.capacity.batch_bytes, context.capacity.iteration_bytes
         outbox: Outbox | None = None
         for record in records:
             key = record.key
             group = placement.replicas(key)
-            if outbox is None or outbox.group is not group or outbox.bytes > BATCH_BYTES_MAX:
+            if outbox is None or outbox.group is not group or outbox.bytes > batch_bytes_max:
                 outbox = self._rounds.outbox(group, kind)
                 fast = outbox.fast_accepts = outbox.fast_accepts or FastAccepts(outbox)
             operation = record.fast_write
             if operation is None or type(record.fast_batch) is FastAccepts:
                 continue  # Already demoted, or listed twice.
-            if operation.done or context.iteration_bytes > ITERATION_BYTES_MAX:
+            if operation.done or context.iteration_bytes > iteration_bytes_max:
                 self._open(key, record)
                 continue
             operation.number = context.next_operation()

@@ -29,7 +29,6 @@ from paxoskv.paxos.messages import (
 )
 from paxoskv.paxos.propose.ballot_history import BallotHistory
 from paxoskv.paxos.propose.batch import (
-    ITERATION_BYTES_MAX,
     LARGE_BYTES,
     ROW_BYTES,
     Batch,
@@ -233,7 +232,7 @@ class Proposer:
             scheduled = self.scheduled
             self.scheduled = []
             for state in scheduled:
-                if self._context.iteration_bytes > ITERATION_BYTES_MAX:
+                if self._context.iteration_bytes > self._context.capacity.iteration_bytes:
                     self._postponed.append(state)
                     continue
                 state.scheduled = False
@@ -311,7 +310,9 @@ class Proposer:
             + (self._records.stored_bytes_of(state.key) if record is None else len(record.register))
             + ROW_BYTES
         )
-        if size > LARGE_BYTES and (self._full_at == context.now or self.rounds.preparing_bytes() > ITERATION_BYTES_MAX):
+        if size > LARGE_BYTES and (
+            self._full_at == context.now or self.rounds.preparing_bytes() > context.capacity.iteration_bytes
+        ):
             # Too many large records are being prepared; retry at the next tick.
             self._full_at = context.now
             state.start_backoff(context.now + context.timing.tick_s)

@@ -13,8 +13,6 @@ from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.result_cache import ResultCache, evaluated
 from paxoskv.paxos.messages import Missed, Proposals
 from paxoskv.paxos.propose.batch import (
-    BATCH_BYTES_MAX,
-    ITERATION_BYTES_MAX,
     LARGE_BYTES,
     LOCAL_FIRST,
     PARALLEL,
@@ -89,7 +87,7 @@ class Rounds:
         outbox = self._outbox_used
         if outbox is None or outbox.group is not group or outbox.kind != kind:
             outbox = self.outboxes.get((group, kind))
-        if outbox is not None and outbox.bytes > BATCH_BYTES_MAX:
+        if outbox is not None and outbox.bytes > self._context.capacity.batch_bytes:
             self.flush()
             outbox = self.outboxes.get((group, kind))  # The local vote may have opened a new one.
         if outbox is None:
@@ -100,7 +98,12 @@ class Rounds:
     def _outbox_of(self, state: KeyState) -> Outbox:
         kind = LOCAL_FIRST if state.local_first else UNLOADED if state.record is None else PARALLEL
         used = self._outbox_used
-        if used is not None and used.group is state.group and used.kind == kind and used.bytes <= BATCH_BYTES_MAX:
+        if (
+            used is not None
+            and used.group is state.group
+            and used.kind == kind
+            and used.bytes <= self._context.capacity.batch_bytes
+        ):
             return used
         return self.outbox(state.group, kind)
 
@@ -188,7 +191,7 @@ class Rounds:
                     self._request_repair(batch)
                 continue
             votes_again = self.voting and context.node in batch.group.nodes and not batch.acks.has_vote(context.node)
-            if votes_again and self._context.iteration_bytes > ITERATION_BYTES_MAX:
+            if votes_again and self._context.iteration_bytes > self._context.capacity.iteration_bytes:
                 continue  # Retried at the next tick.
             batch.attempt += 1
             batch.wake = now + context.timeout(context.timing.resend_s, batch.attempt)

@@ -27,7 +27,6 @@ _ATTEMPTS_MAX = 3
 # How long to remember an expired key, in multiples of the maximum backoff.
 _EXPIRED_PAUSES = 4
 _NEVER = (0, True, 0.0, 0)
-_BATCH_BYTES_MAX = 256 * 1024
 # Approximate message overhead per key.
 _KEY_BYTES = 16
 
@@ -202,7 +201,7 @@ class Reader:
                 pending.deadline = operation.deadline
             if attempt:
                 pending.attempts[key] = max(attempt, pending.attempts.get(key, 0))
-            if pending.bytes > _BATCH_BYTES_MAX:
+            if pending.bytes > self._context.capacity.message_bytes:
                 group = None
                 self._send(replicas, local, self.pending.pop((replicas, local)))
 
@@ -220,7 +219,7 @@ class Reader:
                 self._send(group, local, pending)
         if self.fetch_items:
             for node, items in self.fetch_items.items():
-                for part in split_by_size(items, _fetch_size):
+                for part in split_by_size(items, _fetch_size, self._context.capacity.message_bytes):
                     self._context.send(node, Fetches(part, self._context.epoch))
             self.fetch_items = {}
 

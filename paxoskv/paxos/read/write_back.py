@@ -10,7 +10,6 @@ from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.messages import Accepted, Proposals, Refusal
 
-_BATCH_BYTES_MAX = 512 * 1024
 _FORGET_S = 2.0
 
 
@@ -47,7 +46,7 @@ class WriteBack:
     def accept(self, node: int, key: bytes, version: int, register: bytes, waiter: Waiter) -> None:
         """Queue one Accept."""
         queue = self.queues.get(node)
-        if queue is not None and queue.bytes > _BATCH_BYTES_MAX:
+        if queue is not None and queue.bytes > self._context.capacity.batch_bytes:
             self._send(node, self.queues.pop(node))
             queue = None
         if queue is None:

@@ -1,0 +1,42 @@
+"""Tiny resource limits, which make the code that splits, pages and evicts run in short simulations."""
+
+import random
+from typing import Final, TypeVar
+
+from paxoskv.core.limits import Capacity, Retention
+
+ValueT = TypeVar("ValueT")
+
+_TINY_SHARE: Final = 0.5
+
+
+def draw_capacity(rng: random.Random) -> Capacity:
+    """Draw limits of which about half are tiny. The cluster must stay correct and live with any of them.
+
+    Limits that make a node reject clients keep their defaults. Give all nodes of a cluster the same result.
+    """
+    usual = Capacity()
+
+    def draw(default: ValueT, *tiny: ValueT) -> ValueT:
+        return rng.choice(tiny) if rng.random() < _TINY_SHARE else default
+
+    return Capacity(
+        tombstones=draw(usual.tombstones, 1, 3),
+        page_bytes=draw(usual.page_bytes, 1, 200),
+        page_keys=draw(usual.page_keys, 1, 2, 5),
+        run_keys=draw(usual.run_keys, 1, 2),
+        batch_bytes=draw(usual.batch_bytes, 1, 100),
+        message_bytes=draw(usual.message_bytes, 20, 120),
+        iteration_bytes=draw(usual.iteration_bytes, 150, 400),
+        iteration_operations=draw(usual.iteration_operations, 1, 4),
+        pending_batches=draw(usual.pending_batches, 1, 3),
+        sync_save_pages=draw(usual.sync_save_pages, 1, 2),
+        purge_keys=draw(usual.purge_keys, 1, 3),
+        checkpoint_slice=draw(usual.checkpoint_slice, (1, 1), (2, 1000), (4, 200)),
+        large_checkpoint_slice=draw(usual.large_checkpoint_slice, (1, 1), (8, 1000)),
+        retention=Retention(
+            age_ms=draw(usual.retention.age_ms, 5, 200),
+            entries=draw(usual.retention.entries, 1, 3, 8),
+            table_bytes=draw(usual.retention.table_bytes, 200),
+        ),
+    )
