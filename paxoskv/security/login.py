@@ -52,15 +52,15 @@ class Authenticator:
             raise BadRequest("a login is already in progress on this connection")
         session.is_logging_in = True
         try:
-            await self._access.refresh()
+            is_current = await self._access.refresh()
             async with self._locks.setdefault(session.address, asyncio.Lock()):
-                session.log_in(name, await self._verify(session.address, name, password))
+                session.log_in(name, await self._verify(session.address, name, password, is_current))
         finally:
             session.is_logging_in = False
 
-    async def _verify(self, address: str, name: str, password: bytes) -> PasswordHash:
+    async def _verify(self, address: str, name: str, password: bytes, is_current: bool) -> PasswordHash:
         table = self._access.table
-        if table is None:
+        if table is None or not (table.users or is_current):
             raise Unavailable("the node has not read the cluster's users yet; use another one")
         if not table.users:
             raise AuthenticationFailed("the cluster has no users; connect without credentials")

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import weakref
+from collections.abc import Callable
 from typing import Final
 
 from paxoskv.core.system_keys import SYSTEM_PREFIX
@@ -22,6 +23,10 @@ class AccessControl:
         """None if the cluster may have users that this node has never read."""
         self.valid_until = math.inf
         """After this uptime of the node, the table is too old to authorize access to data."""
+        self.may_have_users: Callable[[], bool] = lambda: False
+        """Whether a user may have been added. If not, there is nothing to refresh."""
+        self.is_confirmed = False
+        """Whether the last read of the table succeeded."""
         self.refresh_wanted = asyncio.Event()
         self.next_refresh = asyncio.Event()
         """Set when a read of the table that has not begun yet is over."""
@@ -49,15 +54,17 @@ class AccessControl:
         for session in self._sessions:
             session.update_rights()
 
-    async def refresh(self) -> None:
-        """Wait briefly for the latest table. Without a quorum, the old one stays."""
-        if self.valid_until != math.inf:
-            self.refresh_wanted.set()
-            try:
-                async with asyncio.timeout(_REFRESH_WAIT_S):
-                    await self.next_refresh.wait()
-            except TimeoutError:
-                return
+    async def refresh(self) -> bool:
+        """Wait briefly for the latest table, and return whether the node has it. Otherwise the old one stays."""
+        if not self.may_have_users():
+            return True
+        self.refresh_wanted.set()
+        try:
+            async with asyncio.timeout(_REFRESH_WAIT_S):
+                await self.next_refresh.wait()
+        except TimeoutError:
+            return False
+        return self.is_confirmed
 
 
 class Session:

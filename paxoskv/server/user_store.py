@@ -7,6 +7,7 @@
 3. The last table is also kept in the node's metadata, so that users can log in and see the status without a quorum.
 4. If the table's replica set has no quorum but another one has, the last table stays valid. Otherwise the loss of one
    replica set would stop all shards.
+5. A node installs a table that it has written before it acknowledges the change, and never goes back to an older one.
 """
 
 import asyncio
@@ -57,8 +58,10 @@ class UserStore:
         self._dispatcher = dispatcher
         self._access = dispatcher.access
         self._encoded = storage.metadata.get(_METADATA_NAME)
+        self._version = 0
         self._changed = asyncio.Event()
         self._is_unconfirmed = False
+        self._access.may_have_users = self._may_have_users
         if self._may_have_users():
             self._access.valid_until = -math.inf
         if features.LOGIN in cluster.features:
@@ -84,7 +87,7 @@ class UserStore:
             access.refresh_wanted.clear()
             refreshed, access.next_refresh = access.next_refresh, asyncio.Event()
             if features.LOGIN in self._cluster.features:
-                await self._poll()
+                access.is_confirmed = await self._poll()
             elif not self._may_have_users():
                 access.valid_until = math.inf
             refreshed.set()
@@ -92,22 +95,34 @@ class UserStore:
                 async with asyncio.timeout(POLL_S):
                     await access.refresh_wanted.wait()
 
-    async def _poll(self) -> None:
+    async def _poll(self) -> bool:
+        """Read the table from a quorum, and return whether that succeeded."""
         valid_until = self._context.uptime_s() + VALID_S
         self._access.valid_until = min(self._access.valid_until, valid_until)
         try:
-            encoded, _ = await self._read()
+            encoded, version = await self._read()
         except PaxosKVError:
             self._extend_last_table()
-            return
+            return False
         if self._is_unconfirmed:
             self._is_unconfirmed = False
             self._context.log.info("users confirmed")
+        self._learn_table(encoded, version)
+        self._access.valid_until = valid_until
+        return True
+
+    def _learn_table(self, encoded: str, version: int) -> None:
+        if self._is_outdated(version):
+            return
+        self._version = version
         if encoded != self._encoded:
             self._encoded = encoded
             self._install(UserTable.decode(encoded))
             self._changed.set()
-        self._access.valid_until = valid_until
+
+    def _is_outdated(self, version: int) -> bool:
+        """A poll that began before this node's own change can finish after it (rule 5)."""
+        return version < self._version
 
     def _extend_last_table(self) -> None:
         context, access = self._context, self._access
@@ -143,12 +158,14 @@ class UserStore:
         """Apply a change by compare-and-set, then give the other nodes time to poll it. Raises PaxosKVError."""
         while True:
             encoded, version = await self._read()
-            changed = change(UserTable.decode(encoded))
+            changed = change(UserTable.decode(encoded)).encode()
             if not encoded:
                 await self._enable_login()
-            result = await self._dispatcher.execute(Operation(operations.PUT, USERS_KEY, changed.encode(), version))
+            result = await self._dispatcher.execute(Operation(operations.PUT, USERS_KEY, changed, version))
             if result.status == operations.OK:
                 break
+        self._learn_table(changed.decode(), result.version)
+        # The other nodes need one pause and one read. This node's own read stands in for theirs.
         await asyncio.sleep(POLL_S)
         await self._access.refresh()
 

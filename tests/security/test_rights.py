@@ -51,13 +51,14 @@ NON_ADMIN_CALLS = {*ANONYMOUS_CALLS, "map", "user.passwd", "member.list", "backu
 
 @pytest.fixture(scope="module")
 def served(tmp_path_factory):
-    with pytest.MonkeyPatch.context() as patch, node_in_thread(tmp_path_factory.mktemp("node")) as (node, address):
+    with pytest.MonkeyPatch.context() as patch:
         patch.setattr(user_store, "POLL_S", 0.02)
-        with NativeConnection(address) as connection:
-            for name, rights in USERS.items():
-                connection.call(users.ADD, UserChange(name, "pw", rights))
-                connection.call(users.LOGIN, ("root", "pw"))
-        yield node, address
+        with node_in_thread(tmp_path_factory.mktemp("node")) as (node, address):
+            with NativeConnection(address) as connection:
+                for name, rights in USERS.items():
+                    connection.call(users.ADD, UserChange(name, "pw", rights))
+                    connection.call(users.LOGIN, ("root", "pw"))
+            yield node, address
 
 
 @pytest.fixture

@@ -136,6 +136,9 @@ def test_no_node_stays_open_after_the_first_user_is_added(tmp_path, mode):
         wait_until(lambda: b"node 3 is down" in first.try_call(users.ADD, ROOT).payload)
         restart(3)
         wait_until(lambda: first.try_call(users.ADD, ROOT).status != errors.Unavailable.status)
+        assert first.run(operations.GET, b"k").status == errors.AuthenticationFailed.status
+        with connect(3) as other:
+            assert other.try_call(users.LOGIN, ("root", "pw")).status in (operations.OK, errors.Unavailable.status)
         wait_until(lambda: open_before.run(operations.GET, b"k").status == errors.AuthenticationFailed.status)
         cluster.stop_all()
         restart(2)
@@ -162,7 +165,7 @@ def test_credentials_can_be_handed_out_before_logins_are_required(tmp_path, monk
             with pytest.raises(redis.exceptions.NoPermissionError):
                 shop.get("other")
             assert run("user require-login", **root).exit_code == 0
-            wait_until(lambda: anonymous.run(operations.GET, b"k").status == errors.AuthenticationFailed.status)
+            assert anonymous.run(operations.GET, b"k").status == errors.AuthenticationFailed.status
             assert shop.get("shop/k") == b"v"
         assert json.loads(run("user list --json", **root).stdout)["login_required"]
 
