@@ -32,14 +32,14 @@ from paxoskv.core.errors import (
 from paxoskv.core.operations import Argument, Expiry
 from paxoskv.core.scan import LIMIT_MAX, PAGE_KEYS_MAX, next_limit, prefix_end
 
-FORKED: Final = "this client was made before the process was forked; connect another one in the child"
+FORKED: Final = "this client was used before the process was forked; connect another one in the child"
 
 # The `arguments` module fully validates these kinds.
 _WELL_FORMED: Final = (operations.GET, operations.PUT)
 
 
 class Client:
-    """A client of one cluster. Any number of tasks on one event loop may share it; a forked child may not.
+    """A client of one cluster. It belongs to the event loop and process that first use it; their tasks may share it.
 
     Errors are subclasses of `PaxosKVError`. If `error.definite` is true, the operation had no effect. The client
     resends calls through other nodes, and a write takes effect at most once. Cancelling a call does not withdraw its

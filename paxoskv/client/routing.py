@@ -7,8 +7,6 @@ needs one round trip instead of two. Unresponsive and slow nodes come last.
 
 import asyncio
 import contextlib
-import random
-import secrets
 from collections.abc import Container, Iterable
 from typing import Any, Final
 
@@ -26,6 +24,7 @@ from paxoskv.client.topology import Topology
 from paxoskv.core.address import Address
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
 from paxoskv.core.retry import SEED_BITS, WriteIds
+from paxoskv.net.machine import current_machine
 
 CLOSED: Final = "the client is closed; create a new one with connect()"
 
@@ -47,7 +46,8 @@ class Router:
         credentials: Credentials | None = None,
         retry_writes: bool = False,
     ) -> None:
-        self.write_ids = WriteIds(secrets.randbits(SEED_BITS)) if retry_writes else None
+        self.write_ids: WriteIds | None = None
+        """Set by `start`, if writes are retried."""
         self.key_window = KeyWindow() if retry_writes else None
         self.hedging = Hedging()
         self.timers = [Deadlines() for _ in self.hedging.delays_s]
@@ -78,15 +78,24 @@ class Router:
         self._preferred = _find_preferred(self.links, prefer)
         self._leader: Link | None = None
         self._linger = Linger() if linger else None
-        self._rng = random.Random()
         self._conflict = ""
         """Set permanently if the endpoints turn out to span clusters before the first request."""
 
     def start(self) -> None:
-        """Start connecting to every node."""
+        """Start connecting to every node. From now on the router belongs to this process."""
+        if self.key_window is not None:
+            self.write_ids = self._new_write_ids()
         if not self.closed:
             for link in self.links:
                 link.start()
+
+    def _new_write_ids(self) -> WriteIds:
+        """Draw the first serial in the process that uses it (R1).
+
+        Workers that are forked after the client was created would otherwise issue the same ids, and a node would take
+        one worker's write for a copy of another's.
+        """
+        return WriteIds(current_machine().rng.getrandbits(SEED_BITS))
 
     async def wait_connected(self, timeout: float) -> None:
         """Wait for the first connection, then briefly for the others. Raises NotReached."""
@@ -210,7 +219,7 @@ class Router:
 
     async def back_off(self, seconds: float) -> None:
         """Sleep up to `seconds`, with jitter. Ends early if a node reconnects or the client closes."""
-        await self._backing_off.wait(self._rng.uniform(0.5, 1.0) * seconds, self.links)
+        await self._backing_off.wait(current_machine().rng.uniform(0.5, 1.0) * seconds, self.links)
 
     def unreachable(self, timeout: float) -> PaxosKVError:
         """Build the error for a call that found no node to send to."""

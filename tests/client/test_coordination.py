@@ -441,3 +441,30 @@ def test_the_blocking_client_works_with_greenlets_django_and_fork(cluster, patch
     done = subprocess.run(program, capture_output=True, text=True, timeout=WAIT_S)
     assert (done.stdout, done.returncode) == ("201\n", 0), done.stderr
     assert "Traceback" not in done.stderr
+
+
+PRELOADED = """
+import asyncio, multiprocessing, sys
+import paxoskv
+
+kv = paxoskv.connect(sys.argv[1], timeout=30)
+
+async def work():
+    async with kv, kv.lock("preloaded/lock"):
+        print(kv._router.write_ids.issue(b"key", 0).hex(), (await kv.get("preloaded/lock")).value.decode(), flush=True)
+
+workers = [multiprocessing.get_context("fork").Process(target=lambda: asyncio.run(work())) for _ in range(2)]
+for worker in workers:
+    worker.start()
+for worker in workers:
+    worker.join()
+"""
+
+
+@one_mode
+def test_workers_forked_from_an_unused_client_share_neither_operation_ids_nor_lock_values(cluster):
+    program = [sys.executable, "-c", PRELOADED, cluster.endpoints[0]]
+    done = subprocess.run(program, capture_output=True, text=True, timeout=WAIT_S)
+    (first_id, first_value), (second_id, second_value) = map(str.split, done.stdout.splitlines())
+    assert abs(int(first_id, 16) - int(second_id, 16)) > 2**32, "the serials are not even close"
+    assert first_value != second_value

@@ -1,0 +1,36 @@
+"""The clocks and randomness of the machine that runs a node or a client.
+
+Nodes and clients get timers and sockets from their event loop, and everything else that varies between runs from a
+`Machine`. The simulator's event loops supply their own (`paxoskv.sim.system`), so the same code runs in virtual time.
+"""
+
+import asyncio
+import random
+import time
+from typing import Final
+
+
+class Machine:
+    """The real machine."""
+
+    rng: random.Random = random.SystemRandom()
+    """It has no state, so forked processes never draw the same numbers. It is fit for secrets."""
+
+    def monotonic(self) -> float:
+        """Return seconds on a clock that never steps. The loop's clock is coarser and may have another origin."""
+        return time.monotonic()
+
+    def wall_ms(self) -> int:
+        """Return milliseconds since the Unix epoch by this machine's clock, which may be wrong."""
+        return time.time_ns() // 1_000_000
+
+
+_REAL: Final = Machine()
+
+
+def current_machine() -> Machine:
+    """Return the machine of the running event loop, or the real one if the loop has none."""
+    try:
+        return getattr(asyncio.get_running_loop(), "machine", _REAL)
+    except RuntimeError:
+        return _REAL
