@@ -2,7 +2,6 @@
 
 import os
 import signal
-from collections.abc import Sequence
 from pathlib import Path
 from types import FrameType
 from typing import NoReturn
@@ -225,7 +224,8 @@ def serve(
         signal.signal(each, _leave)
     check_asserts()
     # This import is slow, so it follows the signal handlers.
-    from paxoskv.server import resources, run
+    from paxoskv.client.members import ask_to_join
+    from paxoskv.server import process, resources
     from paxoskv.server.startup import Startup, find_node
 
     if config_path and join:
@@ -278,20 +278,8 @@ def serve(
         warn(warning)
     # Closing the loop also starts a thread, so this wraps the whole run.
     with resources.threads_explained():
-        code = loops.run(lambda: run.serve(startup, options, _ask_to_join))
+        code = loops.run(lambda: process.serve(startup, options, ask_to_join))
     raise SystemExit(code)
-
-
-async def _ask_to_join(endpoints: Sequence[str], request: members.JoinRequest) -> members.JoinReply:
-    """Send a join request. TLS settings and credentials come from the client's environment variables."""
-    from paxoskv import connect
-    from paxoskv.client.members import request_join, resume_join
-
-    async with connect(list(endpoints), user="", discover=False) as anonymous:
-        if (reply := await resume_join(anonymous, request.candidate)).admission:
-            return reply
-    async with connect(list(endpoints)) as kv:
-        return await request_join(kv, request)
 
 
 def _leave(number: int, frame: FrameType | None) -> NoReturn:

@@ -115,7 +115,7 @@ class Connection(ReceivingProtocol):
         self._waiting_since = 0.0
         """When the oldest unsent request was submitted."""
         self._asked: dict[int, asyncio.Future[Any]] = {}
-        self._movable: set[asyncio.Future[Any]] = set()
+        self._movable: dict[asyncio.Future[Any], None] = {}
         """The calls among `_asked` that another node can serve."""
         self.takes_ids = False
         """Whether the node supports retryable writes."""
@@ -364,11 +364,11 @@ class Connection(ReceivingProtocol):
         future = self._asked[identifier] = self.loop.create_future()
         self._transport.write(framing.pack((*head, identifier, *rest)))
         if fails_over:
-            self._movable.add(future)
+            self._movable[future] = None
         try:
             return await future
         finally:
-            self._movable.discard(future)
+            self._movable.pop(future, None)
             if self._asked.pop(identifier, None) is not None and head[0] == wire.CALL:
                 self._write((wire.CANCEL, identifier))
 

@@ -6,7 +6,6 @@ import asyncio
 import collections
 import contextlib
 import logging
-import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
@@ -27,6 +26,7 @@ from paxoskv.core.errors import (
     Unavailable,
 )
 from paxoskv.core.operations import Argument
+from paxoskv.net.machine import current_machine
 from paxoskv.net.names import Name
 
 T = TypeVar("T")
@@ -142,7 +142,6 @@ class Link:
         self.health = Health(group, self.suspect)
         self._group = group
         self._hooks = hooks
-        self._rng = random.Random()
         self._task: asyncio.Task[None] | None = None
         self._lost = asyncio.Event()
         self._attempted = asyncio.Event()
@@ -244,7 +243,7 @@ class Link:
                     if asyncio.get_running_loop().time() - began > _BACKOFF_S_MAX:
                         backoff = _BACKOFF_S_MIN
             self._attempted.set()
-            await asyncio.sleep(backoff * self._rng.uniform(0.5, 1.0))
+            await asyncio.sleep(backoff * current_machine().rng.uniform(0.5, 1.0))
             backoff = min(backoff * 2, _BACKOFF_S_MAX)
 
     def _verify(self, connection: Connection) -> bool:

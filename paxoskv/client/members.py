@@ -1,13 +1,13 @@
 """Changes a cluster's members and follows the resulting moves."""
 
 import asyncio
-import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from paxoskv.client.calls import call
-from paxoskv.client.client import Client
+from paxoskv.client.client import Client, connect
 from paxoskv.core.errors import OutcomeUnknown, PaxosKVError, Unavailable
+from paxoskv.net.machine import current_machine
 from paxoskv.wire import members as wire
 
 _POLL_S: Final = 0.2
@@ -29,6 +29,15 @@ async def request_join(kv: Client, request: wire.JoinRequest) -> wire.JoinReply:
 async def resume_join(kv: Client, candidate: wire.Candidate) -> wire.JoinReply:
     """Fetch an admission whose reply was lost. This needs neither a login nor a quorum."""
     return await call(kv, wire.RESUME_JOIN, candidate, wire.JoinReply)
+
+
+async def ask_to_join(endpoints: Sequence[str], request: wire.JoinRequest) -> wire.JoinReply:
+    """Connect and send a join request. TLS settings and credentials come from the client's environment variables."""
+    async with connect(endpoints, user="", discover=False) as anonymous:
+        if (reply := await resume_join(anonymous, request.candidate)).admission:
+            return reply
+    async with connect(endpoints) as kv:
+        return await request_join(kv, request)
 
 
 async def begin_change(
@@ -59,15 +68,16 @@ async def wait_for_move(
     kv: Client, epoch: int, on_progress: Callable[[wire.MemberList], None] = lambda _: None
 ) -> wire.MemberList:
     """Return the members once the move of this map epoch, if it has one, has finished or was aborted."""
-    answered_at = time.monotonic()
+    now = current_machine().monotonic
+    answered_at = now()
     while True:
         try:
             members = await list_members(kv)
         except PaxosKVError as error:
-            if time.monotonic() - answered_at > _OUTAGE_S_MAX or (error.definite and not error.retryable):
+            if now() - answered_at > _OUTAGE_S_MAX or (error.definite and not error.retryable):
                 raise OutcomeUnknown(f"the move has begun, but cannot be followed: {error}") from None
         else:
-            answered_at = time.monotonic()
+            answered_at = now()
             if members.epoch > epoch or (members.epoch == epoch and not members.moving):
                 return members
             if members.epoch == epoch:

@@ -60,7 +60,7 @@ class RedisConnection(asyncio.Protocol):
         self._session.local_address = _address(transport.get_extra_info("sockname"))
         self._session.pending = self._pipeline.pending
         self._sessions.add(self._session)
-        self._sessions.connections.add(self)
+        self._sessions.connections[self] = None
 
     def data_received(self, data: bytes) -> None:
         if self._pipeline.ended:
@@ -88,7 +88,7 @@ class RedisConnection(asyncio.Protocol):
         self._unparsed.clear()
         self._host.partial_requests.record(self._parser.discard, 0)
         self._sessions.remove(self._session)
-        self._sessions.connections.discard(self)
+        self._sessions.connections.pop(self, None)
         # Break reference cycles, so that buffers are freed without the garbage collector.
         self._session.pending = int
 

@@ -5,7 +5,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
-from paxoskv.redis.atomic.executor import Executor
+from paxoskv.redis.atomic.executor import Executor, Worker
+from paxoskv.redis.atomic.process import WorkerProcess
 from paxoskv.redis.fair_queue import FairQueue
 from paxoskv.redis.host import Host
 from paxoskv.redis.script_cache import ScriptCache
@@ -111,13 +112,13 @@ class Closable(Protocol):
 class Sessions:
     """The Redis connections of one node, and the state they share."""
 
-    def __init__(self, serial: bool = False) -> None:
+    def __init__(self, serial: bool = False, worker: Worker | None = None) -> None:
         self.serial = serial
         """Whether each command waits for the previous one on its connection to finish."""
         self.open: dict[int, Session] = {}
-        self.connections: set[Closable] = set()
+        self.connections: dict[Closable, None] = {}
         self.fair_queue = FairQueue()
-        self.executor = Executor()
+        self.executor = Executor(worker or WorkerProcess())
         self.scripts = ScriptCache()
         self.transaction_bytes = 0
         """Queued commands of all open transactions."""

@@ -25,11 +25,11 @@ class Clients:
     """Tracks all connections on the client port."""
 
     def __init__(self, context: NodeContext, dispatcher: Dispatcher) -> None:
-        self.undetected: set[ProtocolDetector] = set()
+        self.undetected: dict[ProtocolDetector, None] = {}
         self._context = context
         self._dispatcher = dispatcher
-        self._native: set[ClientConnection] = set()
-        self._redis = Sessions(context.options.redis_serial)
+        self._native: dict[ClientConnection, None] = {}
+        self._redis = Sessions(context.options.redis_serial, context.options.script_worker)
         self._leader_hint = 0
         self._disconnected = asyncio.Event()
 
@@ -54,11 +54,11 @@ class Clients:
     def open_native(self) -> ClientConnection:
         """Create the protocol for a native client."""
         connection = ClientConnection(self._context, self._dispatcher, self._on_native_closed)
-        self._native.add(connection)
+        self._native[connection] = None
         return connection
 
     def _on_native_closed(self, connection: ClientConnection) -> None:
-        self._native.discard(connection)
+        self._native.pop(connection, None)
         self._disconnected.set()
 
     def announce_leader(self, leader_hint: int) -> None:
@@ -111,7 +111,7 @@ class ProtocolDetector(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         keep_alive(transport)
-        self._clients.undetected.add(self)
+        self._clients.undetected[self] = None
         excess = self._clients.count - self._dispatcher.clients_max
         if excess > _EXCESS_MAX:
             self._refuse()
@@ -143,7 +143,7 @@ class ProtocolDetector(asyncio.Protocol):
         connection.data_received(data)
 
     def _release(self) -> None:
-        self._clients.undetected.discard(self)
+        self._clients.undetected.pop(self, None)
         self._transport = None
         if self._timer is not None:
             self._timer.cancel()

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.logs import Log
 
 _TOLERANCE_MS: Final = 2000
 _EFFECT: Final = "values expire too early or too late by as much; have the clocks set, as by NTP"
@@ -11,7 +11,7 @@ _EFFECT: Final = "values expire too early or too late by as much; have the clock
 class Clocks:
     """Monitors this node's and its peers' wall clocks. Times are in milliseconds since the epoch."""
 
-    def __init__(self, log: NodeLog) -> None:
+    def __init__(self, log: Log) -> None:
         self._log = log
         self._offset_ms: int | None = None
         self._ahead: set[int] = set()

@@ -7,8 +7,6 @@ its peers and does not start on this data directory.
 
 import asyncio
 import contextlib
-import random
-import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
@@ -66,7 +64,8 @@ class ClusterState:
             vote = msgspec.json.decode(storage.metadata.get(_VOTE, "[]"), type=Vote)
         except msgspec.DecodeError as error:
             raise datafile.refusal(context.data_path / datafile.FILE, f"is damaged ({_VOTE}: {error})") from error
-        self._agreement = IdAgreement(context.id, len(storage.membership.nodes), vote, secrets.token_hex(16))
+        candidate = context.machine.rng.randbytes(16).hex()
+        self._agreement = IdAgreement(context.id, len(storage.membership.nodes), vote, candidate)
 
     @property
     def features(self) -> tuple[str, ...]:
@@ -162,7 +161,7 @@ class ClusterState:
             self._learn_id(agreement.chosen())
             if timed_out:
                 retry_s = min(2 * retry_s, _RETRY_S_MAX)
-            retry_at = context.now() + retry_s * random.uniform(1, 2)
+            retry_at = context.now() + retry_s * context.machine.rng.uniform(1, 2)
 
     def _learn_id(self, cluster_id: str) -> None:
         if cluster_id and not self.id:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from paxoskv.cluster.map import Member
 from paxoskv.core.address import Address
@@ -12,6 +12,9 @@ from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity, Limits
 from paxoskv.core.units import parse_size
 from paxoskv.server.config_schema import FileTable, LimitsTable, NodeTable, convert_table, parse_toml
 from paxoskv.server.paths import ExpandedPath, expand_path
+
+if TYPE_CHECKING:
+    from paxoskv.redis.atomic.executor import Worker
 
 KEY_BYTES_CEILING = 65_536
 # The length of the longest 64-bit counter.
@@ -115,11 +118,15 @@ class Options:
     """Join under a new id if the peers know this id with another data directory, and this one has never voted."""
     peer_routes: dict[str, str] = field(default_factory=dict)
     """By peer address: a proxy to dial instead. `paxoskv verify` injects network faults there."""
+    base_capacity: Capacity = field(default_factory=Capacity)
+    """The limits that no option sets. The simulator shrinks them."""
+    script_worker: "Worker | None" = None
+    """Evaluates Redis scripts and transactions in place of a child process. The simulator sets it."""
 
     @property
     def capacity(self) -> Capacity:
         """The engine's resource limits."""
-        return Capacity(operations=self.operations_max, timer_wheel_bytes=self.cache_bytes // 8)
+        return replace(self.base_capacity, operations=self.operations_max, timer_wheel_bytes=self.cache_bytes // 8)
 
 
 def load(path: Path) -> ClusterConfig:

@@ -1,13 +1,13 @@
 """What all components of a node share: configuration, log, clocks and background tasks."""
 
 import asyncio
-import time
 from typing import Any, Final
 
 from paxoskv.cluster.map import ClusterMap
+from paxoskv.net.machine import current_machine
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.exits import Exit
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.logs import Log
 from paxoskv.server.tls import NodeTls
 from paxoskv.wire import peer
 from paxoskv.wire.vitals import Vitals
@@ -25,7 +25,7 @@ class NodeContext:
         number: int,
         options: Options,
         codec: peer.Codec[Any],
-        log: NodeLog,
+        log: Log,
         cluster_map: ClusterMap,
     ) -> None:
         self.id = number
@@ -39,25 +39,26 @@ class NodeContext:
         self.data_path = config.node(number).data
         self.tls = NodeTls(config.node(number).tls_dir, log)
         self.loop = asyncio.get_running_loop()
+        self.machine = current_machine()
         self.exit: asyncio.Future[Exit] = self.loop.create_future()
         self.stopped = False
         """Storage is about to close, so no more input may be processed."""
         self.clock_offset = 0.0
         """Seconds added to `now` by fault injection."""
-        self._started_at = time.monotonic()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._started_at = self.machine.monotonic()
+        self._tasks: dict[asyncio.Task[None], None] = {}
 
     def now(self) -> float:
         """Monotonic seconds. The loop's clock is coarser and may have another origin: pass the loop only delays."""
-        return time.monotonic() + self.clock_offset
+        return self.machine.monotonic() + self.clock_offset
 
     def wall_ms(self) -> int:
         """Wall-clock milliseconds since the Unix epoch, used for expiry."""
-        return time.time_ns() // 1_000_000
+        return self.machine.wall_ms()
 
     def uptime_s(self) -> float:
         """Seconds since the node started."""
-        return time.monotonic() - self._started_at
+        return self.machine.monotonic() - self._started_at
 
     def check_certificate(self, transport: asyncio.BaseTransport, node: int) -> None:
         """Raise ProtocolError if TLS is in use and the connection's certificate is not this peer's."""
@@ -72,12 +73,12 @@ class NodeContext:
     def spawn(self, coroutine: Any) -> asyncio.Task[None]:
         """Run a background task until the node stops. An exception in it terminates the node."""
         task = self.loop.create_task(coroutine)
-        self._tasks.add(task)
+        self._tasks[task] = None
         task.add_done_callback(self._on_task_done)
         return task
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
+        del self._tasks[task]
         if not task.cancelled() and (error := task.exception()) is not None:
             self.loop.call_exception_handler({"message": TASK_FAILED, "exception": error})
 

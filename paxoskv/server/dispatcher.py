@@ -5,7 +5,6 @@ to all requests belongs here.
 """
 
 import asyncio
-import time
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from functools import partial
@@ -272,7 +271,7 @@ class Dispatcher:
 
     def log_refusal(self, reason: str) -> None:
         """Log a refused client, at a limited rate."""
-        now = time.monotonic()
+        now = self._context.uptime_s()
         if now >= self._next_refusal_log_at:
             self._next_refusal_log_at = now + _REFUSAL_LOG_INTERVAL_S
             self._context.log.warning("client refused", reason=reason)

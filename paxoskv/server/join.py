@@ -9,26 +9,23 @@
 
 import asyncio
 import contextlib
-import tempfile
 import uuid
 from collections.abc import Awaitable, Callable, Sequence
-from pathlib import Path
 from typing import Final
 
 from paxoskv.cluster.membership import Identity
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.net.machine import current_machine
 from paxoskv.server import node_files
 from paxoskv.server.cluster_state import store_cluster_state
 from paxoskv.server.config import NodeConfig
+from paxoskv.server.data_directory import DataDirectory
 from paxoskv.server.listening import listen
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.logs import Log
 from paxoskv.server.node_files import SavedSettings, Ticket
 from paxoskv.server.standby import StandbyProtocol
 from paxoskv.server.startup import Startup
 from paxoskv.server.tls import NodeTls
-from paxoskv.storage import datafile, locking
-from paxoskv.storage.errors import refusal_of_error
-from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire.members import Admission, Candidate, JoinReply, JoinRequest
 
 _RETRY_S_MIN: Final = 0.2
@@ -38,51 +35,37 @@ Ask = Callable[[Sequence[str], JoinRequest], Awaitable[JoinReply]]
 """Sends a join request to one of these client addresses. Raises PaxosKVError."""
 
 
-def issue_ticket(directory: Path) -> Ticket:
+def issue_ticket(directory: DataDirectory) -> Ticket:
     """Return the directory's ticket, creating it if needed. The caller holds its lock. Raises StorageError."""
-    ticket = node_files.read(directory / node_files.TICKET, Ticket) or Ticket(str(uuid.uuid4()))
-    node_files.write(directory / node_files.TICKET, ticket)
-    with contextlib.suppress(OSError):  # The parent may be unreadable.
-        datafile.sync(directory.absolute().parent)
+    name = uuid.UUID(bytes=current_machine().rng.randbytes(16), version=4)
+    ticket = directory.read(node_files.TICKET, Ticket) or Ticket(str(name))
+    directory.write(node_files.TICKET, ticket)
+    directory.sync_parent()
     return ticket
 
 
-async def join(startup: Startup, ask: Ask, log: NodeLog) -> None:
+async def join(startup: Startup, ask: Ask, log: Log) -> None:
     """Wait for admission and prepare the data directory. Raises PaxosKVError if the request can never succeed."""
-    own = startup.joining_node()
+    own, directory = startup.joining_node(), startup.directory
     tls = NodeTls(own.tls_dir, log)
-    lock = locking.lock(own.data)
-    try:
+    with directory.locked():
         if not startup.must_join():
             return  # Another process finished the join before this one had the lock.
-        candidate = Candidate(str(own.client), str(own.peer), own.zone, issue_ticket(own.data).disk, own.id)
+        candidate = Candidate(str(own.client), str(own.peer), own.zone, issue_ticket(directory).disk, own.id)
         request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin)
         listed = startup.file.nodes.values() if startup.file else ()
         endpoints = startup.join or [str(node.client) for node in listed if node.id != startup.node]
-        _set_aside_database(own.data)
+        directory.set_aside_database()
         # Find an unusable client port now: an admitted node that cannot start costs the cluster a vote.
         (await listen(own.listen_client, asyncio.Protocol, "client")).close()
         port = await listen(own.listen_peer, lambda: tls.accept_peer(lambda: StandbyProtocol(candidate)), "peer")
         with contextlib.closing(port):
             admission = await _wait_for_admission(ask, endpoints, request, log)
-    finally:
-        locking.unlock(lock)
-    await _create_member(own, candidate.disk, admission, startup.node if startup.file else 0)
+    await _create_member(directory, own, candidate.disk, admission, startup.node if startup.file else 0)
     log.info("admitted", id=admission.node, cluster=admission.cluster)
 
 
-def _set_aside_database(directory: Path) -> None:
-    """Move a database that has never voted out of the way. It is kept, in case an operator has put it there."""
-    try:
-        if leftovers := [*directory.glob(f"{datafile.FILE}*"), *directory.glob(datafile.JOURNAL)]:
-            aside = Path(tempfile.mkdtemp(prefix="unused-", dir=directory))
-            for path in leftovers:
-                path.rename(aside / path.name)
-    except OSError as error:
-        raise refusal_of_error(directory, error) from error
-
-
-async def _wait_for_admission(ask: Ask, endpoints: Sequence[str], request: JoinRequest, log: NodeLog) -> Admission:
+async def _wait_for_admission(ask: Ask, endpoints: Sequence[str], request: JoinRequest, log: Log) -> Admission:
     logged, retry_s = "", _RETRY_S_MIN
     while True:
         try:
@@ -100,17 +83,16 @@ async def _wait_for_admission(ask: Ask, endpoints: Sequence[str], request: JoinR
         retry_s = min(1.5 * retry_s, _RETRY_S_MAX)
 
 
-async def _create_member(own: NodeConfig, disk: str, admission: Admission, file_id: int) -> None:
+async def _create_member(
+    directory: DataDirectory, own: NodeConfig, disk: str, admission: Admission, file_id: int
+) -> None:
     identity = Identity(admission.cluster, admission.node, admission.mode, admission.founders)
-    storage = await SqliteStorage.open(own.data, identity)
+    storage = await directory.open_storage(identity)
     try:
         await store_cluster_state(storage, admission.cluster_id, admission.features)
         await storage.remember(lambda membership: membership.admitted(admission.cluster_map, admission.founders, disk))
-        node_files.write(own.data / node_files.SETTINGS, _settings(own, admission, file_id))
-        (own.data / node_files.TICKET).unlink(missing_ok=True)
-        datafile.sync(own.data)
-    except OSError as error:
-        raise refusal_of_error(own.data, error) from error
+        directory.write(node_files.SETTINGS, _settings(own, admission, file_id))
+        directory.delete(node_files.TICKET)
     finally:
         await storage.close()
 

@@ -14,6 +14,7 @@ import sys
 import threading
 import time
 import traceback
+from abc import ABC, abstractmethod
 from typing import Any, Final
 
 # Longer values are truncated.
@@ -22,18 +23,8 @@ _LINES_MAX: Final = 1000
 LEVELS: Final = ("debug", "info", "warning", "error")
 
 
-class NodeLog:
-    """The log of one node, on standard error."""
-
-    def __init__(self, node: int, level: str) -> None:
-        self._node = node
-        self._levels = LEVELS[LEVELS.index(level) :]
-        self._descriptor = sys.stderr.fileno()
-        self._lines: queue.Queue[str] = queue.Queue(_LINES_MAX)
-        # One counter for the callers and one for the writer thread, so that no lock is needed.
-        self._lost = 0
-        self._lost_reported = 0
-        threading.Thread(target=self._write, name=f"paxoskv log {node}", daemon=True).start()
+class Log(ABC):
+    """The events of one node."""
 
     def debug(self, event: str, **fields: Any) -> None:
         self._log("debug", event, fields)
@@ -47,13 +38,36 @@ class NodeLog:
     def error(self, event: str, **fields: Any) -> None:
         self._log("error", event, fields)
 
+    @abstractmethod
     def traceback(self, error: BaseException | None) -> None:
         """Log an exception's traceback."""
+
+    @abstractmethod
+    def flush(self, timeout_s: float = 1.0) -> bool:
+        """Wait until all lines are written. Return False on timeout."""
+
+    @abstractmethod
+    def _log(self, level: str, event: str, fields: dict[str, Any]) -> None: ...
+
+
+class NodeLog(Log):
+    """The log of one node, on standard error."""
+
+    def __init__(self, node: int, level: str) -> None:
+        self._node = node
+        self._levels = LEVELS[LEVELS.index(level) :]
+        self._descriptor = sys.stderr.fileno()
+        self._lines: queue.Queue[str] = queue.Queue(_LINES_MAX)
+        # One counter for the callers and one for the writer thread, so that no lock is needed.
+        self._lost = 0
+        self._lost_reported = 0
+        threading.Thread(target=self._write, name=f"paxoskv log {node}", daemon=True).start()
+
+    def traceback(self, error: BaseException | None) -> None:
         if error is not None:
             self._put("".join(traceback.format_exception(error)).rstrip())
 
     def flush(self, timeout_s: float = 1.0) -> bool:
-        """Wait until all lines are written. Return False on timeout."""
         lines = self._lines
         with lines.all_tasks_done:
             return lines.all_tasks_done.wait_for(lambda: not lines.unfinished_tasks, timeout_s)
@@ -71,8 +85,7 @@ class NodeLog:
     def _line(self, level: str, event: str, fields: dict[str, Any]) -> str:
         seconds, milliseconds = divmod(time.time_ns() // 1_000_000, 1000)
         moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
-        pairs = [f"{name}={_value(value)}" for name, value in {"node": self._node, "event": event, **fields}.items()]
-        return " ".join([f"{moment}.{milliseconds:03d}Z", level, *pairs])
+        return f"{moment}.{milliseconds:03d}Z {level} {format_fields({'node': self._node, 'event': event, **fields})}"
 
     # The writer thread.
 
@@ -93,6 +106,11 @@ class NodeLog:
         rest = f"{line}\n".encode()
         while rest:
             rest = rest[os.write(self._descriptor, rest) :]
+
+
+def format_fields(fields: dict[str, Any]) -> str:
+    """Return the name=value pairs of one line."""
+    return " ".join([f"{name}={_value(value)}" for name, value in fields.items()])
 
 
 def _value(value: Any) -> str:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from paxoskv.cluster.reconfiguration import ClusterEngine
+from paxoskv.net.machine import current_machine
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.server.config import ClusterConfig, Options
@@ -28,12 +29,16 @@ class Mode:
         return cache_bytes + cache_bytes // 8 + self.own_bytes
 
 
+def _seeded_rng() -> random.Random:
+    return random.Random(current_machine().rng.getrandbits(128))
+
+
 def _paxos(config: ClusterConfig, number: int, options: Options, storage: Storage) -> ClusterEngine[Any]:
     return PaxosEngine(
         number,
         storage.incarnation,
         first_map(config, storage.membership),
-        random.Random(),
+        _seeded_rng(),
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,
         capacity=options.capacity,
@@ -49,7 +54,7 @@ def _raft(config: ClusterConfig, number: int, options: Options, storage: Storage
         number,
         storage.incarnation,
         first_map(config, storage.membership),
-        random.Random(),
+        _seeded_rng(),
         cache_bytes=options.cache_bytes,
         value_bytes_max=config.limits.value_bytes_max,
         capacity=options.capacity,

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable
 from typing import Final
 
@@ -49,10 +48,10 @@ class Monitor:
     async def run(self) -> None:
         """Run all checks periodically until cancelled."""
         while True:
-            slept_at = time.monotonic()
+            slept_at = self._context.machine.monotonic()
             await asyncio.sleep(_INTERVAL_S)
             # After a process pause, finished commits may not have been collected yet.
-            if time.monotonic() - slept_at < 2 * _INTERVAL_S:
+            if self._context.machine.monotonic() - slept_at < 2 * _INTERVAL_S:
                 self._check_disk()
             self._driver.checkpointer.start_if_needed()
             self._peers.send_heartbeats()
@@ -64,7 +63,7 @@ class Monitor:
                 self._check_quorum()
             self._evict_slow_clients()
             self._reserve_operation_numbers()
-            self._peers.clocks.check(self._context.wall_ms(), time.monotonic())
+            self._peers.clocks.check(self._context.wall_ms(), self._context.machine.monotonic())
 
     async def report_readiness(self, log_ready: Callable[[], None]) -> None:
         """Log "ready" or "refused" once every peer has been tried, and again whenever that changes."""

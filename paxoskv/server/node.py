@@ -24,7 +24,7 @@ from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.logs import Log
 from paxoskv.server.member_calls import MemberCalls
 from paxoskv.server.members import Members
 from paxoskv.server.monitor import Monitor
@@ -54,7 +54,7 @@ class Node:
         storage: Storage,
         engine: ClusterEngine[Any],
         codec: peer.Codec[Any],
-        log: NodeLog,
+        log: Log,
     ) -> None:
         self._storage = storage
         self._drained = asyncio.Event()

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import os
-import random
 from typing import Any, Final, NamedTuple, cast
 
 from paxoskv.core.address import Address
@@ -236,7 +235,7 @@ class PeerLink:
                     reason=reason,
                 )
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(backoff * random.uniform(0.5, 1.0)):
+                async with asyncio.timeout(backoff * self._context.machine.rng.uniform(0.5, 1.0)):
                     await self._wakeup.wait()
             backoff = min(backoff * 2, _BACKOFF_S_MAX)
 

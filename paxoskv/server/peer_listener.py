@@ -26,7 +26,7 @@ class PeerListener:
         """Frames dropped because they were addressed to an earlier incarnation of this node."""
         self._context = context
         self._host = host
-        self._connections: set[PeerConnection] = set()
+        self._connections: dict[PeerConnection, None] = {}
         self._pending: list[PeerConnection] = []
         self._logged_refusals: dict[str, str] = {}
 
@@ -36,7 +36,7 @@ class PeerListener:
 
     def add(self, connection: "PeerConnection") -> None:
         """Track a new connection, which is pending until its handshake."""
-        self._connections.add(connection)
+        self._connections[connection] = None
         self._pending.append(connection)
         if self._context.stopped:
             connection.abort()  # Accepted just before the port was closed.
@@ -50,7 +50,7 @@ class PeerListener:
 
     def remove(self, connection: "PeerConnection") -> None:
         """Forget a closed connection."""
-        self._connections.discard(connection)
+        self._connections.pop(connection, None)
         self.clear_pending(connection)
 
     def log_refusal(self, sender: str, reason: str) -> None:

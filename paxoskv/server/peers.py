@@ -5,7 +5,6 @@ the others open (`peer_listener`). One connection per direction needs no rule ab
 """
 
 import asyncio
-import random
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -62,7 +61,7 @@ class Peers:
             epoch=config.epoch,
             node=context.id,
             incarnation=storage.incarnation,
-            process_nonce=random.getrandbits(63),
+            process_nonce=context.machine.rng.getrandbits(63),
             storage_uuid=storage.uuid,
             ticket=storage.membership.disk,
             commits=storage.boundary(),

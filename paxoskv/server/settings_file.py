@@ -1,7 +1,6 @@
 """Keeps a running node's node.json up to date."""
 
 import asyncio
-from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
@@ -9,7 +8,8 @@ from msgspec.structs import replace
 from paxoskv.core.errors import StorageError
 from paxoskv.server import node_files
 from paxoskv.server.context import NodeContext
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.data_directory import DataDirectory
+from paxoskv.server.logs import Log
 
 _INTERVAL_S: Final = 1.0
 
@@ -17,8 +17,8 @@ _INTERVAL_S: Final = 1.0
 class SettingsFile:
     """A failure to write is only logged: a full disk is no reason not to serve."""
 
-    def __init__(self, directory: Path, settings: node_files.SavedSettings, log: NodeLog) -> None:
-        self._path = directory / node_files.SETTINGS
+    def __init__(self, directory: DataDirectory, settings: node_files.SavedSettings, log: Log) -> None:
+        self._directory = directory
         self._settings = settings
         self._log = log
         self._writing = asyncio.Lock()
@@ -30,7 +30,7 @@ class SettingsFile:
     async def _write(self) -> None:
         try:
             async with self._writing:
-                await asyncio.to_thread(node_files.write, self._path, self._settings)
+                await asyncio.to_thread(self._directory.write, node_files.SETTINGS, self._settings)
         except StorageError as error:
             self._log.warning("settings not saved", error=str(error), effect="the next start needs the same options")
 

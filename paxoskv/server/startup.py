@@ -1,8 +1,7 @@
 """Decides which node a process is: one in cluster.toml, the one in its data directory, or one that has yet to join."""
 
-import os
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -11,6 +10,7 @@ from msgspec import structs
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.server import config, node_files
 from paxoskv.server.config import ClusterConfig, NodeConfig
+from paxoskv.server.data_directory import DataDirectory
 from paxoskv.server.node_files import SavedSettings
 from paxoskv.storage import datafile
 from paxoskv.storage.errors import refusal
@@ -30,6 +30,7 @@ class Startup:
     replaces: int = 0
     standby: bool = False
     rejoin: bool = False
+    directory_at: Callable[[Path], DataDirectory] = DataDirectory
 
     @property
     def data_setting(self) -> config.DataSetting:
@@ -39,22 +40,27 @@ class Startup:
         return config.override(self.file.node(self.node), self.overrides).data_setting
 
     @property
-    def data(self) -> Path:
+    def directory(self) -> DataDirectory:
         """The data directory. Raises ConfigurationError."""
+        return self.directory_at(self.data)
+
+    @property
+    def data(self) -> Path:
+        """The path of the data directory. Raises ConfigurationError."""
         return self.data_setting.expand().path
 
     def must_join(self) -> bool:
         """Whether the node has to be admitted before it can start. Raises StorageError."""
-        if os.path.exists(self.data / node_files.TICKET):
+        if self.directory.has(node_files.TICKET):
             if not (self.join or self.rejoin):
                 raise refusal(self.data, "holds an unfinished join", "Repeat the command with --join to finish it.")
             return True
         names = (datafile.FILE, datafile.JOURNAL, node_files.SETTINGS)
-        return bool(self.join) and not any(os.path.lexists(self.data / name) for name in names)
+        return bool(self.join) and not any(map(self.directory.has, names))
 
     def resolve(self) -> tuple[ClusterConfig, SavedSettings]:
         """Return the configuration to run with and the settings to save. Raises ConfigurationError and StorageError."""
-        saved = node_files.read(self.data / node_files.SETTINGS, SavedSettings)
+        saved = self.directory.read(node_files.SETTINGS, SavedSettings)
         if saved is not None and saved.node in saved.departed:
             raise refusal(
                 self.data,
@@ -91,7 +97,7 @@ class Startup:
             )
         if self.file is None and self.node not in (0, saved.node):
             raise ConfigurationError(f"{self.data} belongs to node {saved.node}, not node {self.node}; omit --node")
-        if not os.path.lexists(self.data / datafile.FILE):
+        if not self.directory.has(datafile.FILE):
             raise refusal(self.data / datafile.FILE, "is missing")
         return saved
 

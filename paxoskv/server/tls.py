@@ -13,7 +13,7 @@ from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError
 from paxoskv.security import tls
 from paxoskv.security.tls_stream import TlsStream
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.logs import Log
 from paxoskv.wire import client, framing, peer
 
 ProtocolT = TypeVar("ProtocolT", bound=asyncio.Protocol)
@@ -28,7 +28,7 @@ _CLIENT_HANDSHAKES_MAX: Final = 1024
 class NodeTls:
     """Without a certificate directory, connections pass through in plain text."""
 
-    def __init__(self, directory: Path | None, log: NodeLog) -> None:
+    def __init__(self, directory: Path | None, log: Log) -> None:
         """Raises ConfigurationError if the directory cannot be loaded."""
         self._directory = directory
         self._log = log
@@ -117,7 +117,7 @@ class NodeTls:
 class _Handshakes:
     """Limits the handshakes in progress on one port, and logs those that fail."""
 
-    def __init__(self, port: str, log: NodeLog) -> None:
+    def __init__(self, port: str, log: Log) -> None:
         self._port = port
         self._log = log
         self._pending: dict[asyncio.Future[str], TlsStream] = {}

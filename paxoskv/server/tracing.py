@@ -31,7 +31,7 @@ from paxoskv.raft.engine import RaftEngine
 from paxoskv.security.passwords import redact_hashes
 from paxoskv.server.client_connection import PageReply
 from paxoskv.server.config import ClusterConfig, Options
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.logs import Log
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Storage
 from paxoskv.trace.events import BEGINNING, VERSION, Events
@@ -121,7 +121,7 @@ class TraceFile:
 class TraceRecorder:
     """Writes one node's trace. An I/O error stops the trace but not the node."""
 
-    def __init__(self, path: Path, bytes_max: int, log: NodeLog, begin: Mapping[str, Any]) -> None:
+    def __init__(self, path: Path, bytes_max: int, log: Log, begin: Mapping[str, Any]) -> None:
         """`begin` holds the node's fields for the header event. Raises OSError."""
         if path.is_dir():
             path = path / f"node-{begin['node']}.jsonl"
@@ -187,7 +187,7 @@ class TracedNode(Node):
         storage: Storage,
         engine: ClusterEngine[Any],
         codec: peer.Codec[Any],
-        log: NodeLog,
+        log: Log,
     ) -> None:
         """Raises ConfigurationError."""
         assert options.trace is not None

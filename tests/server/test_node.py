@@ -137,7 +137,7 @@ async def test_the_timer_does_not_depend_on_the_origin_of_the_loop_clock(
     node: Node, monkeypatch: pytest.MonkeyPatch, offset_s: float
 ) -> None:
     """On macOS, uvloop's clock and time.monotonic() diverge during sleep."""
-    monkeypatch.setattr("paxoskv.server.context.time", SimpleNamespace(monotonic=lambda: time.monotonic() + offset_s))
+    monkeypatch.setattr("paxoskv.net.machine.time", SimpleNamespace(monotonic=lambda: time.monotonic() + offset_s))
     monkeypatch.setattr(PaxosEngine, "deadline", lambda _: node.context.now() + 1000)
     node.driver._set_timer()
     assert node.driver._timer is not None

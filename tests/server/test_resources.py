@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server import resources, run
+from paxoskv.server import process, resources
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES
 from paxoskv.server.resources import check_threads, memory_limit
@@ -57,6 +57,6 @@ def test_an_oversized_cache_causes_a_warning(
     limit_mib = needed_mib - warns
     monkeypatch.setattr(resources, "memory_limit", lambda: limit_mib << 20)
     log = NodeLog(1, "info")
-    run._warn_of_low_memory(log, 256 << 20, MODES[mode])
+    process._warn_of_low_memory(log, 256 << 20, MODES[mode])
     log.flush(60)
     assert (f'"too little memory" limit_mib={limit_mib} needed_mib={needed_mib}' in capfd.readouterr().err) == warns

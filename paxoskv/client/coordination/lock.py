@@ -7,14 +7,13 @@ holder's lock. After an unknown outcome, the next write's failure shows whose va
 import asyncio
 import contextlib
 import math
-import secrets
-import time
 from types import TracebackType
 from typing import Any, Final
 
 from paxoskv.client.arguments import Data, bytes_of, lifetime_ms_of
 from paxoskv.client.coordination.store import Store, is_transient
 from paxoskv.core.errors import BadRequest, ConditionFailed, LockLost, LockTimeout, PaxosKVError
+from paxoskv.net.machine import current_machine
 
 RENEWER_NAME: Final = "paxoskv lock renewal"
 
@@ -54,6 +53,7 @@ class Lock:
         """The value of this acquisition, or empty while the object is not in use."""
         self._version = 0
         self._valid_until = 0.0
+        self._machine = current_machine()
         self._renewer: asyncio.Task[None] | None = None
         self._waiting: asyncio.Timeout | None = None
         """Ends the wait of an `acquire` in progress."""
@@ -66,14 +66,16 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether the lease is still valid by this process's clock. This turns false at once after a long pause."""
-        return time.monotonic() < self._valid_until and not (self._renewer is not None and self._renewer.done())
+        has_stopped = self._renewer is not None and self._renewer.done()
+        return self._machine.monotonic() < self._valid_until and not has_stopped
 
     async def acquire(self) -> int:
         """Wait for the lock and return its fencing token. Raises LockTimeout at the timeout, or on `release`."""
         if self._value or self._transition.locked():
             raise BadRequest("this lock object is already in use; release it first, or call lock() again for another")
         async with self._transition:
-            self._value, self._version = b"%s %s" % (secrets.token_hex(16).encode(), self._label), 0
+            self._value = b"%032x %s" % (self._machine.rng.getrandbits(128), self._label)
+            self._version = 0
             try:
                 await self._contend_until_released()
             except BaseException:
@@ -87,7 +89,7 @@ class Lock:
         waiting = self._waiting = asyncio.timeout(None)
         try:
             async with waiting:
-                await self._contend(time.monotonic() + self._timeout)
+                await self._contend(self._machine.monotonic() + self._timeout)
         except TimeoutError:
             if waiting.expired():
                 raise LockTimeout(f"the wait for lock {self._shown} was given up") from None
@@ -103,7 +105,7 @@ class Lock:
                 self._version = 0
                 await self._wait_until_free(deadline)
             except PaxosKVError as error:
-                if not is_transient(error) or time.monotonic() >= deadline:
+                if not is_transient(error) or self._machine.monotonic() >= deadline:
                     raise
                 await asyncio.sleep(_RETRY_S)
 
@@ -111,7 +113,7 @@ class Lock:
         # A new watch each time: an open one could skip a whole acquisition, and so never report the key as free again.
         try:
             async with (
-                asyncio.timeout(None if deadline == math.inf else deadline - time.monotonic()),
+                asyncio.timeout(None if deadline == math.inf else deadline - self._machine.monotonic()),
                 contextlib.aclosing(self._store.watch(self.name)) as events,
             ):
                 async for event in events:
@@ -123,7 +125,7 @@ class Lock:
     async def _write(self) -> None:
         """Start or extend the lease. Raises ConditionFailed if the key is not in the expected hands."""
         while True:
-            sent_at = time.monotonic()
+            sent_at = self._machine.monotonic()
             try:
                 self._version = await self._store.put(
                     self.name, self._value, ttl=self._ttl, if_version=self._version, timeout=self._call_s
@@ -140,9 +142,9 @@ class Lock:
 
     async def _renew(self) -> None:
         while self.held:
-            due_in_s = self._valid_until - (_USABLE - _RENEW_AFTER) * self._ttl - time.monotonic()
+            due_in_s = self._valid_until - (_USABLE - _RENEW_AFTER) * self._ttl - self._machine.monotonic()
             try:
-                async with asyncio.timeout(self._valid_until - time.monotonic()):
+                async with asyncio.timeout(self._valid_until - self._machine.monotonic()):
                     await asyncio.sleep(max(due_in_s, min(_RETRY_S, self._call_s / 4)))
                     if self.held:
                         await self._write()

@@ -1,14 +1,13 @@
 """The steps of a compare-and-swap loop. The caller runs the application's function, on the application's thread."""
 
 import asyncio
-import random
-import time
 from typing import Final
 
 from paxoskv.client.arguments import Data, bytes_of
 from paxoskv.client.coordination.store import Store
 from paxoskv.client.results import Entry
 from paxoskv.core.errors import ConditionFailed
+from paxoskv.net.machine import current_machine
 
 _BACKOFF_S_MIN: Final = 0.002
 _BACKOFF_S_MAX: Final = 0.2
@@ -22,7 +21,8 @@ class Update:
         self._key = bytes_of(key, "key")
         self._ttl = ttl
         self._timeout = timeout
-        self._deadline = time.monotonic() + timeout
+        self._machine = current_machine()
+        self._deadline = self._machine.monotonic() + timeout
         self._backoff_s = _BACKOFF_S_MIN
         self._version = 0
 
@@ -44,10 +44,10 @@ class Update:
                 self._key, data, ttl=ttl, keep_ttl=ttl is None, if_version=self._version, timeout=self._timeout
             )
         except ConditionFailed as conflict:
-            if time.monotonic() >= self._deadline:
+            if self._machine.monotonic() >= self._deadline:
                 reason = f"other writers kept changing the key for {self._timeout:g} s; the update was not applied"
                 raise ConditionFailed(reason, conflict.value, conflict.version) from None
-            await asyncio.sleep(random.uniform(0, self._backoff_s))
+            await asyncio.sleep(self._machine.rng.uniform(0, self._backoff_s))
             self._backoff_s = min(2 * self._backoff_s, _BACKOFF_S_MAX)
             return None
         return Entry(data, version)

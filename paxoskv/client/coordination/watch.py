@@ -1,6 +1,5 @@
 """A watch as a sequence of long polls. After any failure it starts again on another node."""
 
-import secrets
 from collections.abc import AsyncGenerator
 from typing import Final
 
@@ -8,6 +7,7 @@ from paxoskv.client.coordination.store import Event, is_transient
 from paxoskv.client.link import Link
 from paxoskv.client.routing import Router
 from paxoskv.core.errors import PaxosKVError
+from paxoskv.net.machine import current_machine
 from paxoskv.watch.view import WATCH_CALL, Batch, Poll, View
 
 _BACKOFF_S: Final = 0.5
@@ -30,7 +30,7 @@ async def watch_events(router: Router, key: bytes, is_prefix: bool) -> AsyncGene
             link.check(key, None, None)
         router.has_sent = True
         # A new id, because the reply to the last poll may have been lost.
-        poll = Poll(secrets.token_bytes(16), key, is_prefix)
+        poll = Poll(current_machine().rng.randbytes(16), key, is_prefix)
         try:
             while True:
                 batch = await link.call(WATCH_CALL, poll, Batch, fails_over=True)

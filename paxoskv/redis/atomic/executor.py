@@ -12,14 +12,14 @@ Plain writes never lose a conflict, so after repeated conflicts a batch reserves
 import asyncio
 import contextlib
 from collections import deque
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, cast
 
 from paxoskv.core import errors
 from paxoskv.core.operations import CAS, CONDITION_FAILED, DELETE, ERROR_STATUS_MIN, GET, OK, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.atomic.messages import KeyState, Program, Request, Response
-from paxoskv.redis.atomic.process import WorkerFailed, WorkerProcess
+from paxoskv.redis.atomic.process import WorkerFailed
 from paxoskv.redis.host import Host
 from paxoskv.security.session import Session as Access
 
@@ -56,14 +56,24 @@ class Job(Operation):
         return self.access.may_read(self.key), self.access.may_write(self.key)
 
 
+class Worker(Protocol):
+    """Evaluates programs. A node uses a `WorkerProcess`."""
+
+    def evaluate(self, request: Request) -> "asyncio.Future[Response]":
+        """Queue a request. The future may fail with WorkerFailed, and may be cancelled."""
+
+    async def close(self) -> None:
+        """Stop evaluating."""
+
+
 class Executor:
     """Runs the jobs of one node."""
 
-    def __init__(self) -> None:
-        self._worker = WorkerProcess()
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
         self._queues: dict[bytes, deque[Job]] = {}
         self._queued_bytes = 0
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], None] = {}
 
     def submit(self, host: Host, job: Job) -> None:
         """Queue a job. Its result is delivered as for `Host.submit`."""
@@ -75,8 +85,8 @@ class Executor:
         else:
             self._queues[job.key] = deque([job])
             task = asyncio.create_task(self._drain(host, job.key))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks[task] = None
+            task.add_done_callback(self._tasks.pop)
 
     async def close(self) -> None:
         """Abandon the queued jobs and stop the worker process."""
@@ -131,7 +141,7 @@ def _next_batch(queue: deque[Job]) -> list[Job]:
 class _Batch:
     """Jobs on one key. None may join after the read has started, or it could miss a write that preceded it."""
 
-    def __init__(self, host: Host, worker: WorkerProcess, jobs: list[Job]) -> None:
+    def __init__(self, host: Host, worker: Worker, jobs: list[Job]) -> None:
         self.yield_s = 0.0
         """How long to leave the key to other nodes afterwards."""
         self._host = host

@@ -5,6 +5,7 @@ import resource
 import signal
 import socket
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import Final, cast
 
@@ -161,14 +162,14 @@ class Draft:
         return Result(done.status, done.result, 0, self.state.expires_at)
 
 
-def respond(request: Request) -> Response:
+def respond(request: Request, cpu_time: Callable[[], float] = time.process_time) -> Response:
     """Evaluate the request's programs in order, each on the state that the previous one left."""
     draft = Draft(request)
     finished: list[bytes | None] = []
-    stop_at = time.process_time() + _BATCH_CPU_S
+    stop_at = cpu_time() + _BATCH_CPU_S
     for program in request.programs:
         finished.append(draft.run(program))
-        if time.process_time() > stop_at:
+        if cpu_time() > stop_at:
             break
     return Response(finished, draft.state if draft.state.version is None else None)
 
