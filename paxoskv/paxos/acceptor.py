@@ -265,13 +265,15 @@ class Acceptor:
             found = floor
         return found
 
-    def saved(self, key: bytes, blob: bytes | None) -> bytes | None:
-        """Return what a checkpoint may write for the key.
+    def tombstone_to_keep(self, key: bytes, row: int) -> bytes | None:
+        """Return the dropped tombstone, if any, that a checkpoint of the rows up to `row` must write for the key (C2).
 
         A tombstone stays in storage until its drop is committed, or a crash could leave neither tombstone nor floor.
+        A drop up to `row` is committed, even if `committed` has not reported it yet. The checkpoint trims it together
+        with the votes that follow it, so it must write those.
         """
         dropped = self._dropped.get(key)
-        return blob if dropped is None else dropped[1]
+        return dropped[1] if dropped is not None and dropped[0] > row else None
 
     def is_dropping(self) -> bool:
         """Whether any drop is uncommitted."""

@@ -114,6 +114,14 @@ class Records(RecordCache[Record]):
         No record may be created for one: it could change and be evicted before the stale result arrives.
         """
 
+    def is_uncommitted(self, record: Record) -> bool:
+        """Keep a record in memory until its vote is committed, even if a checkpoint has written it (C3).
+
+        A reloaded record counts as durable, so its vote would be revealed. But only the journal protects a vote from
+        the replay of an earlier purge.
+        """
+        return record.prior is not None
+
     def _has_none(self, key: bytes) -> bool:
         """Whether a non-resident key is known to have no stored record."""
         return key not in self.loading and (self.complete or self.stored.lacks(key))

@@ -39,6 +39,8 @@ class Recovery:
         self._maps = maps
         self._saved = self._due = bytes(_FLOOR_BYTES)
         """The value of `FLOOR_KEY` in storage, and the one that the current checkpoint will save."""
+        self._row = 0
+        """The last journal row that the current checkpoint will trim."""
         self._checkpointed: MapState | None = None
         """The map state that was in storage at startup."""
         self._replayed = 0
@@ -124,7 +126,7 @@ class Recovery:
     def begin_checkpoint(self, sequence: int) -> None:
         """Fix the floor and metadata that this checkpoint will save."""
         # Use the floor as of the oldest retained row. With a later one, replay would refuse acknowledged votes (B12).
-        row = max(sequence, self._acceptor.durable)
+        row = self._row = max(sequence, self._acceptor.durable)
         self._due = self._acceptor.floor_at(row).to_bytes(_FLOOR_BYTES, "big")
         map_state = self._maps.at(row)
         metadata = Metadata(map_state if map_state.epoch else None, self._acceptor.time_floor)
@@ -139,10 +141,10 @@ class Recovery:
             self._saved = self._due
             return [(FLOOR_KEY, self._due)]
         if self._acceptor.is_dropping():
-            for index, (key, blob) in enumerate(blobs):
-                saved = self._acceptor.saved(key, blob)
-                if saved is not blob:
-                    blobs[index] = (key, saved)
+            for index, (key, _) in enumerate(blobs):
+                tombstone = self._acceptor.tombstone_to_keep(key, self._row)
+                if tombstone is not None:
+                    blobs[index] = (key, tombstone)
                     self._records.stored.saving((key,), 0)
                     self._records.mark_dirty(self._records.resident[key])
         return blobs

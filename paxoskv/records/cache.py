@@ -99,6 +99,10 @@ class RecordCache(Generic[RecordT]):
         """Decode a stored record, or make a negative entry for None. Raise ValueError for invalid bytes."""
         raise NotImplementedError
 
+    def is_uncommitted(self, record: RecordT) -> bool:
+        """Whether a record that needs no checkpoint must still wait for a journal commit before it is evicted."""
+        return False
+
     @property
     def unsaved_count(self) -> int:
         """Number of keys whose stored record may be missing or stale."""
@@ -191,6 +195,7 @@ class RecordCache(Generic[RecordT]):
                 or record.busy
                 or record.key in self.awaited
                 or (spares and self.negative_entries and not is_negative)
+                or self.is_uncommitted(record)
             ):
                 record.used = False
                 clock.append(record)
@@ -244,8 +249,8 @@ class RecordCache(Generic[RecordT]):
     def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
         """Return the checkpoint's next records. None means delete the record.
 
-        A record is written in its current state, which may be ahead of the durable journal. That is safe: to other
-        nodes it looks like a lost reply.
+        A record is written in its current state, which may be ahead of the durable journal. After a crash, that looks
+        like a lost reply to other nodes. Until then, `is_uncommitted` can keep the stored state from being used.
         """
         while self.order_checkpoint():
             pass

@@ -573,3 +573,26 @@ PAXOS_MEMORY = (
         "    records.loading.difference_update(keys)",
     ),
 )
+
+
+def _tombstone_of_any_row(acceptor: Any, key: bytes, row: int) -> bytes | None:
+    return acceptor._dropped[key][1] if key in acceptor._dropped else None
+
+
+KEEPS_DROPPED_TOMBSTONE = MethodMutant(
+    "checkpoint writes a tombstone whose drop it trims", "C2", _ACCEPTOR + "tombstone_to_keep", _tombstone_of_any_row
+)
+EVICTS_UNCOMMITTED = MethodMutant(
+    "record evicted before its vote is committed",
+    "C3",
+    "paxoskv.paxos.records:Records.is_uncommitted",
+    lambda records, record: False,
+)
+IGNORES_UNCOMMITTED_VOTE = MethodMutant(
+    "sync overlooks its own uncommitted vote",
+    "M5",
+    "paxoskv.paxos.move.sync:Sync._note_uncommitted_votes",
+    lambda sync, own_page: None,
+)
+# Found by the simulator, and by tests/paxos/test_slow_journal.py.
+PAXOS_SLOW_JOURNAL = (KEEPS_DROPPED_TOMBSTONE, EVICTS_UNCOMMITTED, IGNORES_UNCOMMITTED_VOTE)

@@ -135,7 +135,7 @@ def test_a_silent_peer_is_pinged_before_it_is_suspected(engine: PaxosEngine) -> 
 def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engine: PaxosEngine) -> None:
     """Only the record identifies the owner."""
     answered_relay(engine, KEY)
-    engine.committed(1, 0.0)
+    engine.committed(engine.acceptor.sequence - 1, 0.0)
     engine.begin_checkpoint(0)
     engine.flushed([key for key, _ in engine.checkpoint_slice(10)])
     engine.records.cache_bytes = 0

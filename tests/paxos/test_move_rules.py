@@ -242,7 +242,7 @@ def test_an_unchosen_vote_is_not_copied():
     assert cluster.get((3, 6)) == cluster.get((5, 6))
 
 
-@catches("M5", SYNC + "_install", ".accepted > version:", ".accepted < 0:")
+@catches("M5", SYNC + "_keys_with_later_vote", ".accepted > version", ".accepted < 0")
 def test_a_replica_disputes_its_own_vote_if_the_sources_lack_it():
     cluster = two_unchosen_votes(5, (5, 6, 7))
     vote(cluster, (6, 7), 5, b"x")  # Read repair reaches the new replicas before they have any promise.

@@ -169,9 +169,9 @@ def test_a_checkpoint_keeps_the_tombstone_until_its_drop_is_on_the_disk(acceptor
     acceptor.prepare([KEY], [ballots.make_ballot(9, 1)], [0])
     acceptor.end_iteration()
     acceptor.committed(acceptor.sequence - 3)
-    assert acceptor.saved(KEY, None) == tombstone
+    assert acceptor.tombstone_to_keep(KEY, 0) == tombstone
     acceptor.committed(acceptor.sequence - 1)
-    assert acceptor.saved(KEY, None) is None
+    assert acceptor.tombstone_to_keep(KEY, 0) is None
 
 
 def test_replay_drops_a_stale_record_that_it_recreated() -> None:

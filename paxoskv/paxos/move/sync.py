@@ -64,6 +64,8 @@ class Sync:
         self._cursor = self._store.latest.cursor if self._sources else None
         """Start of the current page, or None when there is nothing left to do."""
         self._received: dict[int, SyncPage] = {}
+        self._uncommitted: list[bytes] = []
+        """Keys whose vote was not yet committed when this node read its own page."""
         self._merged: SyncPage | None = None
         self._is_installed = False
         self._disputed: dict[bytes, Operation | None] = {}
@@ -130,14 +132,36 @@ class Sync:
         # Any page of this epoch was read behind the fence, so its request number does not matter.
         elif self._merged is None and page.epoch == context.epoch and page.following != page.start == self._cursor:
             self._received[sender] = page
+            if sender == context.node:
+                self._note_uncommitted_votes(page)
             if all([is_majority(group.old, self._received) for group in self._sources]):
                 merged, disputed = merge_pages(context.placement, context.node, self._received)
-                self._merged, self._disputed = merged, dict.fromkeys(disputed)
+                disputed += [key for key in self._uncommitted if merged.following is None or key < merged.following]
+                self._merged, self._disputed, self._uncommitted = merged, dict.fromkeys(disputed), []
                 self._read_s = context.now - self._requested_at
                 self._wake = context.now + context.timeout(context.timing.resend_s)
                 context.wake_by(self._wake)
                 self._responsive, self._received = set(self._received), {}
                 self._install(merged)
+
+    def _note_uncommitted_votes(self, own_page: SyncPage) -> None:
+        """Remember to dispute the votes that this node's page, which it has just read, omits (D1).
+
+        The merged page leaves out a key on which that page agrees with the others, so `_install` would not check it.
+        """
+        self._uncommitted = self._keys_with_later_vote(own_page)
+
+    def _keys_with_later_vote(self, page: SyncPage) -> list[bytes]:
+        """Return the keys whose resident record has a later vote than the page.
+
+        Such a vote may be older than a promise that the sources report.
+        """
+        resident = self._acceptor.records.resident
+        return [
+            key
+            for key, version in zip(page.keys, page.versions, strict=True)
+            if key in resident and resident[key].accepted > version
+        ]
 
     def _install(self, page: SyncPage) -> None:
         context, acceptor = self._context, self._acceptor
@@ -145,10 +169,7 @@ class Sync:
             return
         if not context.serving or not self._pending_loads.has(context.node, page, page.keys):
             return
-        for key, version in zip(page.keys, page.versions, strict=True):
-            # The sources did not report this node's vote, which may be older than a promise that they did report.
-            if acceptor.records.resident[key].accepted > version:
-                self._disputed[key] = None
+        self._disputed.update(dict.fromkeys(self._keys_with_later_vote(page)))
         acceptor.adopt(page.keys, page.promised, page.versions, page.registers)
         acceptor.raise_floor(page.floor)
         acceptor.raise_time_floor(page.time_floor)
