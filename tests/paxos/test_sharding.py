@@ -5,13 +5,13 @@ import pytest
 from harness.moves import KEY, MovingCluster, key_where
 from harness.mutants import Mutant, planted
 
-from paxoskv.cluster.map import Member
+from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.cluster.placement import Placement
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, INCR, OK, PUT, Operation
 from paxoskv.core.scan import ScanOperation
-from paxoskv.core.system_keys import is_system_key
+from paxoskv.core.system_keys import MAP_KEY, is_system_key
 from paxoskv.paxos.messages import Accepted, GcRequest, SyncRequest
 from paxoskv.sim.run import Simulations, Totals
 
@@ -280,6 +280,20 @@ def test_a_map_that_was_chosen_unnoticed_takes_effect_without_waiting_for_a_fail
                 step(node)
     cluster.run_among()
     assert cluster.map(2).ids == (1, 2)
+
+
+@pytest.mark.parametrize("fields", [pytest.param(9, id="added field"), pytest.param(5, id="omitted defaults")])
+def test_moves_continue_from_a_map_that_another_release_encoded(fields):
+    cluster = MovingCluster()
+    cluster.begin_move((1, 2, 3), (1, 2))
+    cluster.finish_move((1, 2, 3))
+    current = cluster.map(1)
+    foreign = msgspec.msgpack.encode([*msgspec.msgpack.decode(current.encode()), "unknown"][:fields])
+    assert ClusterMap.decode(foreign) == current
+    cluster.put((1, 2), foreign, MAP_KEY)
+    cluster.begin_move((1, 2), (2,))
+    cluster.finish_move((1, 2))
+    assert cluster.map(2).ids == (2,)
 
 
 def test_simulated_moves_under_faults_break_no_invariant():

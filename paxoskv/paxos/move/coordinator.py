@@ -52,6 +52,8 @@ class MoveCoordinator:
         """An operation on the map's register is in flight."""
         self._is_unsure = False
         """The last such operation failed, so a newer map may be chosen without any node knowing."""
+        self._successor: ClusterMap | None = None
+        """The map to write once the read in flight has returned its predecessor."""
         self._wake = 0.0
 
     # Choosing.
@@ -60,7 +62,17 @@ class MoveCoordinator:
         """Try to replace the installed map."""
         latest = self._store.latest
         if successor.epoch == latest.epoch + 1:
-            self._run(Operation(operations.CAS, MAP_KEY, successor.encode(), latest.map if latest.epoch else None))
+            self._swap(successor)
+
+    def _swap(self, successor: ClusterMap) -> None:
+        """Read the register, and then replace the bytes found there.
+
+        Another release may have encoded the same map differently. The read also shows that a quorum is still there, so
+        that a move does not finish onto a replica that was lost after it synced.
+        """
+        if not self._is_busy:
+            self._successor = successor
+            self.refresh()
 
     def refresh(self) -> None:
         """Read the map's register, in case a map was chosen and its proposer failed before telling anyone."""
@@ -77,8 +89,17 @@ class MoveCoordinator:
         self._is_busy, self._is_unsure = False, result.status >= operations.ERROR_STATUS_MIN
         is_swapped = operation.kind == operations.CAS and result.status == operations.OK
         chosen = operation.argument if is_swapped else result.value
-        if result.status in (operations.OK, operations.CONDITION_FAILED) and isinstance(chosen, bytes):
-            self.offer(ClusterMap.decode(chosen))
+        successor, self._successor = self._successor, None
+        if self._is_unsure:
+            return
+        stored = chosen if isinstance(chosen, bytes) else None
+        epoch = 0
+        if stored is not None:
+            found = ClusterMap.decode(stored)
+            epoch = found.epoch
+            self.offer(found)
+        if successor is not None and successor.epoch == epoch + 1:
+            self._run(Operation(operations.CAS, MAP_KEY, successor.encode(), stored))
 
     def offer(self, chosen: ClusterMap) -> None:
         """Install a chosen map if it is newer, and send it to the peers ahead of any request that depends on it."""
@@ -152,7 +173,7 @@ class MoveCoordinator:
         if context.placement.map.move is not None:
             self._record_progress(context.node, self._sync.is_complete, self._sync.pages)
             if not self._awaits_member() and self._is_synced():
-                self.propose(context.placement.map.finish_move())
+                self._swap(context.placement.map.finish_move())
         if self._is_unsure:
             self.refresh()
 
