@@ -12,12 +12,16 @@ def majority(members: tuple[int, ...]) -> int:
 
 def is_majority(members: tuple[int, ...], nodes: Container[int]) -> bool:
     """Whether `nodes` include a majority of `members`."""
-    return len([node for node in members if node in nodes]) >= majority(members)
+    return _count(members, nodes) >= majority(members)
+
+
+def _count(members: tuple[int, ...], nodes: Container[int]) -> int:
+    return len([node for node in members if node in nodes])
 
 
 def is_quorum(group: ReplicaSet, nodes: Container[int]) -> bool:
     """Whether `nodes` include a quorum of `group`."""
-    return is_majority(group.old, nodes) and (not group.is_joint or is_majority(group.new, nodes))
+    return is_majority(group.old, nodes) and (not group.is_joint or _count(group.new, nodes) >= group.new_votes)
 
 
 class Tally:

@@ -33,7 +33,13 @@ class Configuration:
     def voters(self) -> ReplicaSet:
         """The nodes that elect leaders and commit entries."""
         replicas = self.map.ranges[0]
-        return ReplicaSet(replicas.old, replicas.new if self.is_joint else ())
+        if not self.is_joint:
+            return ReplicaSet(replicas.old)
+        return ReplicaSet(replicas.old, replicas.new, self._joint_votes(len(replicas.new)))
+
+    def _joint_votes(self, new_voters: int) -> int:
+        """Return the fewest new voters that intersect each of their majorities (C2)."""
+        return (new_voters + 1) // 2
 
     def permits(self, proposal: ClusterMap) -> bool:
         """Whether a proposed map may come next. It may begin or abort a move, but never change the old voters (C2)."""

@@ -176,6 +176,7 @@ class Election:
         self._become(PRE_CANDIDATE, self.term, 0)
         self._voters = {self._context.node}
         self._ask(self.term + 1, is_pre_vote=True, by_transfer=False)
+        self._count(self._context.node)  # A single node that is growing to two is a quorum by itself.
 
     def _campaign(self, by_transfer: bool) -> None:
         self.counters["elections"] += 1

@@ -373,7 +373,7 @@ class Leader:
         voters = self._context.voters
         index = self._majority_match(voters.old)
         if voters.is_joint:
-            index = min(index, self._majority_match(voters.new))
+            index = min(index, self._matches(voters.new)[voters.new_votes - 1])
         if index <= log.committed or log.term_at(index) != self.term:
             return False
         for committed in range(max(log.committed, log.base_index) + 1, index + 1):
@@ -390,10 +390,14 @@ class Leader:
 
     def _majority_match(self, voters: tuple[int, ...]) -> int:
         """Highest index that a majority of `voters` has stored."""
+        matches = self._matches(voters)
+        return matches[majority(voters) - 1]
+
+    def _matches(self, voters: tuple[int, ...]) -> list[int]:
+        """The last index that each of `voters` has stored, descending."""
         stored = {peer: follower.match for peer, follower in self.followers.items()}
         stored[self._context.node] = self.durable
-        matches = sorted([stored.get(voter, 0) for voter in voters], reverse=True)
-        return matches[majority(voters) - 1]
+        return sorted([stored.get(voter, 0) for voter in voters], reverse=True)
 
     # Reads.
 

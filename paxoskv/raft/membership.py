@@ -10,6 +10,10 @@ A move takes three configuration entries:
 (C1) A node counts votes by the last configuration in its log, committed or not.
 (C2) The quorums of consecutive configurations intersect.
 (C3) A leader appends a configuration only once the previous one and an entry of its own term are committed.
+(C4) A leader appends the final entry only once a majority of the new voters has stored the joint entry.
+
+A joint quorum is a majority of the old voters and at least half of the new ones, which is enough for (C2). When one
+node is added, every old majority is such a quorum, so the newcomer is not needed until the final entry.
 
 The *chosen* map is the newest one known to be committed. Peers may report it ahead of the log. It tells the driver whom
 to connect to, and a node that it has been removed, but never decides a quorum.
@@ -132,9 +136,13 @@ class Membership:
         self._proposal = None
         if move is None:
             return None
-        if active.is_joint:
-            return active.successor(active.map.finish_move(), index)
         ready = leader.caught_up_nodes(active_index)
-        if ready.issuperset(move.joining) and is_majority(active.map.ranges[0].new, ready):
+        if active.is_joint:
+            return active.successor(active.map.finish_move(), index) if self._has_new_majority(ready) else None
+        if ready.issuperset(move.joining) and self._has_new_majority(ready):
             return active.successor(active.map, index, is_joint=True)
         return None
+
+    def _has_new_majority(self, ready: set[int]) -> bool:
+        """Whether these nodes could commit the final entry, after which the move cannot be aborted (C4)."""
+        return is_majority(self._active.map.ranges[0].new, ready)

@@ -1,12 +1,13 @@
 """Online membership changes: (C1) to (C3) in `paxoskv.raft.membership`, (T2) in `paxoskv.raft.purge`."""
 
+import msgspec
 import pytest
-from harness.mutants import Mutant, planted
+from harness.mutants import MethodMutant, Mutant, planted
 from harness.raft import Cluster
 from msgspec.structs import replace
 from raft.test_purge import KEY, delete, get, purging, put, tend
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.raft import messages
 from paxoskv.raft.configuration import VERSION_FLOOR_MAX, Configuration, decode_configuration
 from paxoskv.raft.origin import REMOVED
@@ -60,12 +61,58 @@ def test_single_node_grows_to_three_and_can_then_fail():
 
 def test_dead_newcomer_blocks_neither_writes_nor_the_abort():
     cluster = purging(1)
-    cluster.move(1, 1, 2)
+    cluster.move(1, 2)
     cluster.settle(1)
     cluster.run(1, put(b"v"))
     cluster.propose(1, cluster.engine(1).cluster_map.abort_move())
     await_epoch(cluster, 2)
     assert cluster.engine(1).cluster_map.ids == (1,)
+
+
+def joint_with_newcomer(nodes):
+    """Return a cluster that adds a node, and whose leader has just appended the joint entry."""
+    cluster = purging(nodes)
+    cluster.run(1, put(b"v"))
+    begin(cluster, *range(1, nodes + 2))
+    assert step_until(cluster, lambda: cluster.engine(1).context.voters.is_joint)
+    return cluster
+
+
+def test_newcomer_lost_after_the_joint_entry_blocks_neither_elections_nor_the_abort():
+    for survivors, lost in (((1,), (2,)), ((1, 2), (3, 4))):
+        cluster = joint_with_newcomer(lost[-1] - 1)
+        for node in lost:
+            cluster.crash(node)
+        cluster.exchange(*survivors)
+        for node in survivors:
+            cluster.crash(node)
+            cluster.restart(node)
+        cluster.settle(3)
+        assert cluster.leader()
+        assert cluster.engine(1).context.voters.is_joint
+        cluster.run(1, put(b"w"))
+        cluster.propose(1, cluster.engine(1).cluster_map.abort_move())
+        await_epoch(cluster, 2)
+        assert cluster.engine(1).cluster_map.ids == (*survivors, *lost[:-1])
+        assert cluster.run(1, get()).value == b"w"
+
+
+def test_old_voters_cannot_act_if_the_new_ones_could_have_finished_without_them():
+    cluster = purging()
+    begin(cluster, 1, 2, 4)
+    assert step_until(cluster, lambda: cluster.engine(1).context.voters.is_joint)
+    committed = cluster.engine(1).log.committed
+    cluster.exchange(1, 3)
+    assert cluster.engine(1).log.committed == committed
+
+
+def test_move_accepts_a_map_with_a_field_of_a_later_release():
+    cluster = purging()
+    joint = cluster.engine(1).cluster_map.begin_move(map(Member, (1, 2)), 0)
+    foreign = msgspec.msgpack.encode([*msgspec.msgpack.decode(joint.encode()), "unknown"])
+    cluster.say(2, 1, messages.ProposeMap(cluster.engine(1).election.term, foreign))
+    await_epoch(cluster, 2)
+    assert cluster.engine(2).cluster_map == joint.finish_move()
 
 
 def test_removed_leader_hands_over_and_refuses_requests():
@@ -231,9 +278,21 @@ def mutant(name, rule, where, old, new):
     return Mutant(name, rule, "paxoskv.raft." + where, old, new)
 
 
+def method_mutant(name, rule, where, function):
+    return MethodMutant(name, rule, "paxoskv.raft." + where, function)
+
+
+_VOTES = "configuration:Configuration._joint_votes"
 _NEXT = "membership:Membership.next_configuration"
 _OLD_ONLY = ("self._context.voters", "type(self._context.voters)(self._context.voters.old)")
 CAUGHT_BY = {
+    test_newcomer_lost_after_the_joint_entry_blocks_neither_elections_nor_the_abort: [
+        method_mutant("joint quorum needs the newcomer", "C2", _VOTES, lambda self, voters: voters // 2 + 1),
+        method_mutant("finish without the newcomer", "C4", "membership:Membership._has_new_majority", lambda *_: True),
+    ],
+    test_old_voters_cannot_act_if_the_new_ones_could_have_finished_without_them: [
+        method_mutant("less than half of the new voters", "C2", _VOTES, lambda self, voters: voters // 2)
+    ],
     test_joint_reads_and_writes_need_both_majorities: [
         mutant("old voters commit alone", "C2", "leader:Leader.commit", "voters.is_joint", "False"),
         mutant("new voters commit alone", "C2", "leader:Leader.commit", "voters.old", "voters.new"),
