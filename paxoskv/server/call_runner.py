@@ -76,7 +76,7 @@ class CallRunner:
         self._tasks.pop(request.id, None)
 
     async def _invoke(self, request: wire.CallRequest) -> bytes:
-        call = self._dispatcher.admit_call(request.name, self._session)
+        call = self._dispatcher.admit_call(request.name, request.payload, self._session)
         try:
             argument = msgspec.msgpack.decode(request.payload, type=call.request_type)
         except framing.MALFORMED as error:

@@ -207,12 +207,12 @@ class Dispatcher:
             answer: tuple[Operation, Result] = (operation, error or Result(OK, None, 0))
             self._context.loop.call_soon(self.deliver, [answer])
 
-    def admit_call(self, name: str, session: Session) -> Call:
+    def admit_call(self, name: str, payload: bytes, session: Session) -> Call:
         """Look up a call, or raise the error that refuses it."""
         call = self.calls.by_name.get(name)
         if call is None:
             raise errors.BadRequest(f"unknown call {name!r}; the node may run an older release")
-        if (error := self.policy.check_session(session, call.access)) is not None:
+        if (error := self.policy.check_session(session, call.access_for(payload))) is not None:
             raise error_of(error)
         return call
 

@@ -1,6 +1,8 @@
 """Serves the calls behind `paxoskv member` and `paxoskv serve --join`."""
 
+import asyncio
 from functools import partial
+from typing import Final
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
@@ -12,6 +14,13 @@ from paxoskv.server.context import NodeContext
 from paxoskv.server.members import Members, Planner
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import members as wire
+
+_POLL_S: Final = 0.05
+_SETTLE_S_MAX: Final = 4.0
+
+
+class _Stuck(OutcomeUnknown):
+    """An undecided change that the client must not repeat by itself, because the operator has to act."""
 
 
 class MemberCalls:
@@ -26,7 +35,7 @@ class MemberCalls:
     def register(self, calls: CallTable) -> None:
         """Add the handlers to a node's calls."""
         calls.register(wire.LIST, type(None), self._list, Access.STATUS)
-        calls.register(wire.CHANGE, wire.ChangeRequest, self._change, Access.ADMIN)
+        calls.register(wire.CHANGE, wire.ChangeRequest, self._change, Access.ADMIN, _is_abort)
         calls.register(wire.JOIN, wire.JoinRequest, self._join, Access.ADMIN)
         calls.register(wire.RESUME_JOIN, wire.Candidate, self._resume_join, Access.ANYONE)
 
@@ -42,38 +51,79 @@ class MemberCalls:
         self._check_informed()
         try:
             if isinstance(request.change, wire.Abort):
-                await self._members.abort(request.change.epoch, request.dry_run)
+                await self._abort(request.change.epoch, request.dry_run)
                 return wire.ChangeReply("accepted", epoch=self._context.cluster_map.epoch)
-            planner = await self._planner(request.change)
-            if request.dry_run:
-                joint = self._members.preview(planner) or self._context.cluster_map
-            else:
-                joint = await self._members.begin(planner)
+            joint = await self._begin(request.change, request.dry_run)
+        except _Stuck:
+            raise
         except OutcomeUnknown as error:
             return wire.ChangeReply("undecided", str(error))
         except Unavailable as error:
             return wire.ChangeReply("busy" if isinstance(error, move_plan.Busy) else "refused", str(error))
         return wire.ChangeReply("accepted", "", joint.epoch, move_plan.transfers(joint), move_plan.warnings(joint))
 
-    async def _planner(self, change: wire.Remove | wire.Replace | wire.SetReplicas) -> Planner:
+    async def _abort(self, epoch: int, dry_run: bool = False) -> None:
+        """End the move of this epoch, or raise an error that names the nodes for which the abort waits."""
+        try:
+            await self._members.abort(epoch, dry_run)
+        except (move_plan.Busy, OutcomeUnknown):
+            current, up = self._context.cluster_map, self._reachable()
+            if current.epoch != epoch:
+                raise
+            move_plan.check_abort_quorum(current, up)
+            if reason := move_plan.explain_late_abort(current, up):
+                raise _Stuck(reason) from None
+            raise
+
+    def _reachable(self) -> list[int]:
+        return [member.id for member in self._members.describe().members if member.up]
+
+    def _lost_joiners(self) -> list[int]:
+        move, up = self._context.cluster_map.move, self._reachable()
+        return [node for node in (move.joining if move else ()) if node not in up]
+
+    async def _begin(self, change: wire.Remove | wire.Replace | wire.SetReplicas, dry_run: bool) -> ClusterMap:
+        """Begin a change. One that removes a lost joiner first aborts the move, which may be waiting for that node."""
+        planner: Planner
         if isinstance(change, wire.Remove):
-            return partial(move_plan.without_nodes, nodes=change.nodes)
-        if isinstance(change, wire.SetReplicas):
+            planner = partial(move_plan.without_nodes, nodes=change.nodes)
+            if not dry_run and set(self._lost_joiners()).intersection(change.nodes):
+                planner(self._context.cluster_map)  # Refuse an unknown id before anything changes.
+                await self._abort(self._context.cluster_map.epoch)
+        elif isinstance(change, wire.SetReplicas):
             if self._context.config.mode == "raft" and change.replicas:
                 raise BadRequest(RAFT_IS_NOT_SHARDED)
-            return partial(move_plan.with_replicas, replicas=change.replicas)
-        replaced = move_plan.find_staying(self._context.cluster_map, change.node)
-        if replaced is None:
-            return lambda current: None
-        try:
-            candidate = await _find_candidate(self._context, change.standby or replaced.peer)
-            await _check_reachable(self._context, candidate)
-        except Unavailable as error:
-            raise Unavailable(
-                f"{error}; start the new node with `paxoskv serve --join ... --standby`, and pass its peer address "
-                "to --with"
-            ) from None
-        return partial(move_plan.with_candidate, candidate=candidate, replaces=change.node)
+            planner = partial(move_plan.with_replicas, replicas=change.replicas)
+        elif (replaced := move_plan.find_staying(self._context.cluster_map, change.node)) is None:
+            return self._context.cluster_map
+        else:
+            candidate = await _find_standby(self._context, change.standby or replaced.peer)
+            if not dry_run and change.node in self._lost_joiners():
+                return await self._replace_joiner(change.node, candidate)
+            planner = partial(move_plan.with_candidate, candidate=candidate, replaces=change.node)
+        if dry_run:
+            return self._members.preview(planner) or self._context.cluster_map
+        return await self._members.begin(planner)
+
+    async def _replace_joiner(self, joiner: int, candidate: wire.Candidate) -> ClusterMap:
+        """Abort the move that adds `joiner`, and add the candidate in its place."""
+        context = self._context
+        aborted = context.cluster_map
+        await self._abort(aborted.epoch)
+        # Only this call knows whom the joiner was replacing, so it waits for the members itself.
+        deadline = context.now() + _SETTLE_S_MAX
+        while True:
+            try:
+                return await self._members.begin(
+                    lambda current: move_plan.in_place_of_joiner(current, candidate, joiner, aborted)
+                )
+            except (Unavailable, OutcomeUnknown) as error:
+                if not isinstance(error, move_plan.Busy) or context.now() > deadline:
+                    raise _Stuck(
+                        f"the join of node {joiner} has ended, but its replacement may not have been admitted: "
+                        f"{error}; check `paxoskv member list`, and start the new node with `paxoskv serve --join`"
+                    ) from None
+            await asyncio.sleep(_POLL_S)
 
     async def _join(self, caller: Caller, request: wire.JoinRequest) -> wire.JoinReply:
         self._check_informed()
@@ -90,7 +140,7 @@ class MemberCalls:
                     return wire.JoinReply(reason=f"run `paxoskv member replace ID --with {candidate.peer}`")
                 current = self._context.cluster_map
                 if current.move and replaced(current) in current.move.joining and self._admission(candidate) is None:
-                    await self._members.abort(current.epoch, dry_run=False)  # It waits for a disk that is gone.
+                    await self._replace_joiner(replaced(current), candidate)
                 await self._members.begin(lambda newest: move_plan.with_candidate(newest, candidate, replaced(newest)))
             except Unavailable as error:
                 return wire.JoinReply(reason=str(error))
@@ -125,6 +175,23 @@ class MemberCalls:
                     current.encode(),
                 )
         return None
+
+
+def _is_abort(request: wire.ChangeRequest) -> bool:
+    """Confirming the users needs the joint quorum, which an abort must be able to do without."""
+    return isinstance(request.change, wire.Abort)
+
+
+async def _find_standby(context: NodeContext, address: str) -> wire.Candidate:
+    try:
+        candidate = await _find_candidate(context, address)
+        await _check_reachable(context, candidate)
+    except Unavailable as error:
+        raise Unavailable(
+            f"{error}; start the new node with `paxoskv serve --join ... --standby`, and pass its peer address "
+            "to --with"
+        ) from None
+    return candidate
 
 
 async def _find_candidate(context: NodeContext, address: str) -> wire.Candidate:

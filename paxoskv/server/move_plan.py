@@ -9,9 +9,13 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from paxoskv.cluster.layout import Nodes
 from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.cluster.membership import named
+from paxoskv.cluster.quorum import is_majority
 from paxoskv.core.errors import BadRequest, Unavailable
+from paxoskv.core.slots import key_slot
+from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.server.config import ClusterConfig
 from paxoskv.wire.members import Candidate, Transfer
 
@@ -78,6 +82,20 @@ def with_candidate(current: ClusterMap, candidate: Candidate, replaces: int) -> 
     return Target([*others, new], current.replicas)
 
 
+def in_place_of_joiner(current: ClusterMap, candidate: Candidate, joiner: int, joint: ClusterMap) -> Target | None:
+    """Return the target that gives a candidate the role of a node whose move, `joint`, has ended. Raises Busy too."""
+    assert joint.move is not None
+    if joiner in current.ids:
+        return with_candidate(current, candidate, joiner)
+    predecessors = dict(zip(joint.move.joining, joint.move.leaving, strict=False))
+    zone = candidate.zone or _zone_of(joint, joiner)
+    return with_candidate(current, replace(candidate, zone=zone), predecessors.get(joiner, 0))
+
+
+def _zone_of(cluster_map: ClusterMap, node: int) -> str:
+    return next(member.zone for member in cluster_map.members if member.id == node)
+
+
 def with_addresses(current: ClusterMap, own: Member) -> Target | None:
     """Return the target that records a member's new addresses."""
     members = [
@@ -115,7 +133,10 @@ def from_file(
 
 
 def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
-    """Raise Unavailable unless every old and new replica set has a majority among the available nodes."""
+    """Raise Unavailable unless every old and new replica set has a majority among the available nodes.
+
+    A joining node counts only in a set with no member down, where the cluster cannot grow without relying on it.
+    """
     for each in joint.ranges:
         for nodes, verb in ((each.old, "has"), (each.new, "would have")):
             down = [node for node in nodes if node not in available]
@@ -124,6 +145,37 @@ def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
                     f"the replica set of nodes {named(nodes)} {verb} no quorum (unreachable: {named(down)}); "
                     "restore the unreachable nodes first" + (", or remove or replace them" if nodes != each.old else "")
                 )
+    for each in joint.ranges:
+        _check_independent_of_newcomers(each.new, joint.move.joining if joint.move else (), available)
+
+
+def _check_independent_of_newcomers(nodes: Nodes, joining: Nodes, available: Collection[int]) -> None:
+    down = [node for node in nodes if node not in available]
+    if down and not is_majority(nodes, set(available).difference(joining)):
+        raise Unavailable(
+            f"node {down[0]} is unreachable, so the replica set of nodes {named(nodes)} would lose its quorum if the "
+            f"new node failed; restore node {down[0]} first or, if it is lost, join with `--replace {down[0]}`"
+        )
+
+
+def check_abort_quorum(joint: ClusterMap, available: Collection[int]) -> None:
+    """Raise Busy unless a majority of the map's old replicas is available."""
+    old = joint.range_of(key_slot(MAP_KEY)).old
+    if not is_majority(old, available):
+        down = named([node for node in old if node not in available])
+        raise Busy(f"an abort needs a majority of nodes {named(old)}; restart the unreachable ones ({down})")
+
+
+def explain_late_abort(joint: ClusterMap, available: Collection[int]) -> str:
+    """Return why the old replicas could not decide an abort, or "" if the move can still finish."""
+    new = joint.range_of(key_slot(MAP_KEY)).new
+    if is_majority(new, available):
+        return ""
+    down = named([node for node in new if node not in available])
+    return (
+        f"the abort is undecided, because the move may already have finished on unreachable nodes ({down}); if "
+        "another attempt fails too, restart those nodes or, if they are lost, salvage the rest (docs/guides/recover.md)"
+    )
 
 
 def transfers(joint: ClusterMap) -> tuple[Transfer, ...]:

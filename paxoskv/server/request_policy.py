@@ -64,9 +64,10 @@ class RequestPolicy:
             return None
         if not session.is_authenticated:
             return _STALE_USERS if self._access.table is None else _NO_LOGIN
-        if needed is not Access.STATUS and self._context.uptime_s() > self._access.valid_until:
+        needs_quorum = needed is not Access.STATUS and needed is not Access.RECOVERY
+        if needs_quorum and self._context.uptime_s() > self._access.valid_until:
             return _STALE_USERS
-        if needed is Access.ADMIN and not session.is_admin:
+        if (needed is Access.ADMIN or needed is Access.RECOVERY) and not session.is_admin:
             if not session.user:
                 return _NO_LOGIN
             return refusal(errors.PermissionDenied, f"user {session.user} lacks the admin right")

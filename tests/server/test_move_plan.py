@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.cluster.membership import Identity, Membership
-from paxoskv.core.errors import BadRequest, ConfigurationError
+from paxoskv.core.errors import BadRequest, ConfigurationError, Unavailable
 from paxoskv.server import config, move_plan
 from paxoskv.server.first_map import first_map, layout_digest
 from paxoskv.server.startup import find_node
@@ -84,3 +85,48 @@ def test_a_host_name_identifies_a_node(name, node):
 def test_an_unknown_host_name_is_refused(name):
     with pytest.raises(ConfigurationError, match="does not identify one node"):
         find_node(file_of(1, 2, 10), name)
+
+
+def moving(old, new, replicas=0):
+    return ClusterMap.of(old, replicas).begin_move(map(Member, new), replicas)
+
+
+@pytest.mark.parametrize(
+    ("new", "replicas"), [((1, 2, 3, 4), 0), ((1, 2, 3, 4), 3), ((2, 3, 4), 0)], ids=["add", "shard", "replace another"]
+)
+def test_a_join_that_needs_the_newcomer_while_a_member_is_down_is_refused(new, replicas):
+    joint = moving((1, 2, 3), new, replicas)
+    down = next(node for each in joint.ranges if 4 in each.new for node in each.new)
+    with pytest.raises(Unavailable, match=f"--replace {down}"):
+        move_plan.check_quorums(joint, {1, 2, 3, 4} - {down})
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "down"),
+    [
+        ((1,), (1, 2), ()),
+        ((1,), (2,), ()),
+        ((1, 2, 3), (1, 2, 4), (3,)),
+        ((1, 2, 3, 4), (1, 2, 3, 4, 5), (4,)),
+        ((1, 2, 3, 4, 5), (1, 2, 3, 4, 6), (4, 5)),
+    ],
+)
+def test_other_joins_are_allowed(old, new, down):
+    move_plan.check_quorums(moving(old, new), {*old, *new} - {*down})
+
+
+def test_the_replacement_of_a_lost_joiner_takes_over_its_role():
+    candidate = Candidate("kv-6.example:1", "kv-6.example:9", "", "disk")
+    joint = SHARDED.begin_move([*SHARDED.members[:3], Member(5, zone="b")], 3)
+    for current in (joint.abort_move(), joint.finish_move()):
+        target = move_plan.in_place_of_joiner(current, candidate, 5, joint)
+        assert [(member.id, member.zone) for member in target.members] == [(1, "a"), (2, "a"), (3, "a"), (6, "b")]
+
+
+def test_an_undecided_abort_names_the_nodes_that_it_needs():
+    joint = moving((1, 2, 3), (1, 2, 3, 4))
+    with pytest.raises(move_plan.Busy, match=r"majority of nodes 1, 2, 3; restart the unreachable ones \(2, 3\)"):
+        move_plan.check_abort_quorum(joint, (1, 4))
+    move_plan.check_abort_quorum(joint, (1, 2))
+    assert "unreachable nodes (3, 4)" in move_plan.explain_late_abort(joint, (1, 2))
+    assert not move_plan.explain_late_abort(joint, (1, 2, 3))
