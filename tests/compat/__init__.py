@@ -1,1 +1,1 @@
-"""Compatibility with the released version: its data, its client, its public interface, and rolling upgrades."""
+"""Compatibility with the released versions: their data, clients and public interfaces, and rolling upgrades."""

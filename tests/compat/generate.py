@@ -1,31 +1,45 @@
-"""Has the released version write the fixtures in `data/`: PYTHONPATH=tests python -m compat.generate"""
+"""Has a release write its fixtures in `data/`: PYTHONPATH=tests python -m compat.generate COMMIT"""
 
-import itertools
+import sys
 import tarfile
 import tempfile
 from pathlib import Path
 
-from compat.release import DATA, ENDINGS, MODES, Release, command
+from compat.release import DATA, FIRST, MODES, SCENARIOS, Release, command
+from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+
+# Certificates expire, so the tests issue their own.
+PACKED = ("expected.json", "cluster.toml", "backup", "node-?/*")
 
 
 def pack(directory: Path, target: Path) -> None:
     with tarfile.open(target, "w:xz") as archive:
-        for path in [directory / "expected.json", directory / "cluster.toml", *sorted(directory.glob("node-?/*"))]:
+        for path in [path for pattern in PACKED for path in sorted(directory.glob(pattern))]:
             member = tarfile.TarInfo(str(path.relative_to(directory)))
             member.size = path.stat().st_size
             with path.open("rb") as file:
                 archive.addfile(member, file)
 
 
-def main() -> None:
+def list_outputs(release: Release, directory: Path, mode: str) -> str:
+    cluster = LocalCluster(prepare(directory, 3, free_base_port(3), mode), http=True)
+    with release.running(cluster):
+        return release.run(command("list_outputs", cluster.config.path))
+
+
+def main(commit: str) -> None:
+    target = DATA / commit
+    target.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
-        release = Release.export(Path(scratch))
-        (DATA / "interface.txt").write_text(release.run(command("list_interface")))
-        for mode, ending in itertools.product(MODES, ENDINGS):
-            directory = Path(scratch, f"{mode}-{ending}")
-            release.run(command("write_data", directory, mode, ending))
-            pack(directory, DATA / f"{directory.name}.tar.xz")
+        release = Release.export(commit, Path(scratch))
+        (target / "interface.txt").write_text(release.run(command("list_interface")))
+        for mode in () if commit == FIRST else MODES:
+            (target / f"{mode}-outputs.txt").write_text(list_outputs(release, Path(scratch, mode), mode))
+        for mode, scenario in SCENARIOS[commit]:
+            directory = Path(scratch, f"{mode}-{scenario}")
+            release.run(command("write_data", directory, mode, scenario))
+            pack(directory, target / f"{directory.name}.tar.xz")
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])

@@ -1,10 +1,13 @@
-"""The released version: its source from the git history, and the data directories that it wrote."""
+"""The released versions: their source from the git history, and the data directories that they wrote."""
 
+import contextlib
+import itertools
 import json
 import os
 import subprocess
 import sys
 import tarfile
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -12,11 +15,18 @@ from unittest import mock
 
 from paxoskv.local.launcher import LocalCluster
 
-COMMIT = "2b23b98"
+FIRST = "2b23b98"
+"""Version 0.1.0, which cannot peer with later ones."""
+LATEST = "e889a799"
+COMMITS = (FIRST, LATEST)
 DATA = Path(__file__).with_name("data")
 PROGRAMS = Path(__file__).with_name("programs")
 MODES = ("paxos", "raft")
-ENDINGS = ("clean", "killed")
+SCENARIOS = {
+    FIRST: [*itertools.product(MODES, ("clean", "killed"))],
+    LATEST: [*itertools.product(MODES, ("killed", "secure", "moving", "replacing")), ("paxos", "sharded")],
+}
+"""By commit: the mode and name of each archive. `programs/write_data.py` describes them."""
 
 
 def command(program: str, *arguments: object) -> list[str]:
@@ -24,9 +34,9 @@ def command(program: str, *arguments: object) -> list[str]:
     return [sys.executable, str(PROGRAMS / f"{program}.py"), *map(str, arguments)]
 
 
-def unpack_data(mode: str, ending: str, directory: Path) -> dict[str, Any]:
-    """Add the directories node-1 to node-3 to `directory`, and return what `programs/write_data.py` stored there."""
-    with tarfile.open(DATA / f"{mode}-{ending}.tar.xz") as archive:
+def unpack_data(mode: str, scenario: str, directory: Path, commit: str = FIRST) -> dict[str, Any]:
+    """Add a cluster's files to `directory`, and return what `programs/write_data.py` stored there."""
+    with tarfile.open(DATA / commit / f"{mode}-{scenario}.tar.xz") as archive:
         for member in archive:
             path = directory / member.name
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -41,10 +51,10 @@ class Release:
     source: Path
 
     @classmethod
-    def export(cls, directory: Path) -> "Release":
+    def export(cls, commit: str, directory: Path) -> "Release":
         """Raises CalledProcessError without the history, and FileNotFoundError without git."""
         root = Path(__file__).parents[2]
-        archive = subprocess.run(["git", "archive", COMMIT, "paxoskv"], cwd=root, capture_output=True, check=True)
+        archive = subprocess.run(["git", "archive", commit, "paxoskv"], cwd=root, capture_output=True, check=True)
         subprocess.run(["tar", "-xf", "-"], cwd=directory, input=archive.stdout, check=True)
         release = cls(directory)
         imported = release.run([sys.executable, "-c", "import paxoskv; print(paxoskv.__file__)"])
@@ -53,7 +63,8 @@ class Release:
 
     @property
     def environment(self) -> dict[str, str]:
-        return os.environ | {"PYTHONPATH": str(self.source), "PYTHONSAFEPATH": "1"}
+        # Without cached bytecode, every process would compile the release again.
+        return os.environ | {"PYTHONPATH": str(self.source), "PYTHONSAFEPATH": "1", "PYTHONDONTWRITEBYTECODE": ""}
 
     def run(self, arguments: list[str]) -> str:
         """Run a command that must succeed, and return its output."""
@@ -62,3 +73,14 @@ class Release:
     def start_node(self, cluster: LocalCluster, node: int) -> None:
         with mock.patch.dict(os.environ, self.environment):
             cluster.start(node)
+
+    @contextlib.contextmanager
+    def running(self, cluster: LocalCluster) -> Iterator[LocalCluster]:
+        """Run all nodes of a new cluster on this release."""
+        try:
+            for node in cluster.config.nodes:
+                self.start_node(cluster, node)
+            self.run(command("wait_until_ready", *cluster.endpoints))
+            yield cluster
+        finally:
+            cluster.stop_all()

@@ -1,5 +1,7 @@
-"""Data directories that the released version wrote open with nothing lost."""
+"""Data directories and backups that released versions wrote open with nothing lost."""
 
+import contextlib
+import dataclasses
 import math
 import os
 import re
@@ -10,13 +12,15 @@ import zlib
 import pytest
 from harness import power_cut
 from harness.backups import run
+from harness.native import node_in_thread, wait_until
 from harness.processes import compiled_shim
 from harness.storage_life import NeverSynced
 
 import paxoskv.sync
-from compat.release import ENDINGS, MODES, command, unpack_data
+from compat.release import FIRST, LATEST, MODES, SCENARIOS, command, unpack_data
 from paxoskv.cluster.membership import Identity
-from paxoskv.local.launcher import LocalCluster, free_base_port
+from paxoskv.core.address import Address
+from paxoskv.local.launcher import PEER_PORT_OFFSET, LocalCluster, free_base_port
 from paxoskv.server import config
 from paxoskv.storage import (
     datafile,
@@ -33,32 +37,162 @@ def cluster_on_free_ports(directory):
     return LocalCluster(config.load(path))
 
 
-@pytest.mark.parametrize("ending", ENDINGS)
-@pytest.mark.parametrize("mode", MODES)
-def test_released_data_keeps_its_values_versions_expiry_and_deletes(tmp_path, mode, ending):
-    expected = unpack_data(mode, ending, tmp_path)
-    entries = {key: (bytes.fromhex(value), version) for key, (value, version) in expected["entries"].items()}
-    cluster = cluster_on_free_ports(tmp_path)
+class RelocatedCluster(LocalCluster):
+    """Runs on free ports, while the nodes keep the addresses in their cluster map. New ones would start moves."""
+
+    def __init__(self, directory, joined):
+        file = config.load(directory / "cluster.toml")
+        self._advertised = dict(file.nodes)
+        self._listed = set(file.nodes)
+        if joined:
+            client, peer = (config.flag_address(port, joined[port]) for port in ("client", "peer"))
+            data = config.DataSetting(f"node-{joined['id']}", directory, "--data")
+            self._advertised[joined["id"]] = config.NodeConfig(joined["id"], client, peer, client, peer, data)
+        base, nodes = free_base_port(max(self._advertised)), {}
+        for number, node in self._advertised.items():
+            client, peer = (Address("127.0.0.1", base + offset + number) for offset in (0, PEER_PORT_OFFSET))
+            nodes[number] = dataclasses.replace(node, client=client, peer=peer, listen_client=client, listen_peer=peer)
+        super().__init__(dataclasses.replace(file, nodes=nodes))
+
+    def options_for(self, number, node):
+        old = self._advertised[number]
+        options = ["--listen-client", node.client, "--listen-peer", node.peer]
+        options += ["--advertise-client", old.client, "--advertise-peer", old.peer]
+        for other in self._advertised.values():
+            options += ["--peer-route", other.peer, self.config.node(other.id).peer]
+        return [str(each) for each in options]
+
+    def start(self, number, arguments=()):
+        return super().start(number, () if number in self._listed else ["--data", str(self.config.node(number).data)])
+
+
+def entries_of(expected):
+    return {key: (bytes.fromhex(value), version) for key, (value, version) in expected["entries"].items()}
+
+
+def assert_expiry(kv, expected, key):
+    assert kv.ttl(key) + time.time() == pytest.approx(expected["expires_at"].get(key, math.inf), abs=60)
+
+
+def assert_contents(kv, expected):
+    entries = entries_of(expected)
+    for key, entry in entries.items():
+        assert kv.get(key) == entry
+        assert_expiry(kv, expected, key)
+    assert {found.key.decode(): (found.value, found.version) for found in kv.scan()} == entries
+    for key in expected["absent"]:
+        assert kv.get(key) == (None, 0)
+
+
+def assert_writes_continue(kv, expected):
+    for key, last_version in expected["absent"].items():
+        assert kv.put(key, "again") > last_version
+    assert kv.incr("journaled/counter").value == 42
+
+
+@contextlib.contextmanager
+def nodes_1_and_3(cluster):
+    """Node 3 is stale, so every correct answer has to come from node 1's disk."""
     try:
-        # Node 3 is stale, so every correct answer has to come from node 1's disk.
         cluster.start(1)
         cluster.start(3)
+        cluster.wait_ready(1)
         cluster.wait_ready(3)
-        if ending == "killed":
-            run(cluster, "compact", "--node", 1)
-        with paxoskv.sync.connect(cluster.endpoints[2:], timeout=60, discover=False) as kv:
-            for key, entry in entries.items():
-                assert kv.get(key) == entry
-                assert kv.ttl(key) + time.time() == pytest.approx(expected["expires_at"].get(key, math.inf), abs=60)
-            assert {found.key.decode(): (found.value, found.version) for found in kv.scan()} == entries
-            for key, last_version in expected["absent"].items():
-                assert kv.get(key) == (None, 0)
-                assert kv.put(key, "again") > last_version
-            assert kv.incr("journaled/counter").value == 42
+        yield
     finally:
         cluster.stop_all()
 
 
+def scenarios(commit, *names):
+    return [(commit, mode, name) for mode, name in SCENARIOS[commit] if name in names]
+
+
+@pytest.mark.parametrize(
+    ("commit", "mode", "scenario"),
+    [
+        *[pytest.param(*each, marks=pytest.mark.slow) for each in scenarios(FIRST, "clean")],
+        *scenarios(FIRST, "killed"),
+        *scenarios(LATEST, "killed"),
+    ],
+)
+def test_released_data_keeps_its_values_versions_expiry_and_deletes(tmp_path, commit, mode, scenario):
+    expected = unpack_data(mode, scenario, tmp_path, commit)
+    cluster = cluster_on_free_ports(tmp_path)
+    with nodes_1_and_3(cluster):
+        if scenario == "killed":
+            run(cluster, "compact", "--node", 1)
+        with paxoskv.sync.connect(cluster.endpoints[2:], timeout=60, discover=False) as kv:
+            assert_contents(kv, expected)
+            assert_writes_continue(kv, expected)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+def test_released_users_keep_their_passwords_and_rights(tmp_path, mode):
+    def connect(user, password=""):
+        ca = tmp_path / "certs" / "ca.crt"
+        return paxoskv.sync.connect(
+            cluster.endpoints[2:], timeout=60, discover=False, tls=ca, user=user, password=password
+        )
+
+    expected = unpack_data(mode, "secure", tmp_path, LATEST)
+    cluster = cluster_on_free_ports(tmp_path)
+    run(None, "certs", "--config", cluster.config.path)
+    with nodes_1_and_3(cluster):
+        with pytest.raises(paxoskv.AuthenticationFailed), connect("") as kv:
+            kv.get("journaled/counter")
+        with connect("root", "root-password") as kv:
+            assert_contents(kv, expected)
+            assert_writes_continue(kv, expected)
+        with connect("reader", "reader-password") as kv:
+            assert kv.get("journaled/counter").value == b"42"
+            with pytest.raises(paxoskv.PermissionDenied):
+                kv.get("checkpointed/counter")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("commit", "mode", "scenario"), scenarios(LATEST, "sharded", "moving", "replacing"))
+def test_a_released_change_of_members_completes_with_all_data(tmp_path, commit, mode, scenario):
+    def is_settled():
+        [node] = kv.status()
+        members = node["membership"]
+        active = [each["id"] for each in members["members"] if each["up"] and each["state"] == "active"]
+        return not node["joining"] and not members["moving"] and active == list(cluster.config.nodes)
+
+    expected = unpack_data(mode, scenario, tmp_path, commit)
+    cluster = RelocatedCluster(tmp_path, expected.get("joined"))
+    cluster.start_all()
+    try:
+        with paxoskv.sync.connect(cluster.endpoints[0], timeout=60, discover=False) as kv:
+            assert_contents(kv, expected)
+        with paxoskv.sync.connect(cluster.endpoints[-1], timeout=60, discover=False) as kv:
+            wait_until(is_settled)
+            cluster.stop(1)  # Some quorums now need the new member.
+            assert_contents(kv, expected)
+            assert_writes_continue(kv, expected)
+    finally:
+        cluster.stop_all()
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_released_backup_restores_with_higher_versions(tmp_path, mode):
+    expected = unpack_data(mode, "killed", tmp_path, LATEST)
+    entries = entries_of(expected)
+    (tmp_path / "new").mkdir()
+    with node_in_thread(tmp_path / "new") as (_, address):
+        endpoint = str(Address(*address))
+        run(None, "restore", tmp_path / "backup", "--endpoints", endpoint, "--timeout", 60)
+        with paxoskv.sync.connect(endpoint, timeout=60, discover=False) as kv:
+            restored = {found.key.decode(): found for found in kv.scan()}
+            assert restored.keys() == entries.keys()
+            for key, (value, version) in entries.items():
+                assert restored[key].value == value
+                assert restored[key].version > version
+                assert_expiry(kv, expected, key)
+            assert_writes_continue(kv, expected)
+
+
+@pytest.mark.parametrize("commit", [FIRST])
 def test_the_release_refuses_a_migrated_directory_untouched(release, tmp_path):
     expected = unpack_data("paxos", "killed", tmp_path)
     subprocess.run(command("open_storage", tmp_path / "node-1", expected["cluster"], "paxos"), check=True)

@@ -1,11 +1,12 @@
-"""Released names, arguments, commands, flags and environment variables still exist."""
+"""Released names, arguments, commands, flags, variables, JSON keys, routes and metrics still exist."""
 
 import subprocess
 
 import click
 import pytest
+from harness.processes import running_cluster
 
-from compat.release import DATA, command
+from compat.release import COMMITS, DATA, LATEST, MODES, command
 from paxoskv.cli import main
 
 
@@ -26,13 +27,29 @@ def is_relaxed_requirement(line, current):
     return bool(found) and f"{name} requires ()" in current
 
 
+@pytest.fixture(scope="module")
+def current():
+    return set(subprocess.check_output(command("list_interface"), text=True).splitlines())
+
+
 @pytest.mark.interpreted
-def test_the_released_interface_is_kept():
-    current = set(subprocess.check_output(command("list_interface"), text=True).splitlines())
-    released = (DATA / "interface.txt").read_text().splitlines()
+@pytest.mark.parametrize("commit", COMMITS)
+def test_the_released_interface_is_kept(commit, current):
+    released = (DATA / commit / "interface.txt").read_text().splitlines()
     changed = [line for line in released if line not in current]
     assert [line for line in changed if not is_accepted_value(line) and not is_relaxed_requirement(line, current)] == []
 
 
-def test_the_recorded_interface_is_that_of_the_release(release):
-    assert release.run(command("list_interface")) == (DATA / "interface.txt").read_text()
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", COMMITS)
+def test_the_recorded_interface_is_that_of_the_release(commit, release):
+    assert release.run(command("list_interface")) == (DATA / commit / "interface.txt").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+def test_released_json_keys_exit_codes_routes_metrics_and_redis_commands_are_kept(tmp_path, mode):
+    with running_cluster(tmp_path, mode=mode, http=True) as cluster:
+        found = subprocess.check_output(command("list_outputs", cluster.config.path), text=True).splitlines()
+    released = (DATA / LATEST / f"{mode}-outputs.txt").read_text().splitlines()
+    assert [line for line in released if line not in found] == []

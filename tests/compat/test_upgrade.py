@@ -1,62 +1,150 @@
-"""The released client keeps working while, and after, a released cluster is upgraded node by node."""
+"""A released client keeps working while, and after, a released cluster is upgraded node by node."""
 
+import contextlib
 import subprocess
+import sys
 
 import pytest
 from harness.backups import read_backup, run
+from harness.native import wait_until
 from harness.processes import running_cluster, started
 
 import paxoskv.sync
-from compat.release import MODES, command
+from compat.release import FIRST, LATEST, MODES, command
 from paxoskv import check
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.storage import datafile, formats, integrity
+from paxoskv.wire import peer
 
 
-@pytest.fixture(params=MODES)
-def released_cluster(request, release, tmp_path):
-    cluster = LocalCluster(prepare(tmp_path / "released", 3, free_base_port(3), request.param))
-    try:
-        for node in cluster.config.nodes:
-            release.start_node(cluster, node)
-        release.run(command("wait_until_ready", *cluster.endpoints))
-        yield cluster
-    finally:
-        cluster.stop_all()
+def new_cluster(folder, mode, nodes=3, **settings):
+    return LocalCluster(prepare(folder / "released", nodes, free_base_port(nodes), mode, **settings))
 
 
-def test_the_released_client_gets_the_same_results_and_status_keys(release, released_cluster, tmp_path):
-    released_keys = release.run(command("use_client", *released_cluster.endpoints)).split()
-    with running_cluster(tmp_path / "current", mode=released_cluster.config.mode) as cluster:
+@contextlib.contextmanager
+def checked_load(release, cluster, folder, outage):
+    """Run the released client. Yield a function that waits for all its workers to progress, then check the history."""
+
+    def wait_for_progress():
+        print("progress", file=load.stdin, flush=True)
+        assert load.stdout.readline() == "progress\n", "a client failed; see the captured standard error"
+
+    history = folder / "history.jsonl"
+    arguments = command("record_load", history, outage, *cluster.endpoints)
+    with started(arguments, env=release.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
+        wait_for_progress()
+        yield wait_for_progress
+        load.stdin.close()
+        assert load.wait() == 0
+    with history.open("rb") as file:
+        check.assert_linearizable(check.read(file), folder)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("commit", [FIRST])
+def test_the_first_client_gets_the_same_results_and_status_keys(release, mode, tmp_path):
+    with release.running(new_cluster(tmp_path, mode)) as cluster:
+        released_keys = release.run(command("use_client", *cluster.endpoints)).split()
+    with running_cluster(tmp_path / "current", mode=mode) as cluster:
         current_keys = release.run(command("use_client", *cluster.endpoints)).split()
     assert "storage.commits" in released_keys
     assert set(released_keys) - set(current_keys) == set()
 
 
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("commit", [LATEST])
+def test_the_latest_client_gets_the_same_results(release, mode, tmp_path):
+    with running_cluster(tmp_path, mode=mode) as cluster:
+        assert "storage.commits" in release.run(command("use_client", *cluster.endpoints)).split()
+        release.run(command("use_coordination", *cluster.endpoints))
+
+
 @pytest.mark.slow
-def test_a_rolling_upgrade_under_load_is_linearizable(release, released_cluster, tmp_path):
-    cluster, history = released_cluster, tmp_path / "history.jsonl"
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.parametrize("commit", [FIRST])
+def test_a_rolling_upgrade_from_the_first_release_is_linearizable(release, mode, tmp_path):
+    with release.running(new_cluster(tmp_path, mode)) as cluster:
+        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
+            version = kv.put("backed up", "before the upgrade")
+        run(cluster, "backup", tmp_path / "backup")
+        assert read_backup(tmp_path / "backup")[0][b"backed up"] == (b"before the upgrade", version, 0)
+        with checked_load(release, cluster, tmp_path, "outage") as wait_for_progress:
+            for node, end in [(1, cluster.stop), (2, cluster.kill), (3, cluster.stop)]:
+                path = cluster.config.node(node).data / datafile.FILE
+                end(node)
+                assert integrity.read_header_format(path) == formats.OLDEST
+                cluster.start(node)
+                cluster.wait_ready(node)
+                assert integrity.read_header_format(path) == formats.current()
+                wait_for_progress()
+
+
+def wait_until_connected(cluster):
+    """Wait until every node has a link to every other. Return their status."""
+
+    def is_connected():
+        nodes[:] = kv.status()
+        links = [link["state"] for node in nodes for link in node.get("peers", {}).values()]
+        return links == ["up"] * len(cluster.nodes) * (len(cluster.nodes) - 1)
+
+    nodes = []
     with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
-        version = kv.put("backed up", "before the upgrade")
-    run(cluster, "backup", tmp_path / "backup")
-    assert read_backup(tmp_path / "backup")[0][b"backed up"] == (b"before the upgrade", version, 0)
-    arguments = command("record_load", history, *cluster.endpoints)
-    with started(arguments, env=release.environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as load:
+        wait_until(is_connected)
+    return nodes
 
-        def wait_for_progress():
-            print("progress", file=load.stdin, flush=True)
-            assert load.stdout.readline() == "progress\n"
 
-        wait_for_progress()
-        for node, end in [(1, cluster.stop), (2, cluster.kill), (3, cluster.stop)]:
-            path = cluster.config.node(node).data / datafile.FILE
-            end(node)
-            assert integrity.read_header_format(path) == formats.OLDEST
-            cluster.start(node)
-            cluster.wait_ready(node)
-            assert integrity.read_header_format(path) == formats.current()
+def assert_expiry_works(endpoint):
+    """Use the current client through one node, whichever release that runs."""
+    with paxoskv.sync.connect(endpoint, timeout=30, discover=False) as kv:
+        assert 3000 < kv.ttl("lasting") <= 3601
+        kv.put("brief", "v", ttl=0.02)
+        wait_until(lambda: kv.get("brief").value is None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("mode", "settings"),
+    [("paxos", {}), ("raft", {}), ("paxos", {"nodes": 4, "replicas": 3, "secure": True})],
+    ids=["paxos", "raft", "sharded-secure"],
+)
+@pytest.mark.parametrize("commit", [LATEST])
+def test_a_rolling_upgrade_from_the_latest_release_causes_no_error(release, mode, settings, tmp_path, monkeypatch):
+    cluster = new_cluster(tmp_path, mode, **settings)
+    if settings.get("secure"):
+        release.run([sys.executable, "-m", "paxoskv", "certs", "--config", str(cluster.config.path)])
+        monkeypatch.setenv("PAXOSKV_TLS_CA", str(cluster.config.path.parent / "certs" / "ca.crt"))
+    with release.running(cluster):
+        [cluster_id] = {node["cluster_id"] for node in wait_until_connected(cluster)}
+        if settings.get("secure"):
+            run(cluster, "user", "add", "root", "--admin", stdin="pw")
+            monkeypatch.setenv("PAXOSKV_USER", "root")
+            monkeypatch.setenv("PAXOSKV_PASSWORD", "pw")
+            for endpoint in cluster.endpoints:  # A released node can refuse logins until it has polled the first user.
+                wait_until(lambda endpoint=endpoint: accepts_login(endpoint))
+        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
+            kv.put("lasting", "v", ttl=3600)
+        with checked_load(release, cluster, tmp_path, "no-outage") as wait_for_progress:
+            for node in cluster.config.nodes:
+                assert cluster.stop(node) == 0
+                wait_for_progress()  # While a middle node is down, quorums need both releases.
+                cluster.start(node)
+                cluster.wait_ready(node)
+                wait_until_connected(cluster)
+                wait_for_progress()
+                assert_expiry_works(cluster.endpoints[0])
+                assert_expiry_works(cluster.endpoints[-1])
+            wait_until(
+                lambda: all({*peer.CAPABILITIES} <= {*each["features"]} for each in wait_until_connected(cluster))
+            )
             wait_for_progress()
-        load.stdin.close()
-        assert load.wait() == 0
-    with history.open("rb") as file:
-        check.assert_linearizable(check.read(file), tmp_path)
+        assert {node["cluster_id"] for node in wait_until_connected(cluster)} == {cluster_id}
+
+
+def accepts_login(endpoint):
+    with (
+        contextlib.suppress(paxoskv.AuthenticationFailed),
+        paxoskv.sync.connect(endpoint, timeout=30, discover=False) as kv,
+    ):
+        return kv.status()[0]["up"]
+    return False

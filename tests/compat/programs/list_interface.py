@@ -3,9 +3,11 @@
 import enum
 import importlib
 import inspect
+from pathlib import Path
 
 import click
 
+from paxoskv.check import pytest_plugin
 from paxoskv.cli import main
 
 
@@ -53,7 +55,15 @@ def describe_command(name, command):
             yield from describe_command(f"{name} {child}", command.get_command(context, child))
 
 
+def describe_fixtures():
+    fixtures = {value.name: value for value in vars(pytest_plugin).values() if hasattr(value, "__wrapped__")}
+    yield from (f"pytest fixture {name}" for name in fixtures)
+    check = fixtures["assert_linearizable"].__wrapped__(Path())
+    yield from describe_parameters("pytest fixture assert_linearizable", check)
+
+
 def describe_all():
+    yield from describe_fixtures()
     yield from describe_command("paxoskv", main)
     for module in map(importlib.import_module, ("paxoskv", "paxoskv.sync", "paxoskv.check")):
         for name in module.__all__:

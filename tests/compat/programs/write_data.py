@@ -1,20 +1,58 @@
-"""Fills a three-node cluster and writes its expected contents to expected.json. Runs on the released version only.
+"""Leaves a cluster's data in a directory, with its expected contents in expected.json. Runs on released versions only.
 
-Each kind of key exists twice: checkpointed into SQLite, and only in the journal. Node 3 is down during the deletes, so
-their tombstones cannot be collected and it still holds the deleted values.
+Each kind of key exists twice: checkpointed into SQLite, and only in the journal. The scenarios are:
+
+- clean, killed: node 3 is down during the deletes, so their tombstones cannot be collected and it still holds the
+  deleted values.
+- secure: like killed, with TLS and users. Node 3 has missed the second user.
+- sharded: a fifth node has joined four with three replicas.
+- moving: a fourth node has been admitted, but has copied nothing.
+- replacing: an edit of cluster.toml replaces node 3 with node 4, which has copied nothing.
+
+All but the first end with SIGKILL.
 """
 
 import json
+import os
+import shutil
+import socket
+import subprocess
 import sys
 import time
 from pathlib import Path
 
-from paxoskv.server.launcher import LocalCluster, free_base_port, prepare
-
 import paxoskv.sync
 
+try:
+    from paxoskv.local import launcher
+except ImportError:
+    from paxoskv.server import launcher
+
+IS_FIRST_RELEASE = launcher.__name__ == "paxoskv.server.launcher"
 LONG_TTL_S = 50 * 365 * 86400
 PLACES = ("checkpointed", "journaled")
+OPTIONS = ["--journal-bytes", "1m"]
+
+
+def run(endpoints, *arguments, stdin=None):
+    environment = os.environ | {"PAXOSKV_ENDPOINTS": ",".join(endpoints), "PAXOSKV_TIMEOUT": "30"}
+    command = [sys.executable, "-m", "paxoskv", *map(str, arguments)]
+    subprocess.run(command, env=environment, input=stdin, text=True, check=True)
+
+
+def wait_until(endpoints, condition):
+    """Wait until the status of each of these nodes satisfies the condition."""
+    deadline = time.monotonic() + 60
+    for endpoint in endpoints:
+        with paxoskv.sync.connect(endpoint, timeout=30, **{} if IS_FIRST_RELEASE else {"discover": False}) as kv:
+            while not condition(status := kv.status()[0]):
+                assert time.monotonic() < deadline, status
+                time.sleep(0.01)
+
+
+def start(cluster):
+    cluster.start_all()
+    wait_until(cluster.endpoints, lambda node: not node.get("joining", True))
 
 
 def write_keys(kv, place, expected):
@@ -32,33 +70,96 @@ def write_keys(kv, place, expected):
     assert kv.delete(f"{place}/deleted")
 
 
-def main(directory, mode, ending):
-    config = prepare(directory, 3, free_base_port(3), mode)
-    expected = {"cluster": config.cluster, "entries": {}, "expires_at": {}, "absent": {}}
-    cluster = LocalCluster(config, ["--journal-bytes", "1m"])
-    end = cluster.kill if ending == "killed" else cluster.stop
-    cluster.start_all()
-    try:
-        with paxoskv.sync.connect(cluster.endpoints, timeout=30) as kv:
-            while any(node.get("joining", True) for node in kv.status()):
-                time.sleep(0.01)
-        with paxoskv.sync.connect(cluster.endpoints[2:], timeout=30) as kv:
-            for place in PLACES:
-                expected["absent"][f"{place}/deleted"] = kv.put(f"{place}/deleted", "stale")
-        end(3)
-        with paxoskv.sync.connect(cluster.endpoints[:2], timeout=30) as kv:
-            kv.get("waits for a leader")
-            write_keys(kv, "checkpointed", expected)
-            while not all(node["storage"]["record_count"] >= 7 for node in kv.status()):
-                expected["absent"]["filler"] = kv.put("filler", bytes(20_000))
-            kv.delete("filler")
-            while any(node["storage"]["journal_bytes"] > 500_000 for node in kv.status()):
-                time.sleep(0.01)
-            write_keys(kv, "journaled", expected)
-        end(1)
-        end(2)
-    finally:
-        cluster.stop_all()
+def write_with_stale_node(directory, mode, scenario, expected):
+    is_secure = scenario == "secure"
+    config = launcher.prepare(directory, 3, launcher.free_base_port(3), mode, **{"secure": True} if is_secure else {})
+    cluster = launcher.LocalCluster(config, OPTIONS)
+    end = cluster.stop if scenario == "clean" else cluster.kill
+    if is_secure:
+        run([], "certs", "--config", config.path)
+        os.environ["PAXOSKV_TLS_CA"] = str(directory / "certs" / "ca.crt")
+    start(cluster)
+    if is_secure:
+        run(cluster.endpoints, "user", "add", "root", "--admin", stdin="root-password")
+        os.environ.update(PAXOSKV_USER="root", PAXOSKV_PASSWORD="root-password")
+    with paxoskv.sync.connect(cluster.endpoints[2:], timeout=30) as kv:
+        for place in PLACES:
+            expected["absent"][f"{place}/deleted"] = kv.put(f"{place}/deleted", "stale")
+    end(3)
+    survivors = cluster.endpoints[:2]
+    with paxoskv.sync.connect(survivors, timeout=30) as kv:
+        kv.get("waits for a leader")
+        write_keys(kv, "checkpointed", expected)
+        while not all(node["storage"]["record_count"] >= 7 for node in kv.status() if "storage" in node):
+            expected["absent"]["filler"] = kv.put("filler", bytes(20_000))
+        kv.delete("filler")
+        wait_until(survivors, lambda node: node["storage"]["journal_bytes"] <= 500_000)
+        write_keys(kv, "journaled", expected)
+    if is_secure:
+        run(survivors, "user", "add", "reader", "--read", "journaled/", stdin="reader-password")
+    elif not IS_FIRST_RELEASE:
+        run(survivors, "backup", directory / "backup")
+    end(1)
+    end(2)
+    return cluster
+
+
+def write_spread_keys(endpoints, place, expected):
+    """Also write enough keys to reach every replica set."""
+    with paxoskv.sync.connect(endpoints, timeout=30, discover=False) as kv:
+        for number in range(40):
+            expected["entries"][f"{place}/{number}"] = (b"v".hex(), kv.put(f"{place}/{number}", "v"))
+        expected["absent"][f"{place}/deleted"] = kv.put(f"{place}/deleted", "stale")
+        write_keys(kv, place, expected)
+
+
+def is_settled(node):
+    members = node["membership"]
+    return not members["moving"] and all(each["state"] == "active" for each in members["members"])
+
+
+def write_with_new_member(directory, mode, scenario, expected):
+    nodes = 4 if scenario == "sharded" else 3
+    replicas = 3 if mode == "paxos" and scenario != "replacing" else None
+    config = launcher.prepare(directory, nodes, launcher.free_base_port(5), mode, replicas)
+    with socket.socket() as closed_port:
+        closed_port.bind(("127.0.0.1", 0))
+        # The new node 4 cannot dial its peers, so it cannot catch up.
+        unreachable = {(4, peer): f"127.0.0.1:{closed_port.getsockname()[1]}" for peer in (1, 2)}
+        if scenario == "moving":
+            unreachable[4, 3] = unreachable[4, 1]
+        cluster = launcher.LocalCluster(config, OPTIONS, None if scenario == "sharded" else unreachable)
+        start(cluster)
+        survivors = cluster.endpoints[:2]
+        write_spread_keys(survivors, "checkpointed", expected)
+        run(survivors, "compact")
+        if scenario == "replacing":
+            cluster.stop_all()
+            shutil.rmtree(config.node(3).data)
+            launcher.replace(directory, [3])
+            cluster = launcher.LocalCluster(launcher.prepare(directory, None, None, None), OPTIONS, unreachable)
+            cluster.start_all()
+        else:
+            joined = cluster.join(nodes + 1).config
+            cluster.wait_ready(nodes + 1)
+            expected["joined"] = {"id": nodes + 1, "client": str(joined.client), "peer": str(joined.peer)}
+        if scenario == "sharded":
+            wait_until(cluster.endpoints, lambda node: len(node["membership"]["members"]) == 5 and is_settled(node))
+        write_spread_keys(survivors, "journaled", expected)
+        if scenario == "moving":
+            wait_until(survivors, lambda node: node["membership"]["moving"])
+        if scenario == "replacing":
+            wait_until(cluster.endpoints[2:], lambda node: node["joining"])
+        for number in cluster.nodes:
+            cluster.kill(number)
+    return cluster
+
+
+def main(directory, mode, scenario):
+    """After a failure, the nodes stop when this process exits."""
+    expected = {"entries": {}, "expires_at": {}, "absent": {}}
+    write = write_with_stale_node if scenario in ("clean", "killed", "secure") else write_with_new_member
+    expected["cluster"] = write(directory, mode, scenario, expected).config.cluster
     (directory / "expected.json").write_text(json.dumps(expected))
 
 
