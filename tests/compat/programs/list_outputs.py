@@ -58,8 +58,8 @@ def key_paths(value):
                 yield from (f"{key}.{path}" for path in key_paths(item))
 
 
-def describe_commands(endpoint):
-    environment = {"PAXOSKV_ENDPOINTS": endpoint, "PAXOSKV_TIMEOUT": "60"}
+def describe_commands(endpoints):
+    environment = {"PAXOSKV_ENDPOINTS": ",".join(endpoints), "PAXOSKV_TIMEOUT": "60"}
     with tempfile.TemporaryDirectory() as folder:
         for line in COMMANDS:
             arguments = [word.format(folder=folder) for word in line.split()]
@@ -90,6 +90,9 @@ def describe_redis(address):
 
 
 if __name__ == "__main__":
-    node = config.load(Path(sys.argv[1])).node(1)
-    facts = [*describe_commands(str(node.client)), *describe_http(http_address(node)), *describe_redis(node.client)]
-    print(*sorted(set(facts)), sep="\n")
+    # Ask all nodes, because a Raft leader reports more than its followers.
+    nodes = config.load(Path(sys.argv[1])).nodes.values()
+    facts = set(describe_commands([str(node.client) for node in nodes]))
+    for node in nodes:
+        facts.update(describe_http(http_address(node)), describe_redis(node.client))
+    print(*sorted(facts), sep="\n")

@@ -56,9 +56,8 @@ class Worker:
                 if not self.tolerated:  # Many increments with unknown outcomes would be slow to check.
                     await self.incr("counter")
                 self.rounds += 1
-            await asyncio.sleep(0.01)
-        for key in self.written:
-            await self.get(key, timeout=60)
+            await asyncio.sleep(0.03)
+        await asyncio.gather(*[self.get(key, timeout=60) for key in self.written])
 
 
 async def main(recorder, has_outage, endpoints):
