@@ -19,18 +19,13 @@ import paxoskv
 from paxoskv.cli import main
 from paxoskv.client.connection import Connection
 from paxoskv.core.errors import BY_STATUS
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.local.launcher import LocalCluster
 
 
 @pytest.fixture(scope="module", params=["paxos", "raft"])
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    folder = tmp_path_factory.mktemp(request.param)
-    running = LocalCluster(prepare(folder, 3, free_base_port(3), request.param), ())
-    running.start_all()
-    try:
+    with running_cluster(tmp_path_factory.mktemp(request.param), mode=request.param) as running:
         yield running
-    finally:
-        running.stop_all()
 
 
 def call(cluster: LocalCluster, *arguments: str) -> Result:

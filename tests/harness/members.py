@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import paxoskv
+from harness.processes import wait_until_all_vote
 from paxoskv.client.members import list_members
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 
@@ -18,6 +19,7 @@ def growable_cluster(folder, nodes, mode="paxos", replicas=None):
     cluster = LocalCluster(prepare(folder, nodes, free_base_port(9), mode, replicas))
     cluster.start_all()
     try:
+        wait_until_all_vote(cluster)
         yield cluster
     finally:
         cluster.stop_all()

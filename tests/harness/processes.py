@@ -29,13 +29,13 @@ def running_cluster(
     cluster = LocalCluster(prepare(folder, nodes, free_base_port(nodes), mode, replicas), options, http=http)
     cluster.start_all()
     try:
-        _wait_until_all_vote(cluster)
+        wait_until_all_vote(cluster)
         yield cluster
     finally:
         cluster.stop_all()
 
 
-def _wait_until_all_vote(cluster: LocalCluster) -> None:
+def wait_until_all_vote(cluster: LocalCluster) -> None:
     """A node that is killed before that does not vote at once when it comes back, as long as others are down."""
     with paxoskv.sync.connect(cluster.endpoints) as kv:
         while any(node.get("joining", True) or not node["cluster_id"] for node in kv.status()):
