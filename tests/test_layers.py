@@ -28,7 +28,7 @@ ALLOWED = {
     "workload": {"core"},
     "trace": {"core"},
     "monitoring": {"core", "wire"},
-    "sim": {*ENGINES, "watch", "check", "wire", "storage", "workload", "trace"},
+    "sim": {*ENGINES, "watch", "check", "wire", "storage", "workload", "trace", "net", "redis", "server", "client"},
     "redis": {"core", "cluster", "net", "scripting", "security"},
     "server": {*ENGINES, "watch", "net", "redis", "wire", "storage", "trace", "security", "monitoring"},
     "client": {"core", "cluster", "net", "wire", "security", "watch"},

@@ -5,7 +5,7 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -19,8 +19,10 @@ from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
     from paxoskv.sim.run import Report, Simulations, Totals
+    from paxoskv.sim.system.seeds import SystemSimulations
 
 _FAILURES_MAX = 10
+_OPERATIONS = 300
 _SEEDS_MAX = 10**9
 _OUTCOMES = ("ok", "failed", "unknown")
 _SEEDS_HELP = "One seed, or FIRST:LAST with LAST not included."
@@ -43,13 +45,20 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
 
 @click.command(short_help="Run deterministic simulations with injected faults.")
 @click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
+@click.option(
+    "--system", is_flag=True, help="Simulate whole nodes, clients and operator commands, not only the engines."
+)
 @click.option("--seeds", default="0:1000", show_default=True, callback=parse_seeds, help=_SEEDS_HELP)
 @click.option("--nodes", type=click.IntRange(1, 9), help="Number of nodes.  [default: random, usually 3]")
 @click.option(
     "--replicas", type=click.IntRange(1, 9), help="Paxos only: start with this many replicas per key. Implies --moves."
 )
-@click.option("--moves", is_flag=True, help="Add, remove and replace nodes online during each run.")
-@click.option("--ops", "operations", type=click.IntRange(1), default=300, show_default=True, help="Operations per run.")
+@click.option(
+    "--moves", is_flag=True, help="Add, remove and replace nodes online during each run. --system always may."
+)
+@click.option(
+    "--ops", "operations", type=click.IntRange(1), help="Operations per run.  [default: 300, or about 60 with --system]"
+)
 @click.option(
     "--jobs",
     type=click.IntRange(1),
@@ -71,23 +80,31 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
     callback=to_write,
     help="Write an event trace to this file. Requires a single seed.",
 )
+@click.option(
+    "--log",
+    type=UserPath(dir_okay=False),
+    callback=to_write,
+    help="Write every fault, call and node event to this text file. Requires --system and a single seed.",
+)
 @click.option("--shrink/--no-shrink", default=True, help="Minimize the first failing run.  [default: shrink]")
 @json_option("Print the result or error as JSON.")
 def simulate(
     mode: str,
+    system: bool,
     seeds: range,
     nodes: int | None,
     replicas: int | None,
     moves: bool,
-    operations: int,
+    operations: int | None,
     jobs: int,
     swarm: bool,
     changes: tuple[str, ...],
     trace: Path | None,
+    log: Path | None,
     shrink: bool,
     as_json: bool,
 ) -> None:
-    """Run the engine in a deterministic simulator with network, disk, process and clock faults.
+    """Run the engine, or with --system the whole product, in a deterministic simulator that injects faults.
 
     Each seed determines a cluster, a workload and a fault schedule. Every run checks invariants, linearizability, and
     progress after the faults end. The command stops after ten failures.
@@ -99,18 +116,42 @@ def simulate(
         paxoskv simulate --seeds 0:1000
         paxoskv simulate --seeds 17 --trace 17.jsonl
         paxoskv simulate --seeds 17 --change operations=40 --change faults=0,1
+        paxoskv simulate --system --mode raft --seeds 0:100
+        paxoskv simulate --system --seeds 17 --log 17.log
 
     --change accepts any simulation parameter, including operations, clients, keys, nodes, loss, duplicate, straggle,
-    turn_s, cache_bytes and journal_bytes. faults=0,1 keeps only the first two faults, and faults= removes all.
+    turn_s, cache_bytes and journal_bytes. faults=0,1 keeps only the first two faults, and faults= removes all. With
+    --system the parameters differ; an unknown name lists them.
     """
     from paxoskv.sim import run
 
     check_asserts()
-    if trace is not None and len(seeds) > 1:
-        raise click.UsageError("--trace records one run; give one seed")
+    if system and (trace or swarm):
+        raise click.UsageError("--trace and --swarm apply only to the engine simulator; --system has --log")
+    if log and not system:
+        raise click.UsageError("--log needs --system; the engine simulator has --trace")
+    record = trace or log
+    if record is not None and len(seeds) > 1:
+        raise click.UsageError(f"{'--trace' if trace else '--log'} records one run; give one seed")
     if replicas and mode == "raft":
         raise click.UsageError("--replicas needs Paxos mode: Raft mode has one log, which every node stores")
-    simulations = run.Simulations(mode, nodes, operations, changes, swarm, moves, replicas or 0)
+    simulations: Simulations | SystemSimulations
+    if system:
+        from paxoskv.sim.system import scenario
+        from paxoskv.sim.system import seeds as system_seeds
+
+        count = operations or scenario.OPERATIONS
+        simulations = system_seeds.SystemSimulations(mode, nodes, count, changes, replicas or 0)
+    else:
+        simulations = run.Simulations(mode, nodes, operations or _OPERATIONS, changes, swarm, moves, replicas or 0)
+    options = {
+        "--system": system,
+        "--nodes": nodes,
+        "--ops": operations if system or operations != _OPERATIONS else None,
+        "--replicas": replicas,
+        "--moves": moves,
+        "--swarm": swarm,
+    }
     started = time.monotonic()
     totals = run.Totals()
     failed: list[run.Report] = []
@@ -119,18 +160,16 @@ def simulate(
     try:
         with ended_by_sigterm():
             with _Progress(len(seeds), not as_json) as progress:
-                for report in _reports(simulations, seeds, jobs, trace):
+                for report in _reports(simulations, seeds, jobs, record):
                     totals.add(report)
                     if report.failure is not None:
                         failed.append(report)
                     progress.advance(len(failed))
                     if len(failed) >= _FAILURES_MAX:
                         break
-            if shrink and trace is None and failed and failed[0].failure is not None:
-                configuration = simulations.configuration(failed[0].seed)
-                smaller = run.shrink(
-                    configuration, failed[0].failure.kind, lambda count: _say_shrinking(count, as_json)
-                )
+            if shrink and record is None and failed and failed[0].failure is not None:
+                seed, kind = failed[0].seed, failed[0].failure.kind
+                smaller = simulations.shrink(seed, kind, lambda count: _say_shrinking(count, as_json))
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     except KeyboardInterrupt:
@@ -141,8 +180,10 @@ def simulate(
             "seed": report.seed,
             "kind": report.failure.kind,
             "message": report.failure.message,
-            "replay": _command(simulations, report.seed),
-            "smaller": _command(simulations, report.seed, smaller) if smaller and report is failed[0] else None,
+            "replay": _command(mode, report.seed, options, changes),
+            "smaller": _command(mode, report.seed, options, [*changes, *smaller])
+            if smaller and report is failed[0]
+            else None,
         }
         for report in failed
         if report.failure is not None
@@ -151,17 +192,25 @@ def simulate(
     raise SystemExit(1 if failures else INTERRUPTED if interrupted else 0)
 
 
-def _reports(simulations: "Simulations", seeds: range, jobs: int, trace: Path | None) -> "Iterator[Report]":
+def _reports(
+    simulations: "Simulations | SystemSimulations", seeds: range, jobs: int, record: Path | None
+) -> "Iterator[Report]":
     from paxoskv.sim import run
+    from paxoskv.sim.configuration import Configuration
     from paxoskv.sim.trace import Trace
 
     # Validate the options on the first seed before anything runs or is written.
     first = simulations.configuration(seeds[0])
-    if trace is None:
+    if record is None:
         yield from run.simulate_all(simulations, seeds, min(jobs, len(seeds)))
         return
-    with trace.open("w") as file:
-        yield run.simulate(first, Trace(lambda line: file.write(line + "\n")))
+    with record.open("w") as file:
+        if isinstance(first, Configuration):
+            yield run.simulate(first, Trace(lambda line: file.write(line + "\n")))
+        else:
+            from paxoskv.sim.system.simulation import simulate as simulate_system
+
+            yield simulate_system(first, lambda line: file.write(line + "\n"))
 
 
 class _Progress:
@@ -192,19 +241,12 @@ def _say_shrinking(count: int, as_json: bool) -> None:
         click.echo(f"\rminimizing the failing run: {count} tried", err=True, nl=False)
 
 
-def _command(simulations: "Simulations", seed: int, smaller: Sequence[str] = ()) -> str:
-    words = ["paxoskv", "simulate", "--mode", simulations.mode, "--seeds", str(seed)]
-    if simulations.nodes is not None:
-        words += ["--nodes", str(simulations.nodes)]
-    if simulations.operations != 300:
-        words += ["--ops", str(simulations.operations)]
-    if simulations.replicas:
-        words += ["--replicas", str(simulations.replicas)]
-    if simulations.moves:
-        words.append("--moves")
-    if simulations.swarm:
-        words.append("--swarm")
-    for change in (*simulations.changes, *smaller):
+def _command(mode: str, seed: int, options: Mapping[str, int | None], changes: Sequence[str]) -> str:
+    words = ["paxoskv", "simulate", "--mode", mode, "--seeds", str(seed)]
+    for name, value in options.items():
+        if value:
+            words += [name] if value is True else [name, str(value)]
+    for change in changes:
         words += ["--change", change]
     return shlex.join(words)
 

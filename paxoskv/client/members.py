@@ -31,7 +31,9 @@ async def resume_join(kv: Client, candidate: wire.Candidate) -> wire.JoinReply:
     return await call(kv, wire.RESUME_JOIN, candidate, wire.JoinReply)
 
 
-async def ask_to_join(endpoints: Sequence[str], request: wire.JoinRequest) -> wire.JoinReply:
+async def ask_to_join(
+    endpoints: Sequence[str], request: wire.JoinRequest, connect: Callable[..., Client] = connect
+) -> wire.JoinReply:
     """Connect and send a join request. TLS settings and credentials come from the client's environment variables."""
     async with connect(endpoints, user="", discover=False) as anonymous:
         if (reply := await resume_join(anonymous, request.candidate)).admission:

@@ -10,12 +10,14 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, fields, replace
 from multiprocessing import resource_tracker
-from typing import Any, Final
+from typing import Any, Final, Protocol, TypeVar
 
 from paxoskv.sim import history
 from paxoskv.sim.configuration import Configuration, Wire, add_moves, add_retries, draw, draw_swarm
 from paxoskv.sim.simulation import Failure, Simulation
 from paxoskv.sim.trace import Trace
+
+FaultT = TypeVar("FaultT")
 
 # Maximum number of runs spent on shrinking one failure.
 SHRINK_ATTEMPTS_MAX: Final = 400
@@ -123,8 +125,18 @@ class Simulations:
         """Run and check one seed. Raises ValueError if the overrides are invalid for it."""
         return simulate(self.configuration(seed))
 
+    def shrink(self, seed: int, kind: str, tried: Callable[[int], object]) -> list[str]:
+        """Return overrides that make a seed's failing run smaller."""
+        return shrink(self.configuration(seed), kind, tried)
 
-def simulate_all(simulations: Simulations, seeds: Iterable[int], jobs: int = 1) -> Iterator[Report]:
+
+class Simulator(Protocol):
+    """`Simulations`, or its counterpart for the whole system."""
+
+    def simulate(self, seed: int) -> Report: ...
+
+
+def simulate_all(simulations: Simulator, seeds: Iterable[int], jobs: int = 1) -> Iterator[Report]:
     """Run the seeds in `jobs` processes and yield their reports in order. Raises ValueError on invalid overrides."""
     if jobs == 1:
         thresholds = gc.get_threshold()
@@ -165,17 +177,7 @@ def change(configuration: Configuration, changes: Sequence[str]) -> Configuratio
         if not equals:
             raise ValueError(f"invalid override {text!r}: expected NAME=VALUE, such as operations=40")
         if name == "faults":
-            drawn = range(len(configuration.faults))
-            try:
-                kept = [configuration.faults[drawn.index(int(index))] for index in value.split(",") if index]
-            except ValueError:
-                numbers = (
-                    f"give numbers from 0 to {drawn[-1]}, separated by commas" if drawn else "only faults= fits it"
-                )
-                raise ValueError(
-                    f"faults={value!r}: seed {configuration.seed} has {len(drawn)} of them; {numbers}"
-                ) from None
-            configuration = replace(configuration, faults=tuple(kept))
+            configuration = replace(configuration, faults=keep_faults(configuration.faults, value, configuration.seed))
         elif name in _TYPES[Configuration] and name not in ("seed", "mode", "wire", "moves", "replicas"):
             configuration = replace(configuration, **{name: _parse(_TYPES[Configuration][name], text, value)})
         elif name in _TYPES[Wire]:
@@ -190,6 +192,16 @@ def change(configuration: Configuration, changes: Sequence[str]) -> Configuratio
             "register supports; change expiring=0, too"
         )
     return configuration
+
+
+def keep_faults(faults: tuple[FaultT, ...], numbers: str, seed: int) -> tuple[FaultT, ...]:
+    """Return the faults with these comma-separated numbers. Raises ValueError."""
+    drawn = range(len(faults))
+    try:
+        return tuple([faults[drawn.index(int(index))] for index in numbers.split(",") if index])
+    except ValueError:
+        remedy = f"give numbers from 0 to {drawn[-1]}, separated by commas" if drawn else "only faults= fits it"
+        raise ValueError(f"faults={numbers!r}: seed {seed} has {len(drawn)} of them; {remedy}") from None
 
 
 _TYPES: Final[dict[type, dict[str, Any]]] = {

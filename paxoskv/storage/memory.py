@@ -1,4 +1,4 @@
-"""An in-memory reference model of `Storage` for tests. It can crash, fill up, fail and hang on demand.
+"""An in-memory reference model of `Storage` for tests and simulations. It can crash, fill up, fail and hang on demand.
 
 A `MemoryDisk` is the durable state. A `MemoryStorage` is one process's use of it.
 """
@@ -22,10 +22,10 @@ SCAN_BYTES = 256 << 10
 class MemoryDisk:
     """The state that survives a close or a crash."""
 
-    def __init__(self) -> None:
+    def __init__(self, storage_uuid: str = "") -> None:
         self.identity: Identity | None = None
         self.membership: Membership | None = None
-        self.uuid = ""
+        self.uuid = storage_uuid or str(uuid.uuid4())
         self.incarnation = 0
         self.journal: list[bytes] = []
         """Committed, untrimmed rows, oldest first."""
@@ -68,7 +68,6 @@ class MemoryStorage:
         if disk.user is not None:
             raise StorageError("the disk in memory is in use. Close its storage, or crash the disk.")
         if disk.identity is None or disk.membership is None:
-            disk.uuid = str(uuid.uuid4())
             disk.membership = Membership.of_new_disk(identity)
         else:
             former = replace(disk.identity, nodes=identity.nodes, epoch=identity.epoch)
@@ -122,8 +121,8 @@ class MemoryStorage:
             self.disk_full = False
         self._notify()
 
-    def fail(self, error: BaseException) -> None:
-        """Make the next write fail with `error`."""
+    def fail(self, error: BaseException | None) -> None:
+        """Make the next write fail with `error`, or withdraw that."""
         self._failure = error
 
     def stall(self, stalled: bool) -> None:
@@ -292,7 +291,14 @@ class MemoryStorage:
     def _begin(self) -> None:
         if not self._in_flight:
             self._in_flight, self._queue = self._queue, []
-        self._loop.call_soon(self._end)
+        if seconds := self._commit_s():
+            self._loop.call_later(seconds, self._end)
+        else:
+            self._loop.call_soon(self._end)
+
+    def _commit_s(self) -> float:
+        """Return the duration of the commit that begins now."""
+        return 0.0
 
     def _end(self) -> None:
         self._scheduled = False

@@ -1,0 +1,55 @@
+"""The rare branches that random seeds must reach. A summary lists those that none did, and a test fails on them.
+
+The names are events of a node's log, counters of its engine, and counters of the simulator itself.
+"""
+
+from typing import Final
+
+from paxoskv.sim.system.scenario import COMMANDS, FAULTS
+
+_BOTH_MODES: Final = (
+    *[f"fault {kind}" for kind in (*FAULTS, *COMMANDS, "ambush")],
+    # Storage and memory.
+    "checkpoint",
+    "evictions",
+    "loads",
+    "overloaded",
+    "disk full",
+    "commit failed, the process ends",
+    "forgotten_tombstones",
+    # Connections.
+    "write buffer full",
+    "peer silent",
+    "peer refused",
+    "no majority",
+    # Membership.
+    "admitted",
+    "waiting to join",
+    "removed",
+    "rejoining",
+    "command interrupted",
+    "command refused",
+    "disk lost",
+    "joiner lost",
+    "recovered by abort",
+    "recovered by replacement",
+    # What clients see.
+    "error not-reached",
+    "error outcome-unknown",
+    "error overloaded",
+    "error unavailable",
+    "scan completed",
+    "scan cut short",
+    "key expired",
+    "lock acquired",
+    "lock lost",
+    "watch event",
+    "redis transaction",
+    "redis watch conflict",
+    "redis error TRYAGAIN",
+    "redis error CLUSTERDOWN",
+)
+RARE_BRANCHES: Final = {
+    "paxos": (*_BOTH_MODES, "preemptions", "takeovers", "repaired", "fenced_requests", "sync_disputes", "purged_keys"),
+    "raft": (*_BOTH_MODES, "stepped_down", "snapshots_taken", "load_stalls", "transfers", "refused_while_behind"),
+}

@@ -1,0 +1,169 @@
+"""The operator: membership changes through the code of `paxoskv member` and `serve --join`, and edits of cluster.toml.
+
+Commands overlap with faults and with each other, and many are interrupted. Any of them may fail with an error.
+"""
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Final
+
+from paxoskv.client import members
+from paxoskv.client.client import Client
+from paxoskv.core.errors import PaxosKVError
+from paxoskv.sim.system.faults import can_spare_a_member
+from paxoskv.sim.system.loop import ProcessLoop
+from paxoskv.sim.system.nodes import Cluster
+from paxoskv.sim.system.world import new_client
+from paxoskv.wire.members import Abort, Remove, Replace, SetReplicas
+
+_INTERRUPTED_SHARE: Final = 0.5
+# A command sends its request after about 15 batches of its event loop.
+_INTERRUPT_BATCHES_MAX: Final = 40
+_SERVERS_MAX: Final = 9
+
+
+class Operator:
+    """Has a method for each kind of command, with the arguments of a `faults.Nemesis` method."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._host = cluster.world.add_host("operator")
+        self._commands: list[ProcessLoop] = []
+
+    def run(self, name: str, action: Callable[[Client], Awaitable[object]]) -> ProcessLoop:
+        """Start a command in a process of its own."""
+        world, endpoints = self._world, self._cluster.endpoints()
+
+        async def main(loop: ProcessLoop) -> None:
+            world.log("operator", f"runs {name}")
+            try:
+                async with new_client(endpoints) as kv:
+                    await action(kv)
+            except PaxosKVError as error:
+                world.marks["command refused"] += 1
+                world.log("operator", f"{name} fails: {error}")
+            else:
+                world.marks["command completed"] += 1
+                world.log("operator", f"{name} succeeds")
+
+        self._commands.append(world.start_process(self._host, main))
+        return self._commands[-1]
+
+    def stop_commands(self) -> None:
+        """Kill the commands that are still running."""
+        for loop in self._commands:
+            loop.kill()
+
+    def _run_or_interrupt(self, rng: random.Random, name: str, action: Callable[[Client], Awaitable[object]]) -> None:
+        loop = self.run(name, action)
+
+        def interrupt() -> None:
+            self._world.marks["command interrupted"] += 1
+            self._world.log("operator", f"interrupts {name}")
+            loop.kill()
+
+        if rng.random() < _INTERRUPTED_SHARE:
+            loop.after_batches(rng.randint(1, _INTERRUPT_BATCHES_MAX), interrupt)
+
+    def _change(self, rng: random.Random, change: Remove | Replace | SetReplicas) -> None:
+        async def action(kv: Client) -> None:
+            await members.wait_for_move(kv, (await members.begin_change(kv, change)).epoch)
+
+        self._run_or_interrupt(rng, repr(change), action)
+
+    def _pick_member(self, rng: random.Random) -> int:
+        return rng.choice(self._cluster.lost_members() or self._cluster.map.ids)
+
+    def _has_spare_machine(self) -> bool:
+        return len(self._cluster.servers) < _SERVERS_MAX
+
+    async def join(self, rng: random.Random, seconds: float) -> None:
+        """Add a node."""
+        if self._has_spare_machine():
+            self._cluster.add_joiner()
+
+    async def lose_joiner(self, rng: random.Random, seconds: float) -> None:
+        """Add a node, and lose it for good just after it was admitted."""
+        cluster = self._cluster
+        if not self._has_spare_machine():
+            return
+        server = cluster.add_joiner()
+        await self._world.wait_until(lambda: server.client_address in cluster.endpoints(), 60, poll_s=0.002)
+        await asyncio.sleep(rng.choice((0, 0, 0.02)) * rng.random())
+        if (move := cluster.map.move) and server.client_address in cluster.endpoints():
+            self._world.marks["joiner lost"] += 1
+            self._world.log("operator", f"loses {server.host.name}, in a move that adds {move.joining}")
+            cluster.lose(server, cuts_power=rng.random() < 0.5)
+
+    async def remove(self, rng: random.Random, seconds: float) -> None:
+        """Remove a member, preferably a lost one."""
+        self._change(rng, Remove((self._pick_member(rng),)))
+
+    async def replace(self, rng: random.Random, seconds: float) -> None:
+        """Replace a member with `--replace`, or with `--standby` and `member replace`."""
+        node = self._pick_member(rng)
+        if not self._has_spare_machine():
+            return
+        if rng.random() < 0.5:
+            self._cluster.add_joiner(replaces=node)
+        else:
+            standby = self._cluster.add_joiner(standby=True)
+            await asyncio.sleep(0.1)
+            self._change(rng, Replace(node, standby.peer_address))
+
+    async def rejoin(self, rng: random.Random, seconds: float) -> None:
+        """Wipe a founder's disk and start it with `--rejoin`."""
+        cluster = self._cluster
+        old = rng.choice(cluster.surviving() or cluster.servers)
+        if can_spare_a_member(cluster) and old.startup.file is not None:
+            cluster.lose(old, cuts_power=False)
+            new = cluster.add_server(old.host)
+            new.startup = replace(old.startup, rejoin=True)
+            new.start()
+
+    async def set_replicas(self, rng: random.Random, seconds: float) -> None:
+        """Change the replication factor. In Raft mode, any but 0 is refused."""
+        self._change(rng, SetReplicas(rng.choice((0, 1, 2, 3, 3))))
+
+    async def abort(self, rng: random.Random, seconds: float) -> None:
+        """Abort a move, waiting for one if necessary."""
+        await self._world.wait_until(lambda: self._cluster.map.move, seconds, poll_s=0.01)
+        self._run_or_interrupt(rng, "abort", abort_move)
+
+    async def edit_file(self, rng: random.Random, seconds: float) -> None:
+        """Add a node to cluster.toml, in place of a lost member if there is one, and restart the others."""
+        cluster = self._cluster
+        if not (self._has_spare_machine() and cluster.has_formed()):
+            return
+        listed = {each.id: cluster.server_of(each) for each in cluster.map.members if not cluster.is_lost(each)}
+        if len({server.host for server in listed.values()}) < len(listed):
+            return
+        restarting, new = [each for each in listed.values() if each.startup.file is not None], cluster.add_server()
+        number = max(cluster.map.last_id, *cluster.file.nodes) + 1
+        cluster.file = cluster.write_file({**listed, number: new}, cluster.file.epoch + 1)
+        self._world.log("operator", f"lists the nodes {[*cluster.file.nodes]} in cluster.toml")
+        new.start()
+        for group in rng.choice(([restarting], [[server] for server in restarting])):
+            for server in group:
+                server.request_stop()
+            await self._world.wait_until(lambda: not any([each.is_running for each in group]), 30)  # noqa: B023
+            for server in group:
+                server.start()
+            await asyncio.sleep(seconds / 8)
+
+    async def transfer_leader(self, rng: random.Random, seconds: float) -> None:
+        """Move Raft's leadership to another member."""
+        target = self._pick_member(rng)
+        for server in self._cluster.servers:
+            if (node := server.node) is not None and node.driver.engine.leader_hint == node.context.id:
+                node.context.loop.call_soon(node.command, "raft-transfer", target)
+
+
+async def abort_move(kv: Client) -> None:
+    """Do what `paxoskv member abort` does."""
+    before = await members.list_members(kv)
+    if before.moving:
+        await members.wait_for_move(kv, (await members.begin_change(kv, Abort(before.epoch))).epoch)

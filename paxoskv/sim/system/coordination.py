@@ -1,0 +1,85 @@
+"""The workloads of watchers and of lock holders."""
+
+import asyncio
+import contextlib
+import random
+from typing import Final
+
+from paxoskv.client.client import Client
+from paxoskv.client.coordination.lock import Lock
+from paxoskv.core.errors import LockLost, PaxosKVError
+from paxoskv.sim.system.world import World
+
+LOCK_KEY: Final = b"lock"
+LOCK_TTL_S_MAX: Final = 3.0
+
+
+class Watcher:
+    """Watches a key or a prefix until the run ends. Each event enters the history as a read."""
+
+    def __init__(self, world: World, name: str, key: bytes, is_prefix: bool) -> None:
+        self.name = name
+        self._world = world
+        self._key = key
+        self._is_prefix = is_prefix
+        self._seen: dict[bytes, tuple[bytes | None, int]] = {}
+        self._highest: dict[bytes, int] = {}
+
+    async def run(self, kv: Client, rng: random.Random) -> None:
+        """Consume events, slowly in some runs."""
+        world, began_at = self._world, self._world.scheduler.now
+        delay_s = rng.choice((0.0, 0.05, 1.0))
+        async for key, value, version in kv.watch(prefix=self._key) if self._is_prefix else kv.watch(self._key):
+            if not self._covers(key) or 0 < version <= self._highest.get(key, 0):
+                world.fail("watch", f"{self.name} got {key!r} at version {version} out of order or out of range")
+            self._seen[key], self._highest[key] = (value, version), max(version, self._highest.get(key, 0))
+            world.marks["watch event"] += 1
+            world.history.record_read(self.name, key, began_at, value, version)
+            await asyncio.sleep(delay_s * rng.random())
+
+    def _covers(self, key: bytes) -> bool:
+        return key.startswith(self._key) if self._is_prefix else key == self._key
+
+    def stale_keys(self, final: dict[bytes, tuple[bytes | None, int]]) -> list[bytes]:
+        """Return the watched keys whose last event differs from this state."""
+        return [key for key in final if self._covers(key) and self._seen.get(key, (None, 0)) != final[key]]
+
+
+class Lockers:
+    """Contenders for one lock. No two may believe at once that they hold it, and tokens must rise."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._holder: tuple[str, Lock] | None = None
+        self._token = 0
+
+    async def run(self, name: str, kv: Client, rng: random.Random) -> None:
+        """Take the lock again and again during the phase with faults."""
+        world = self._world
+        while not world.is_calm:
+            lock = kv.lock(LOCK_KEY, rng.choice((LOCK_TTL_S_MAX / 2, LOCK_TTL_S_MAX)), timeout=rng.choice((0, 1, 3)))
+            patience_s = 1e-4 * 10_000 ** rng.random() if rng.random() < world.scenario.cancel else None
+            try:
+                async with asyncio.timeout(patience_s), lock:
+                    self.record_acquisition(name, lock)
+                    await asyncio.sleep(rng.choice((0.01, 0.3, 2.5)) * rng.random())
+            except LockLost:
+                world.marks["lock lost"] += 1
+            except (PaxosKVError, TimeoutError):
+                world.marks["lock not acquired"] += 1
+            await asyncio.sleep(0.5 * rng.random())
+        with contextlib.suppress(PaxosKVError):
+            await kv.close()
+
+    def record_acquisition(self, name: str, lock: Lock) -> None:
+        """Check a new holder against the previous one, whose `held` reads the clock of its own machine."""
+        world = self._world
+        world.marks["lock acquired"] += 1
+        world.log(name, f"holds the lock with token {lock.token}")
+        if not (lock.held and world.trusts_clocks):
+            return
+        if self._holder is not None and self._holder[1].held:
+            world.fail("lock", f"{name} has acquired the lock while {self._holder[0]} still holds it")
+        if lock.token <= self._token:
+            world.fail("lock", f"{name} has got the token {lock.token}, after token {self._token}")
+        self._holder, self._token = (name, lock), lock.token

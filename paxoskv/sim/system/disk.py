@@ -1,0 +1,161 @@
+"""A simulated drive, behind the node's `DataDirectory` and `Storage` interfaces.
+
+`MemoryStorage` supplies the contents and passes the same conformance tests as the real storage. This module adds time.
+As in the real storage, the journal, database writes and reads make progress independently of each other.
+"""
+
+import asyncio
+import contextlib
+import random
+import uuid
+from collections.abc import AsyncIterator, Iterator, Sequence
+from pathlib import Path
+from typing import Final, cast
+
+from msgspec import Struct
+
+from paxoskv.cluster.membership import Identity
+from paxoskv.server.data_directory import DataDirectory, FileT
+from paxoskv.sim.system.loop import ProcessLoop, Scheduler
+from paxoskv.storage import datafile
+from paxoskv.storage.contract import Saved, Storage
+from paxoskv.storage.memory import MemoryDisk, MemoryStorage
+
+JOURNAL: Final = "journal"
+WRITES: Final = "writes"
+READS: Final = "reads"
+CHANNELS: Final = (JOURNAL, WRITES, READS)
+_OUTLIER_SHARE: Final = 0.02
+_OUTLIER_FACTOR: Final = 30
+
+
+class Drive:
+    """The state that outlives a process. A query returns at most `page_rows` rows."""
+
+    def __init__(self, scheduler: Scheduler, rng: random.Random, latency_s: float, page_rows: int) -> None:
+        self.scheduler = scheduler
+        self.rng = rng
+        self.page_rows = page_rows
+        self.files: dict[str, Struct] = {}
+        self.database = self._new_database()
+        self.hung_until = dict.fromkeys(CHANNELS, 0.0)
+        self.is_full = False
+        self._latencies_s = {channel: latency_s * rng.choice((0.3, 1, 1, 4)) for channel in CHANNELS}
+
+    def _new_database(self) -> MemoryDisk:
+        return MemoryDisk(str(uuid.UUID(bytes=self.rng.randbytes(16), version=4)))
+
+    def delay_s(self, channel: str) -> float:
+        """Draw the duration of an operation that begins now."""
+        factor = _OUTLIER_FACTOR if self.rng.random() < _OUTLIER_SHARE else 2
+        hung_s = max(self.hung_until[channel] - self.scheduler.now, 0.0)
+        return hung_s + factor * self.rng.random() * self._latencies_s[channel]
+
+    def fill(self, is_full: bool) -> None:
+        """Make writes wait for space, or release them."""
+        self.is_full = is_full
+        if self.database.user is not None:
+            self.database.user.fill(is_full)
+
+    def crash(self) -> None:
+        """End the current process's use of the database. Some of the oldest uncommitted rows survive."""
+        self.database.crash(surviving=self.rng.choice((0, 0, 1, 2, 1000)))
+
+    def discard_database(self) -> None:
+        """Start over with an empty database."""
+        self.database = self._new_database()
+
+
+class SimulatedDirectory(DataDirectory):
+    """One process's view of a drive. Once the process has been killed, it changes nothing."""
+
+    def __init__(self, drive: Drive, loop: ProcessLoop, path: Path) -> None:
+        super().__init__(path)
+        self._drive = drive
+        self._loop = loop
+
+    def has(self, name: str) -> bool:
+        if name in (datafile.FILE, datafile.JOURNAL):
+            return self._drive.database.identity is not None
+        return name in self._drive.files
+
+    def read(self, name: str, kind: type[FileT]) -> FileT | None:
+        return cast("FileT | None", self._drive.files.get(name))
+
+    def write(self, name: str, contents: Struct) -> None:
+        if self._loop.is_alive:
+            self._drive.files[name] = contents
+
+    def delete(self, name: str) -> None:
+        if self._loop.is_alive:
+            self._drive.files.pop(name, None)
+
+    def sync_parent(self) -> None:
+        """Do nothing: a drive always has its directory."""
+
+    @contextlib.contextmanager
+    def locked(self) -> Iterator[None]:
+        yield
+
+    def set_aside_database(self) -> None:
+        if self._loop.is_alive:
+            self._drive.discard_database()
+
+    async def open_storage(self, identity: Identity, fault_injection: bool = False) -> Storage:
+        drive = self._drive
+        await asyncio.sleep(drive.delay_s(WRITES))
+        storage = cast(_TimedStorage, await _TimedStorage.open(drive.database, identity))
+        storage.drive = drive
+        storage.fill(drive.is_full)
+        return storage
+
+
+class _TimedStorage(MemoryStorage):
+    """Each operation takes effect at some point between its start and its completion."""
+
+    drive: Drive
+
+    def __init__(self, disk: MemoryDisk, identity: Identity, auto_commit: bool) -> None:
+        super().__init__(disk, identity, auto_commit)
+        self._write_order = asyncio.Lock()
+        self._commit_began_at = 0.0
+
+    @property
+    def changing_s(self) -> float:
+        return self.drive.scheduler.now - self._commit_began_at if self._in_flight else 0.0
+
+    def _commit_s(self) -> float:
+        self._commit_began_at = self.drive.scheduler.now
+        return self.drive.delay_s(JOURNAL)
+
+    async def _wait(self, channel: str) -> None:
+        await asyncio.sleep(self.drive.delay_s(channel))
+
+    async def _writable(self) -> MemoryDisk:
+        async with self._write_order:
+            await self._wait(WRITES)
+            return await super()._writable()
+
+    async def write_records(self, records: Sequence[Saved]) -> None:
+        await super().write_records(records)
+        await self._wait(WRITES)
+
+    async def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        await self._wait(READS)
+        records = await super().load(keys[: self.drive.page_rows])
+        await self._wait(READS)
+        return records
+
+    async def list_keys(self) -> AsyncIterator[list[bytes]]:
+        async for keys in super().list_keys():
+            for start in range(0, len(keys), self.drive.page_rows):
+                await self._wait(READS)
+                yield keys[start : start + self.drive.page_rows]
+
+    async def scan(
+        self, start: bytes, end: bytes | None, floor: bytes, limit: int | None = None, heads: bool = False
+    ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
+        await self._wait(READS)
+        page = await super().scan(start, end, floor, min(limit or self.drive.page_rows, self.drive.page_rows), heads)
+        await self._wait(READS)
+        return page

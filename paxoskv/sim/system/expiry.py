@@ -1,0 +1,77 @@
+"""The workload of keys with a TTL, which are checked against the true time."""
+
+import asyncio
+import contextlib
+import math
+import random
+from typing import Final
+
+from paxoskv.client.client import Client
+from paxoskv.core.errors import PaxosKVError
+from paxoskv.sim.system.world import World
+
+_TTLS_S: Final = (0.2, 1.5, 4.0, 30.0, 3600.0)
+_TOLERANCE_S: Final = 1.0
+
+
+class Expirer:
+    """The only writer of its keys, so it knows when each must expire."""
+
+    def __init__(self, world: World, name: str) -> None:
+        self._world = world
+        self._name = name
+        self._expiries: dict[bytes, tuple[float, float]] = {}
+        """By key: the earliest and the latest true time of its expiry."""
+
+    async def run(self, kv: Client, rng: random.Random) -> None:
+        """Create keys, change their TTLs and read them during the phase with faults."""
+        number = 0
+        while not self._world.is_calm:
+            with contextlib.suppress(PaxosKVError):
+                if not self._expiries or rng.random() < 0.3:
+                    number += 1
+                    await self._put(kv, b"ttl/%b/%d" % (self._name.encode(), number), rng.choice(_TTLS_S))
+                elif rng.random() < 0.3:
+                    await self._change_ttl(kv, rng.choice([*self._expiries]), rng.choice((*_TTLS_S, math.inf)))
+                else:
+                    await self._check(kv, rng.choice([*self._expiries]))
+            await asyncio.sleep(self._world.scenario.duration_s / 10 * rng.random())
+        await kv.close()
+
+    async def check_all(self, kv: Client) -> None:
+        """Check every key. Raises PaxosKVError."""
+        for key in list(self._expiries):
+            await self._check(kv, key)
+
+    async def _put(self, kv: Client, key: bytes, ttl_s: float) -> None:
+        began_at = self._world.scheduler.now
+        await kv.put(key, b"value", ttl=ttl_s)
+        self._record_ttl(key, began_at, ttl_s)
+
+    async def _change_ttl(self, kv: Client, key: bytes, ttl_s: float) -> None:
+        # After an unknown outcome, the key is no longer checked.
+        began_at, (earliest, _) = self._world.scheduler.now, self._expiries.pop(key)
+        if await (kv.persist(key) if ttl_s == math.inf else kv.expire(key, ttl_s)):
+            self._record_ttl(key, began_at, ttl_s)
+        else:
+            self._check_absence(key, earliest)
+
+    def _record_ttl(self, key: bytes, began_at: float, ttl_s: float) -> None:
+        self._world.log(self._name, f"has given {key!r} a TTL of {ttl_s} s")
+        self._expiries[key] = began_at + ttl_s, self._world.scheduler.now + ttl_s
+
+    async def _check(self, kv: Client, key: bytes) -> None:
+        world, (earliest, latest) = self._world, self._expiries[key]
+        began_at, is_calm = world.scheduler.now, world.is_calm
+        left_s = await kv.ttl(key)
+        if left_s is None:
+            self._check_absence(key, earliest)
+        # A node that does not know the time yet expires nothing, so a late expiry is allowed during faults.
+        elif is_calm and world.trusts_clocks and began_at + left_s > latest + _TOLERANCE_S:
+            world.fail("expiry", f"{key!r} should expire by {latest:.3f} s, and has {left_s} s left")
+
+    def _check_absence(self, key: bytes, earliest: float) -> None:
+        world = self._world
+        world.marks["key expired"] += 1
+        if world.trusts_clocks and world.scheduler.now < earliest - _TOLERANCE_S:
+            world.fail("expiry", f"{key!r} is gone, and should last until {earliest:.3f} s")

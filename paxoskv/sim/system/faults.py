@@ -1,0 +1,232 @@
+"""The nemesis: faults of processes, the network, disks and clocks."""
+
+import asyncio
+import contextlib
+import errno
+import random
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from paxoskv.sim.system.disk import CHANNELS
+from paxoskv.sim.system.network import Route
+from paxoskv.sim.system.nodes import Cluster, Server
+
+# Events of a node's log that are followed by steps which rarely meet a fault by chance.
+_AMBUSHED_EVENTS: Final = ("admitted", "cluster map", "joined", "removed", "stopping", "cluster state stored")
+_AMBUSH_BATCHES_MAX: Final = 30
+_CLOCK_ERRORS_S: Final = (5, 60, 8 * 3600)
+
+
+class Nemesis:
+    """Has a method for each kind of fault. The fault ends after `seconds`, or when the call is cancelled."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._network = cluster.world.network
+        self._rng = cluster.world.new_rng("ambush")
+        self._wrong_clock: Server | None = None
+        cluster.on_event = self._ambush
+
+    def _pick(self, rng: random.Random) -> Server:
+        """Return a running server if there is one. A Raft leader is the likeliest."""
+        running = [server for server in self._cluster.servers if server.is_running]
+        leaders = [
+            each for each in running if each.node and each.node.driver.engine.leader_hint == each.node.context.id
+        ]
+        server = rng.choice(2 * leaders + running or self._cluster.servers)
+        self._world.log("nemesis", f"picks {server.host.name}")
+        return server
+
+    def _ambush(self, server: Server, event: str) -> None:
+        world, rng = self._world, self._rng
+        if event not in _AMBUSHED_EVENTS or world.is_calm or rng.random() >= world.scenario.ambush:
+            return
+        assert server.process is not None
+        loop, seconds, kills = server.process.loop, rng.choice((0.05, 0.5, 2.0)), rng.random() < 0.6
+
+        def strike() -> None:
+            if world.is_calm:
+                return
+            world.marks["fault ambush"] += 1
+            world.log("nemesis", f"{'kills' if kills else 'pauses'} {server.host.name} for {seconds} s")
+            if kills:
+                server.kill()
+                world.scheduler.at(world.scheduler.now + seconds, lambda: None if world.is_calm else server.start())
+            else:
+                loop.pause(seconds)
+
+        loop.after_batches(rng.randint(1, _AMBUSH_BATCHES_MAX), strike)
+
+    def heal(self) -> None:
+        """End the faults that outlast their methods, and start every node that has its data. A clock stays wrong."""
+        for loop in self._world.client_processes:
+            loop.pause(0)
+        for server in self._cluster.servers:
+            server.drive.hung_until = dict.fromkeys(CHANNELS, 0.0)
+            if server.drive.database.user is not None:
+                server.drive.database.user.fail(None)
+            if server.process is not None:
+                server.process.loop.pause(0)
+            server.start()
+
+    # Processes.
+
+    async def _crash(self, servers: Iterable[Server], cuts_power: bool, seconds: float) -> None:
+        running = [server for server in servers if server.is_running]
+        for server in running:
+            server.kill(cuts_power)
+        await asyncio.sleep(seconds)
+        for server in running:
+            server.start()
+
+    async def kill(self, rng: random.Random, seconds: float) -> None:
+        """Kill a node."""
+        await self._crash([self._pick(rng)], False, seconds)
+
+    async def power_cut(self, rng: random.Random, seconds: float) -> None:
+        """Switch a machine off, so that its connections fall silent."""
+        await self._crash([self._pick(rng)], True, seconds)
+
+    async def kill_all(self, rng: random.Random, seconds: float) -> None:
+        """Kill all nodes at once."""
+        await self._crash(self._cluster.servers, rng.random() < 0.5, seconds / 4)
+
+    async def restart(self, rng: random.Random, seconds: float) -> None:
+        """Stop a node gracefully."""
+        server = self._pick(rng)
+        server.request_stop()
+        await self._world.wait_until(lambda: not server.is_running, 30)
+        await asyncio.sleep(seconds / 4)
+        server.start()
+
+    async def pause(self, rng: random.Random, seconds: float) -> None:
+        """Suspend a node."""
+        if (process := self._pick(rng).process) is not None:
+            process.loop.pause(seconds)
+
+    async def pause_client(self, rng: random.Random, seconds: float) -> None:
+        """Suspend a client, which then reads no replies and renews no lock."""
+        rng.choice(self._world.client_processes).pause(seconds)
+
+    # The network.
+
+    @contextlib.contextmanager
+    def _counted_in(self, table: Counter[Route], routes: list[Route]) -> Iterator[None]:
+        table.update(routes)
+        try:
+            yield
+        finally:
+            table.subtract(routes)
+            self._network.retransmit()
+
+    async def _separate(self, left: Iterable[str], right: list[str], seconds: float) -> None:
+        routes = [(one, other) for one in left for other in right if one != other]
+        with self._counted_in(self._network.blocked, routes + [(other, one) for one, other in routes]):
+            await asyncio.sleep(seconds)
+
+    def _pick_route(self, rng: random.Random) -> Route:
+        """Return a route from or to a server. The other end is usually a server too."""
+        servers = [server.host.address for server in self._cluster.servers]
+        ends = [self._pick(rng).host.address, rng.choice(servers if rng.random() < 0.75 else [*self._network.hosts])]
+        rng.shuffle(ends)
+        self._world.log("nemesis", f"picks the route from {ends[0]} to {ends[1]}")
+        return ends[0], ends[1]
+
+    async def isolate(self, rng: random.Random, seconds: float) -> None:
+        """Cut a node off from the other nodes, and perhaps from the clients."""
+        servers = [server.host.address for server in self._cluster.servers]
+        await self._separate([self._pick(rng).host.address], rng.choice((servers, [*self._network.hosts])), seconds)
+
+    async def split(self, rng: random.Random, seconds: float) -> None:
+        """Split all hosts into two sides."""
+        left = [address for address in self._network.hosts if rng.random() < 0.5]
+        self._world.log("nemesis", f"splits off {left}")
+        await self._separate(left, [address for address in self._network.hosts if address not in left], seconds)
+
+    async def cut_link(self, rng: random.Random, seconds: float) -> None:
+        """Separate two hosts, which both still reach all others."""
+        one, other = self._pick_route(rng)
+        await self._separate([one], [other], seconds)
+
+    async def one_way(self, rng: random.Random, seconds: float) -> None:
+        """Block one direction between two hosts."""
+        with self._counted_in(self._network.blocked, [self._pick_route(rng)]):
+            await asyncio.sleep(seconds)
+
+    async def firewall(self, rng: random.Random, seconds: float) -> None:
+        """Block the connections that one host opens to another."""
+        with self._counted_in(self._network.filtered, [self._pick_route(rng)]):
+            await asyncio.sleep(seconds)
+
+    async def slow_link(self, rng: random.Random, seconds: float) -> None:
+        """Delay one direction between two hosts."""
+        route = self._pick_route(rng)
+        self._network.slow[route] = rng.choice((0.02, 0.2, 1.0))
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            self._network.slow.pop(route, None)
+
+    async def reset_connections(self, rng: random.Random, seconds: float) -> None:
+        """Reset random connections, several times."""
+        for _ in range(5):
+            for end in [end for end in self._network.connections if rng.random() < 0.1]:
+                end.cut()
+            await asyncio.sleep(seconds / 5)
+
+    # Disks and clocks.
+
+    async def disk_hang(self, rng: random.Random, seconds: float) -> None:
+        """Hang a whole disk, or only its journal, its database writes or its reads."""
+        drive = self._pick(rng).drive
+        for channel in rng.choice([CHANNELS, *[(each,) for each in CHANNELS]]):
+            self._world.log("nemesis", f"hangs its {channel}")
+            drive.hung_until[channel] = self._world.scheduler.now + seconds
+
+    async def disk_full(self, rng: random.Random, seconds: float) -> None:
+        """Fill a disk."""
+        drive = self._pick(rng).drive
+        drive.fill(True)
+        try:
+            await asyncio.sleep(seconds)
+        finally:
+            drive.fill(False)
+
+    async def disk_failure(self, rng: random.Random, seconds: float) -> None:
+        """Fail a node's next write, which ends its process."""
+        server = self._pick(rng)
+        if server.node is not None and (storage := server.drive.database.user) is not None:
+            storage.fail(OSError(errno.EIO, "injected failure"))
+            await asyncio.sleep(seconds)
+            server.start()
+
+    async def lose_disk(self, rng: random.Random, seconds: float) -> None:
+        """Destroy a member's data if its replica sets can spare it. The node may come back with an empty disk."""
+        cluster, server = self._cluster, self._pick(rng)
+        if not can_spare_a_member(cluster) or server not in cluster.surviving():
+            return
+        cluster.lose(server, cuts_power=rng.random() < 0.5)
+        self._world.marks["disk lost"] += 1
+        if server.startup.file is not None and rng.random() < 0.5:
+            await asyncio.sleep(seconds)
+            if not any([other.is_running for other in cluster.servers if other.host is server.host]):
+                empty = cluster.add_server(server.host)
+                empty.startup = server.startup
+                empty.start()
+
+    async def wrong_clock(self, rng: random.Random, seconds: float) -> None:
+        """Step the wall clock of one machine, always the same, and perhaps restart its node. It stays wrong."""
+        server = self._wrong_clock = self._wrong_clock or self._pick(rng)
+        server.host.wall_error_s = rng.choice((-1, 1)) * rng.choice(_CLOCK_ERRORS_S)
+        self._world.log("nemesis", f"sets the clock of {server.host.name} off by {server.host.wall_error_s} s")
+        self._cluster.check_clock_majority()
+        if rng.random() < 0.4:
+            await self._crash([server], True, seconds / 4)
+
+
+def can_spare_a_member(cluster: Cluster) -> bool:
+    """Whether every replica set keeps a majority if any one member is lost for good."""
+    sizes = [len(nodes) for nodes in cluster.map.replica_sets()]
+    return cluster.has_formed() and not cluster.lost_members() and min(sizes) >= 3

@@ -1,0 +1,92 @@
+"""Records the calls of all clients, and checks them."""
+
+import re
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from paxoskv import check
+from paxoskv.check.history import Answer, Argument, Operation
+from paxoskv.sim.simulation import Failure
+from paxoskv.sim.system.loop import Scheduler
+
+LEDGER_PREFIX: Final = b"ledger/"
+"""Keys to which clients only append, each time a token of their own."""
+# Search states per key. Many unknown outcomes make the search exponential, and such a key is left undecided.
+_BUDGET: Final = 5000
+
+
+class History:
+    """A call counts as unknown until it is completed, which covers cancelled calls and killed clients."""
+
+    def __init__(self, scheduler: Scheduler, log: Callable[[str, str], None]) -> None:
+        self.operations: list[Operation] = []
+        self.keys: dict[bytes, None] = {}
+        """The keys of all calls so far."""
+        self._scheduler = scheduler
+        self._tokens = 0
+        self._log = log
+
+    def new_token(self) -> bytes:
+        """Return a unique suffix for a ledger."""
+        self._tokens += 1
+        return b"<%d>" % self._tokens
+
+    def begin(self, client: str, kind: str, key: bytes, argument: Argument = None, condition: Argument = None) -> int:
+        """Record the start of a call, and return its number."""
+        number = len(self.operations) + 1
+        self.keys[key] = None
+        now = self._scheduler.now
+        self.operations.append(Operation(number, client, kind, key, now, None, "unknown", argument, condition))
+        self._log(client, f"call {number}: {kind} {key!r} {argument!r} {condition!r}")
+        return number
+
+    def complete(self, number: int, outcome: str, result: Answer = None, version: int | None = None) -> None:
+        """Record how a call has ended, in the terms of `check.Operation`."""
+        call = self.operations[number - 1]
+        self._log(str(call.client), f"call {number} ended: {outcome} {result!r} {version}")
+        if outcome != "unknown":
+            now = self._scheduler.now
+            self.operations[number - 1] = replace(call, finish=now, outcome=outcome, result=result, version=version)
+
+    def record_read(self, client: str, key: bytes, start: float, value: bytes | None, version: int) -> None:
+        """Record that a scan or watch has seen a key's state at some time since `start`."""
+        number, now = len(self.operations) + 1, self._scheduler.now
+        self.operations.append(Operation(number, client, "get", key, start, now, "ok", None, None, value, version))
+        self._log(client, f"read {number}: {key!r} {value!r} {version}")
+
+    def outcomes(self) -> Counter[str]:
+        """Count the calls that were answered, failed definitely, or have an unknown outcome."""
+        return Counter([each.outcome if each.outcome in ("failed", "unknown") else "ok" for each in self.operations])
+
+    def judge(self) -> tuple[Failure | None, int]:
+        """Return the first violation, if any, and the number of keys that the checker left undecided."""
+        if failure := self._check_ledgers():
+            return failure, 0
+        result = check.check(check.History(self.operations), budget=_BUDGET)
+        undecided = sum([key.verdict is check.Verdict.UNKNOWN for key in result.keys])
+        for violation in result.violations:
+            return Failure("illegal", f"key {violation.key.decode()}: {violation.sentence}"), undecided
+        return None, undecided
+
+    def _check_ledgers(self) -> Failure | None:
+        """Check at-most-once execution and definite errors directly, since the checker may leave a key undecided."""
+        ledger = [each for each in self.operations if each.key.startswith(LEDGER_PREFIX)]
+        appends = [each for each in ledger if each.kind == "append"]
+        for read in ledger:
+            if read.kind != "get" or read.outcome != "ok":
+                continue
+            value = read.result if isinstance(read.result, bytes) else b""
+            counts = Counter(re.findall(rb"<\d+>", value))
+            for append in appends:
+                assert isinstance(append.argument, bytes)
+                count, what = counts[append.argument], f"call {append.number}, an append to {append.key.decode()},"
+                is_due = append.outcome == "ok" and append.finish is not None and append.finish < read.start
+                if count > 1:
+                    return Failure("duplicate", f"{what} took effect {count} times")
+                if count and append.outcome == "failed":
+                    return Failure("indefinite", f"{what} got a definite error and took effect")
+                if not count and is_due and append.key == read.key:
+                    return Failure("lost", f"{what} was acknowledged, but call {read.number} does not see it")
+        return None

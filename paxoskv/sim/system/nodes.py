@@ -1,0 +1,285 @@
+"""The machines that run nodes, and what an all-seeing observer knows about their cluster."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import msgspec
+
+from paxoskv.client.members import ask_to_join
+from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.core.errors import PaxosKVError
+from paxoskv.redis.atomic.messages import Request, Response
+from paxoskv.redis.atomic.worker import respond
+from paxoskv.server import config, node_files, run
+from paxoskv.server.logs import Log, format_fields
+from paxoskv.server.node import Node
+from paxoskv.server.startup import Startup
+from paxoskv.sim.system.disk import Drive, SimulatedDirectory
+from paxoskv.sim.system.loop import Host, ProcessLoop
+from paxoskv.sim.system.world import World, new_client
+from paxoskv.storage.contract import Storage
+
+CLIENT_PORT: Final = 7400
+PEER_PORT: Final = 7500
+_DATA: Final = "data"
+_EVALUATION_S_MAX: Final = 0.002
+
+
+class Server:
+    """A machine with one data directory, and the command line with which it starts its node."""
+
+    startup: Startup
+
+    def __init__(self, cluster: "Cluster", host: Host) -> None:
+        self.host = host
+        self.client_address = f"{host.address}:{CLIENT_PORT}"
+        self.peer_address = f"{host.address}:{PEER_PORT}"
+        self.drive = cluster.new_drive(host)
+        self.process: NodeProcess | None = None
+        self.is_lost = False
+        """The data directory is gone for good."""
+        self.exit_reason = ""
+        """Why the last process has exited by itself, if it has."""
+        self._cluster = cluster
+
+    @property
+    def is_running(self) -> bool:
+        """Whether a process exists, even if it is paused or still joining."""
+        return self.process is not None and self.process.loop.is_alive
+
+    @property
+    def node(self) -> Node | None:
+        """The running node, once it has started."""
+        return self.process.node if self.process is not None and self.process.loop.is_alive else None
+
+    def start(self) -> None:
+        """Power the machine on and start a process, unless one is running."""
+        if self.is_running or self.is_lost:
+            return
+        self.host.has_power, self.exit_reason = True, ""
+        self._cluster.world.network.retransmit()
+        self.process = NodeProcess(self._cluster, self)
+
+    def kill(self, cuts_power: bool = False) -> None:
+        """End the process at once. After a power cut, its peers get no reset."""
+        if self.process is not None and self.is_running:
+            self.host.has_power = not cuts_power
+            self._cluster.world.marks["crashes"] += 1
+            self.process.loop.kill()
+
+    def request_stop(self) -> None:
+        """Ask the process to shut down gracefully."""
+        if self.process is not None and self.is_running:
+            self.process.loop.call_soon(self.process.stop_wanted.set)
+
+
+class NodeProcess:
+    """One run of `paxoskv serve`. Implements `run.Process`."""
+
+    def __init__(self, cluster: "Cluster", server: Server) -> None:
+        self.stop_wanted = asyncio.Event()
+        self.node: Node | None = None
+        self.storage: Storage | None = None
+        self._cluster = cluster
+        self._server = server
+        self.loop = cluster.world.start_process(server.host, self._serve)
+        self.loop.on_exit += [server.drive.crash, self._count_branches]
+
+    async def _serve(self, loop: ProcessLoop) -> None:
+        server, scenario = self._server, self._cluster.world.scenario
+        startup = replace(server.startup, directory_at=partial(SimulatedDirectory, server.drive, loop))
+        options = config.Options(
+            scenario.cache_bytes,
+            scenario.journal_bytes,
+            scenario.operations_max,
+            rejoin=startup.rejoin,
+            base_capacity=scenario.capacity,
+            script_worker=_InlineWorker(loop),
+        )
+        try:
+            await run.serve(startup, options, partial(ask_to_join, connect=new_client), self)
+        except PaxosKVError as error:
+            if loop.is_alive:
+                server.exit_reason = str(error)
+                self._cluster.world.log(server.host.name, f"exits: {error}")
+        else:
+            if not self.stop_wanted.is_set():
+                server.exit_reason = "it was removed"
+            elif self._cluster.world.is_calm:  # The fault that would have restarted it has been cancelled.
+                loop.on_exit.append(server.start)
+
+    def _count_branches(self) -> None:
+        if self.node is not None:
+            status = self.node.driver.engine.status()
+            counters = {**status["engine"], "evictions": status["evictions"], "loads": status["loads"]}
+            self._cluster.world.marks.update({name: each for name, each in counters.items() if type(each) is int})
+
+    def open_log(self, node: int) -> Log:
+        return _NodeLog(self._cluster, self._server, self.loop)
+
+    def exit(self, code: int) -> NoReturn:
+        self.loop.exit()
+
+    async def attach(self, node: Node, storage: Storage) -> None:
+        self._count_branches()
+        self.node, self.storage = node, storage
+        self._cluster.record_map(node.context.cluster_map)
+
+
+class _NodeLog(Log):
+    """Counts a node's events. One that reports a bug fails the run."""
+
+    def __init__(self, cluster: "Cluster", server: Server, loop: ProcessLoop) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._server = server
+        self._loop = loop
+
+    def traceback(self, error: BaseException | None) -> None:
+        if self._loop.is_alive:
+            self._world.fail_with(self._server.host.name, error or RuntimeError("unknown error"))
+
+    def flush(self, timeout_s: float = 1.0) -> bool:
+        return True
+
+    def _log(self, level: str, event: str, fields: dict[str, Any]) -> None:
+        if not self._loop.is_alive:
+            return
+        world, name = self._world, self._server.host.name
+        world.marks[event] += 1
+        if world.is_logging:
+            world.log(name, format_fields({"event": event, **fields}))
+        if event == "call failed":
+            world.fail("exception", f"{name}: {fields['traceback']}")
+        if event == "cluster map" and (node := self._server.node) is not None:
+            self._cluster.record_map(node.context.cluster_map)
+        self._cluster.on_event(self._server, event)
+
+
+class _InlineWorker:
+    """Evaluates Redis transactions with the worker's code, after a delay instead of in a child process."""
+
+    def __init__(self, loop: ProcessLoop) -> None:
+        self._loop = loop
+
+    def evaluate(self, request: Request) -> "asyncio.Future[Response]":
+        rng, future = self._loop.machine.rng, self._loop.create_future()
+        copy = msgspec.msgpack.decode(msgspec.msgpack.encode(request), type=Request)
+        # A random CPU clock makes some batches end early.
+        response = respond(copy, lambda: 0.03 * rng.random())
+        self._loop.call_later(
+            _EVALUATION_S_MAX * rng.random(), lambda: None if future.done() else future.set_result(response)
+        )
+        return future
+
+    async def close(self) -> None:
+        """Do nothing: there is no process to stop."""
+
+
+class Cluster:
+    """All servers that have ever existed, and the newest map that any of them has installed."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.servers: list[Server] = []
+        self.on_event: Callable[[Server, str], None] = lambda server, event: None
+        self._maps: dict[int, ClusterMap] = {}
+        self._lost_ids: set[int] = set()
+        self._lost_disks: set[str] = set()
+        founders = {number: self.add_server() for number in range(1, world.scenario.nodes + 1)}
+        self.file = self.write_file(founders, epoch=1)
+        self.map = ClusterMap.initial([node.as_member() for node in self.file.nodes.values()], world.scenario.replicas)
+
+    def add_server(self, host: Host | None = None) -> Server:
+        """Create a server with an empty drive, on a new machine unless one is given."""
+        server = Server(self, host or self.world.add_host(f"server-{len(self.servers) + 1}"))
+        self.servers.append(server)
+        return server
+
+    def new_drive(self, host: Host) -> Drive:
+        """Create an empty drive for a machine."""
+        scenario, rng = self.world.scenario, self.world.new_rng(f"{host.name} drive {len(self.servers)}")
+        return Drive(self.world.scheduler, rng, scenario.disk_s, scenario.page_rows)
+
+    def write_file(self, nodes: dict[int, Server], epoch: int) -> config.ClusterConfig:
+        """Return a cluster.toml, and give it to those of its servers that have not joined without one."""
+        scenario = self.world.scenario
+        tables = [
+            {"id": number, "client": server.client_address, "peer": server.peer_address, "data": _DATA}
+            for number, server in nodes.items()
+        ]
+        document: dict[str, Any] = {"cluster": "simulated", "mode": scenario.mode, "epoch": epoch, "nodes": tables}
+        if scenario.replicas:
+            document["replicas"] = scenario.replicas
+        file = config.from_document(document, Path("/cluster.toml"))
+        for number, server in nodes.items():
+            if not hasattr(server, "startup"):
+                server.startup = Startup(file, number)
+            elif server.startup.file is not None and server.startup.node == number:
+                server.startup = replace(server.startup, file=file)
+        return file
+
+    def add_joiner(self, replaces: int = 0, standby: bool = False) -> Server:
+        """Start `paxoskv serve --join` on a new machine."""
+        endpoints, server = self.endpoints(), self.add_server()
+        flags = {"data": _DATA, "listen_client": server.client_address, "listen_peer": server.peer_address}
+        server.startup = Startup(None, 0, flags, endpoints, replaces=replaces, standby=standby)
+        server.start()
+        return server
+
+    def record_map(self, installed: ClusterMap) -> None:
+        """Check that an epoch has only one map (M1). Epoch 0 is computed by each node."""
+        if installed.epoch and self._maps.setdefault(installed.epoch, installed) != installed:
+            self.world.fail("assertion", f"two maps of epoch {installed.epoch} were installed")
+        if installed.epoch > self.map.epoch:
+            self.map = installed
+        self.check_clock_majority()
+
+    def check_clock_majority(self) -> None:
+        """Stop trusting the clocks if the wrong ones are not a minority of the members, before and after a move."""
+        move = self.map.move
+        size = len(self.map.members) - (max(len(move.joining), len(move.leaving)) if move else 0)
+        if 2 * len({each.host.address for each in self.servers if abs(each.host.wall_error_s) > 1}) >= size:
+            self.world.trusts_clocks = False
+
+    def lose(self, server: Server, cuts_power: bool) -> None:
+        """Destroy a server's data directory."""
+        server.kill(cuts_power)
+        server.is_lost = True
+        database, ticket = server.drive.database, server.drive.files.get(node_files.TICKET)
+        self._lost_disks.add(ticket.disk if isinstance(ticket, node_files.Ticket) else database.uuid)
+        if database.identity is not None and database.membership is not None:
+            self._lost_disks.update({database.uuid, database.membership.disk} - {""})
+            if database.membership.founding and database.identity.epoch == 1:
+                self._lost_ids.add(database.identity.node)
+
+    def is_lost(self, member: Member) -> bool:
+        """Whether a member's data directory has been destroyed."""
+        return member.id in self._lost_ids or member.disk in self._lost_disks
+
+    def lost_members(self) -> list[int]:
+        """Return the members whose data directory has been destroyed."""
+        return [member.id for member in self.map.members if self.is_lost(member)]
+
+    def server_of(self, member: Member) -> Server:
+        """Return the newest server at a member's address."""
+        return next(server for server in reversed(self.servers) if server.peer_address == member.peer)
+
+    def surviving(self) -> list[Server]:
+        """Return the servers of the members that have their data."""
+        return [self.server_of(member) for member in self.map.members if not self.is_lost(member)]
+
+    def endpoints(self) -> list[str]:
+        """Return the members' client addresses."""
+        return list(dict.fromkeys([member.client for member in self.map.members]))
+
+    def has_formed(self) -> bool:
+        """Whether every founder has voted and stored the cluster id. Before that, a lost disk means starting over."""
+        disks = [server.drive.database for server in self.servers[: self.world.scenario.nodes]]
+        return all(
+            [disk.membership and not disk.membership.joining and "cluster_id" in disk.metadata for disk in disks]
+        )

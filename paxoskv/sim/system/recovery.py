@@ -1,0 +1,148 @@
+"""The end of a run: once faults stop, service must return, by itself or through a documented command."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from paxoskv.client.client import Client
+from paxoskv.cluster.quorum import is_majority
+from paxoskv.core import operations
+from paxoskv.core.errors import PaxosKVError
+from paxoskv.sim.system.clients import RecordedClient
+from paxoskv.sim.system.commands import Operator, abort_move
+from paxoskv.sim.system.coordination import LOCK_KEY, LOCK_TTL_S_MAX, Lockers, Watcher
+from paxoskv.sim.system.expiry import Expirer
+from paxoskv.sim.system.nodes import Cluster
+from paxoskv.sim.system.world import new_client
+
+_SERVICE_S: Final = 30.0
+# A move waits 10 s for an unreachable node that gains slots, and a minute for a reachable one.
+_MOVE_S: Final = 90.0
+_STUCK_MOVE_S: Final = 3.0
+_CALL_S: Final = 5.0
+_CHANGES_MAX: Final = 12
+
+
+class Stalled(Exception):
+    """The cluster has not recovered."""
+
+
+class Recovery:
+    """Acts as an operator who follows the manual, and then checks the cluster as a client."""
+
+    def __init__(self, cluster: Cluster, operator: Operator) -> None:
+        self._cluster = cluster
+        self._world = cluster.world
+        self._operator = operator
+        self._final: dict[bytes, tuple[bytes | None, int]] = {}
+
+    def has_majority(self) -> bool:
+        """Whether every key has a majority of its replicas. During a move, those from before it count."""
+        current = self._cluster.map
+        present = set(current.ids).difference(self._cluster.lost_members())
+        return all([is_majority(each.old, present) for each in current.ranges])
+
+    async def repair_membership(self) -> None:
+        """Wait for moves to end, abort one that needs a lost node, and replace lost members. Raises Stalled."""
+        cluster, world = self._cluster, self._world
+        for _ in range(_CHANGES_MAX):
+            current, lost = cluster.map, cluster.lost_members()
+            if not self.has_majority() or not (current.move or lost):
+                return
+            if current.move is None:
+                world.marks["recovered by replacement"] += 1
+                cluster.add_joiner(replaces=lost[0])
+                remedy = f"`serve --join --replace {lost[0]}`"
+            elif self._move_needs_lost_node() and not await self._map_changes(_STUCK_MOVE_S):
+                world.marks["recovered by abort"] += 1
+                self._operator.run("abort", abort_move)
+                remedy = "`member abort`"
+            else:
+                remedy = "waiting"
+            if cluster.map is current and not await self._map_changes(_MOVE_S):
+                raise Stalled(f"the map stays at epoch {current.epoch}, with {current.move}, after {remedy}")
+        raise Stalled(f"the map keeps changing, and has reached epoch {cluster.map.epoch}")
+
+    def _move_needs_lost_node(self) -> bool:
+        current, lost = self._cluster.map, self._cluster.lost_members()
+        present = set(current.ids).difference(lost)
+        has_lost_joiner = current.move is not None and any([node in lost for node in current.move.joining])
+        return has_lost_joiner or not all([is_majority(each.new, present) for each in current.ranges])
+
+    async def _map_changes(self, seconds: float) -> bool:
+        current = self._cluster.map
+        return await self._world.wait_until(lambda: self._cluster.map is not current, seconds)
+
+    async def check_service(self) -> None:
+        """Write through every member, and read every key. Raises Stalled."""
+        cluster = self._cluster
+        for member in cluster.map.members:
+
+            async def write(kv: Client, key: bytes = b"probe/%d" % member.id) -> None:
+                await self._execute(kv, operations.INCR, key, 1)
+
+            await self._repeat(f"a write through node {member.id}", write, member.id)
+        await self._repeat("reading all keys", self._read_all)
+
+    async def check_coordination(
+        self, lockers: Lockers, expirers: Sequence[Expirer], watchers: Sequence[Watcher]
+    ) -> None:
+        """Check TTLs, that the lock can be taken, and that each watcher has the final state. Raises Stalled."""
+        world = self._world
+
+        async def take_lock(kv: Client) -> None:
+            async with kv.lock(LOCK_KEY, timeout=2 * LOCK_TTL_S_MAX) as lock:
+                lockers.record_acquisition("director", lock)
+
+        for expirer in expirers:
+            await self._repeat("reading the keys with a TTL", expirer.check_all)
+        if world.scenario.lockers and world.trusts_clocks:
+            await self._repeat("taking the lock", take_lock)
+        for watcher in watchers:
+            await self._check_watcher(watcher)
+
+    async def _check_watcher(self, watcher: Watcher) -> None:
+        # A write with an unknown outcome may still take effect, so the final state is read again.
+        for _ in range(int(_SERVICE_S)):
+            if await self._world.wait_until(lambda: not watcher.stale_keys(self._final), 1.0):
+                return
+            await self._repeat("reading all keys", self._read_all)
+        self._world.fail("watch", f"{watcher.name} lacks the last value of {watcher.stale_keys(self._final)}")
+
+    async def _read_all(self, kv: Client) -> None:
+        for key in list(self._world.history.keys):
+            await self._execute(kv, operations.GET, key)
+
+    async def _execute(self, kv: Client, kind: int, key: bytes, argument: int | None = None) -> None:
+        def record(key: bytes, value: bytes | None, version: int) -> None:
+            self._final[key] = value, version
+
+        client = RecordedClient(self._world, "director", kv, record)
+        if not await client.execute((kind, key, argument, None), _CALL_S):
+            assert client.last_error is not None
+            raise client.last_error
+
+    async def _repeat(self, what: str, action: Callable[[Client], Awaitable[None]], node: int = 0) -> None:
+        """Try an action through one member, or through any, until it succeeds. Raises Stalled."""
+        cluster, world = self._cluster, self._world
+        deadline = world.scheduler.now + _SERVICE_S
+        while members := [member for member in cluster.map.members if node in (0, member.id)]:
+            epoch = cluster.map.epoch
+            try:
+                async with new_client([member.client for member in members], discover=False) as kv:
+                    await action(kv)
+                return
+            except PaxosKVError as error:
+                if world.scheduler.now > deadline:
+                    exits = [
+                        f"; {each.host.name} has exited: {each.exit_reason}"
+                        for each in cluster.surviving()
+                        if each.exit_reason
+                    ]
+                    raise Stalled(f"{what} still fails after {_SERVICE_S:.0f} s: {error}{''.join(exits)}") from None
+            await asyncio.sleep(0.2)
+            if cluster.map.epoch != epoch:  # A change that was still pending has begun.
+                await self.repair_membership()
+                if not self.has_majority():
+                    return
+                deadline = world.scheduler.now + _SERVICE_S

@@ -1,0 +1,138 @@
+"""What a seed decides before its run begins: the cluster, its limits, the workload and the schedule of faults."""
+
+import random
+from dataclasses import dataclass, replace
+from typing import Final
+
+from paxoskv.core.limits import Capacity
+from paxoskv.sim.limits import draw_capacity
+from paxoskv.workload import MIXES
+
+# Relative frequencies. `faults.Nemesis` and `commands.Operator` have a method for each.
+FAULTS: Final = {
+    "kill": 5,
+    "power-cut": 3,
+    "kill-all": 1,
+    "restart": 2,
+    "pause": 4,
+    "pause-client": 1,
+    "isolate": 2,
+    "split": 2,
+    "cut-link": 2,
+    "one-way": 2,
+    "firewall": 1,
+    "slow-link": 2,
+    "reset-connections": 3,
+    "disk-hang": 4,
+    "disk-full": 2,
+    "disk-failure": 1,
+    "lose-disk": 2,
+    "wrong-clock": 3,
+}
+COMMANDS: Final = {
+    "join": 3,
+    "lose-joiner": 2,
+    "remove": 2,
+    "replace": 2,
+    "rejoin": 1,
+    "set-replicas": 2,
+    "abort": 2,
+    "edit-file": 2,
+    "transfer-leader": 1,
+}
+OPERATIONS: Final = 60
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """A fault or an operator's command. Its targets are drawn from its own seed when it begins."""
+
+    kind: str
+    start_s: float
+    duration_s: float
+    seed: int
+
+
+@dataclass(frozen=True, slots=True)
+class Scenario:
+    """The parameters of one run. `--change` can override the numbers."""
+
+    seed: int
+    mode: str
+    nodes: int
+    replicas: int
+    duration_s: float
+    """The length of the phase with faults, over which the operations are spread."""
+    faults: tuple[Fault, ...]
+    ambush: float
+    """The probability that a node is killed or paused just after a rare event, such as a change of the map."""
+    operations: int
+    workload: str
+    keys: int
+    cold_keys: int
+    """Keys that are written once, so that scans and moves have several pages."""
+    clients: int
+    redis_clients: int
+    watchers: int
+    lockers: int
+    expirers: int
+    cancel: float
+    """The share of calls that their caller cancels."""
+    cache_bytes: int
+    journal_bytes: int
+    operations_max: int
+    capacity: Capacity
+    page_rows: int
+    window_bytes: int
+    latency_s: float
+    disk_s: float
+    batch_s: float
+
+
+def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERATIONS, replicas: int = 0) -> Scenario:
+    """Return the scenario of a seed. Without `nodes` or `replicas`, the seed chooses."""
+    rng = random.Random(f"{seed} scenario")
+    drawn_nodes = rng.choice((1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5))
+    is_sharded = rng.random() < 0.6 and mode == "paxos" and (nodes or drawn_nodes) > 3
+    duration_s = rng.choice((2.0, 4.0, 10.0))
+    capacity = draw_capacity(rng)
+    return Scenario(
+        seed=seed,
+        mode=mode,
+        nodes=nodes or max(drawn_nodes, replicas),
+        replicas=replicas or (3 if is_sharded else 0),
+        duration_s=duration_s,
+        faults=_draw_schedule(rng, duration_s),
+        ambush=rng.choice((0.0, 0.0, 0.1, 0.3)),
+        operations=operations,
+        workload=rng.choice(["mixed", "mixed", *MIXES]),
+        keys=rng.choice((1, 2, 4, 8)),
+        cold_keys=rng.choice((0, 6, 20)),
+        clients=rng.choice((1, 2, 3)),
+        redis_clients=rng.choice((0, 1, 2)),
+        watchers=rng.choice((0, 0, 1, 2)),
+        lockers=rng.choice((0, 0, 2, 3)),
+        expirers=rng.choice((0, 1)),
+        cancel=rng.choice((0.0, 0.05, 0.3)),
+        cache_bytes=rng.choice((1, 2000, 20_000, 1 << 20)),
+        journal_bytes=rng.choice((1, 500, 5000, 1 << 20)),
+        operations_max=rng.choice((4, 65_536, 65_536, 65_536)),
+        capacity=replace(capacity, lag=rng.choice((4, capacity.lag))),
+        page_rows=rng.choice((1, 3, 64, 64)),
+        window_bytes=rng.choice((600, 1 << 20, 1 << 20)),
+        latency_s=rng.choice((0.0001, 0.0005, 0.003)),
+        disk_s=rng.choice((0.0002, 0.001, 0.005)),
+        batch_s=rng.choice((0.00002, 0.0002, 0.001)),
+    )
+
+
+def _draw_schedule(rng: random.Random, duration_s: float) -> tuple[Fault, ...]:
+    """Each run has only some kinds of faults, so that a rare kind is frequent in some runs."""
+    schedule: list[Fault] = []
+    for table, count in ((FAULTS, rng.choice((0, 2, 4, 8))), (COMMANDS, rng.choice((0, 0, 1, 2, 4)))):
+        kinds = rng.sample(list(table), k=len(table) // 2)
+        schedule += [
+            Fault(kind, duration_s * rng.random(), 0.02 * 400 ** rng.random(), rng.getrandbits(32))
+            for kind in rng.choices(kinds, [table[kind] for kind in kinds], k=count)
+        ]
+    return tuple(sorted(schedule, key=lambda fault: fault.start_s))

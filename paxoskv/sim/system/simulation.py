@@ -1,0 +1,155 @@
+"""One run: start a cluster and its clients, inject faults, let the cluster recover, and check the history."""
+
+import asyncio
+import copy
+import gc
+import random
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Final
+
+from paxoskv.client.client import Client
+from paxoskv.sim.run import Report
+from paxoskv.sim.system import redis_client
+from paxoskv.sim.system.branches import RARE_BRANCHES
+from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
+from paxoskv.sim.system.commands import Operator
+from paxoskv.sim.system.coordination import Lockers, Watcher
+from paxoskv.sim.system.expiry import Expirer
+from paxoskv.sim.system.faults import Nemesis
+from paxoskv.sim.system.loop import ProcessLoop
+from paxoskv.sim.system.nodes import Cluster
+from paxoskv.sim.system.recovery import Recovery, Stalled
+from paxoskv.sim.system.scenario import FAULTS, Fault, Scenario
+from paxoskv.sim.system.world import World
+from paxoskv.workload import Workload
+
+_FORMATION_S_MAX: Final = 10.0
+_CLIENTS_END_S_MAX: Final = 60.0
+
+
+def simulate(scenario: Scenario, write_log: Callable[[str], object] | None = None) -> Report:
+    """Run and check one scenario. `write_log` gets a line for each fault, call and event of a node."""
+    # The garbage collector would run finalizers at moments that the seed does not determine.
+    was_collecting = gc.isenabled()
+    gc.disable()
+    try:
+        return _Simulation(World(scenario, write_log)).run()
+    finally:
+        if was_collecting:
+            gc.enable()
+
+
+class _Simulation:
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._cluster = Cluster(world)
+        self._nemesis = Nemesis(self._cluster)
+        self._operator = Operator(self._cluster)
+        self._lockers = Lockers(world)
+        self._expirers: list[Expirer] = []
+        self._watchers: list[Watcher] = []
+        self._writers: list[ProcessLoop] = []
+        """The client processes that end with the faults."""
+
+    def run(self) -> Report:
+        world, scheduler = self._world, self._world.scheduler
+        world.log("director", repr(world.scenario))
+        world.marks.update(dict.fromkeys(RARE_BRANCHES[world.scenario.mode], 0))
+        # The simulator's own loops must not be confused with one that the caller is running.
+        outer = asyncio._get_running_loop()
+        try:
+            world.start_process(world.add_host("director"), self._direct)
+            scheduler.run()
+            seconds, failure = scheduler.now, world.failure
+            world.shut_down()
+        finally:
+            asyncio._set_running_loop(outer)
+        undecided = 0
+        if failure is None:
+            failure, undecided = world.history.judge()
+        crashes = world.marks.pop("crashes", 0)
+        outcomes, segments = world.history.outcomes(), world.network.segments
+        return Report(
+            world.scenario.seed, failure, outcomes, world.marks, seconds, scheduler.steps, segments, crashes, undecided
+        )
+
+    async def _direct(self, loop: ProcessLoop) -> None:
+        world, cluster, rng = self._world, self._cluster, self._world.new_rng("director")
+        for server in cluster.servers:
+            server.start()
+        if rng.random() < 0.8:  # In the other runs, faults and clients meet a cluster that is still forming.
+            await world.wait_until(cluster.has_formed, _FORMATION_S_MAX)
+        self._start_clients(rng)
+        faults = [asyncio.create_task(self._inject(fault)) for fault in world.scenario.faults]
+        await asyncio.sleep(world.scenario.duration_s)
+        world.is_calm = True
+        world.log("director", "ends all faults")
+        for task in faults:
+            task.cancel()
+        await asyncio.gather(*faults, return_exceptions=True)
+        self._operator.stop_commands()
+        self._nemesis.heal()
+        try:
+            await self._check_recovery()
+        except Stalled as error:
+            world.fail("liveness", str(error))
+        world.scheduler.is_stopped = True
+
+    async def _inject(self, fault: Fault) -> None:
+        await asyncio.sleep(fault.start_s)
+        self._world.marks[f"fault {fault.kind}"] += 1
+        self._world.log("director", f"begins {fault.kind}, for {fault.duration_s:.3f} s")
+        inject = getattr(self._nemesis if fault.kind in FAULTS else self._operator, fault.kind.replace("-", "_"))
+        try:
+            await inject(random.Random(fault.seed), fault.duration_s)
+        except Exception as error:
+            self._world.fail_with("director", error)
+
+    async def _check_recovery(self) -> None:
+        world, recovery = self._world, Recovery(self._cluster, self._operator)
+        if not await world.wait_until(lambda: not any([loop.is_alive for loop in self._writers]), _CLIENTS_END_S_MAX):
+            raise Stalled("a client's call has outlasted its timeout")
+        await recovery.repair_membership()
+        if recovery.has_majority():
+            await recovery.check_service()
+        if recovery.has_majority():
+            # A watcher whose endpoints have all left may not have learned of the other members.
+            has_endpoint = set(self._endpoints).intersection(self._cluster.endpoints())
+            await recovery.check_coordination(self._lockers, self._expirers, self._watchers if has_endpoint else ())
+        else:
+            world.marks["majority lost"] += 1
+
+    def _start_clients(self, rng: random.Random) -> None:
+        world, scenario = self._world, self._world.scenario
+        self._endpoints = endpoints = self._cluster.endpoints()
+        share = scenario.operations // (scenario.clients + scenario.redis_clients)
+        workload = Workload(scenario.workload, scenario.keys, 0.3, 0.3, world.new_rng("workload"), DATA_PREFIX)
+        redis_workload = redis_client.new_workload(self._cluster)
+        # A deep copy of an unused client is what a forked worker has.
+        preloaded = draw_client(rng, endpoints) if rng.random() < 0.5 else None
+        for number in range(1, scenario.clients + 1):
+            kv = copy.deepcopy(preloaded) if preloaded else draw_client(rng, endpoints)
+            native = NativeWorkload(world, f"client-{number}", kv, workload)
+            self._start_client(f"client-{number}", partial(native.run, share, scenario.cold_keys * (number == 1)))
+        for number in range(1, scenario.redis_clients + 1):
+            redis = redis_client.RedisWorkload(self._cluster, f"redis-{number}", redis_workload)
+            self._start_client(f"redis-{number}", partial(redis.run, share))
+        for number in range(1, scenario.lockers + 1):
+            self._start_native(f"locker-{number}", partial(self._lockers.run, f"locker-{number}"))
+        for number in range(1, scenario.expirers + 1):
+            self._expirers.append(Expirer(world, f"expirer-{number}"))
+            self._start_native(f"expirer-{number}", self._expirers[-1].run)
+        self._writers = list(world.client_processes)
+        for number in range(1, scenario.watchers + 1):
+            key = rng.choice((DATA_PREFIX, rng.choice(workload.keys)))
+            self._watchers.append(Watcher(world, f"watcher-{number}", key, is_prefix=key == DATA_PREFIX))
+            self._start_native(f"watcher-{number}", self._watchers[-1].run)
+
+    def _start_native(self, name: str, main: Callable[[Client, random.Random], Coroutine[Any, Any, None]]) -> None:
+        rng = self._world.new_rng(f"{name} calls")
+        self._start_client(name, partial(main, draw_client(rng, self._endpoints), rng))
+
+    def _start_client(self, name: str, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        world = self._world
+        world.client_processes.append(world.start_process(world.add_host(name), lambda loop: main()))
