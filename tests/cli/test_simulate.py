@@ -73,10 +73,10 @@ def test_the_examples_of_its_help_are_right(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.chdir(tmp_path)
     text = CliRunner().invoke(main, ["simulate", "--help"]).stdout
     examples = re.findall(r"^ +paxoskv (simulate .*)$", text, re.MULTILINE)
-    assert len(examples) == 3
+    assert len(examples) == 5
     for example in examples:
         result = CliRunner().invoke(
-            main, [*shlex.split(example.replace("0:1000", "0:10")), "--ops", "10", "--jobs", "1"]
+            main, [*shlex.split(re.sub("0:1000?", "0:2", example)), "--ops", "10", "--jobs", "1"]
         )
         assert result.exit_code == 0, (example, result.stderr)
 
