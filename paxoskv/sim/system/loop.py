@@ -190,7 +190,7 @@ class ProcessLoop:
                         handle.context.run(handle.callback, *handle.arguments)
                 except ProcessExit:
                     pass
-                except Exception as error:
+                except (Exception, asyncio.CancelledError) as error:
                     self.call_exception_handler({"message": "a callback failed", "exception": error})
         finally:
             asyncio._set_running_loop(None)

@@ -62,8 +62,8 @@ class _Simulation:
             world.start_process(world.add_host("director"), self._direct)
             scheduler.run()
             seconds, failure = scheduler.now, world.failure
-            world.shut_down()
         finally:
+            world.shut_down()
             asyncio._set_running_loop(outer)
         undecided = 0
         if failure is None:

@@ -1,0 +1,85 @@
+"""Whole-system runs pass, replay exactly, and reach every rare branch."""
+
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+
+from paxoskv.cli import main
+from paxoskv.sim import run
+from paxoskv.sim.system.scenario import Fault, draw
+from paxoskv.sim.system.seeds import SystemSimulations
+from paxoskv.sim.system.simulation import simulate
+
+both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
+SEEDS = 80
+
+
+@both_modes
+def test_a_run_passes_and_answers_calls(mode):
+    result = CliRunner().invoke(
+        main, ["simulate", "--system", "--mode", mode, "--seeds", "1:3", "--jobs", "1", "--json"]
+    )
+    summary = json.loads(result.stdout)
+    assert (result.exit_code, summary["failures"]) == (0, [])
+    assert summary["outcomes"]["ok"] > 50
+
+
+@pytest.mark.slow
+@both_modes
+def test_random_seeds_pass_and_reach_every_rare_branch(mode):
+    totals = run.Totals()
+    for report in run.simulate_all(SystemSimulations(mode), range(SEEDS)):
+        assert report.failure is None, f"paxoskv simulate --system --mode {mode} --seeds {report.seed}"
+        totals.add(report)
+    assert totals.unreached == []
+    assert totals.undecided <= SEEDS // 20
+
+
+@pytest.mark.slow
+@both_modes
+def test_a_seed_replays_exactly_in_another_process(mode, tmp_path):
+    """String hashes, object addresses and the credentials in the environment differ between the processes."""
+    busiest = max(range(20), key=lambda seed: len({fault.kind for fault in draw(seed, mode).faults}))
+    logs = []
+    for environment in ({"PYTHONHASHSEED": "1"}, {"PYTHONHASHSEED": "2", "PAXOSKV_USER": "a", "PAXOSKV_PASSWORD": "b"}):
+        command = ["simulate", "--system", "--mode", mode, "--seeds", str(busiest), "--log", str(tmp_path / "log")]
+        subprocess.run([sys.executable, "-m", "paxoskv", *command], env=os.environ | environment, check=True)
+        logs.append((tmp_path / "log").read_text().splitlines())
+    assert logs[0] == logs[1]
+    assert len(logs[0]) > 100
+
+
+@pytest.mark.slow
+@both_modes
+def test_service_returns_after_an_outage_of_an_hour(mode):
+    faults = (Fault("kill-all", 1, 4 * 3600, 0),)
+    quiet = {"operations": 5, "redis_clients": 0, "watchers": 0, "lockers": 0, "expirers": 0, "clients": 1}
+    report = simulate(replace(draw(0, mode, nodes=1), duration_s=3700, faults=faults, **quiet))
+    assert report.failure is None
+    assert report.seconds > 3700
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ("--system --swarm", "only to the engine simulator"),
+        ("--system --seeds 1 --trace t", "only to the engine simulator"),
+        ("--seeds 1 --log t", "--log needs --system"),
+        ("--system --log t", "give one seed"),
+        ("--system --change loss=0", "unknown parameter 'loss'; choose from ambush,"),
+        ("--system --change keys=0", "must be a whole number above 0"),
+        ("--system --change disk_s=nan", "must be a number above 0"),
+        ("--system --change faults=99", "seed 0 has"),
+    ],
+)
+def test_invalid_options_are_refused(arguments, message, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    result = CliRunner().invoke(main, ["simulate", *arguments.split()])
+    assert result.exit_code == 2
+    assert message in result.stderr
+    assert not list(tmp_path.iterdir())
