@@ -69,6 +69,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} is making no progress in the current move.'
+      - alert: PaxoskvClockWrong
+        expr: abs(paxoskv_clock_offset_seconds) > 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The clock of {{ $labels.instance }} is more than 2 s from the cluster time.'
+      - alert: PaxoskvTimeUnknown
+        expr: paxoskv_time_known == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.instance }} does not know the time, and refuses writes with a TTL.'
       - alert: PaxoskvFrequentElections
         expr: changes(paxoskv_raft_term[15m]) > 4
         for: 5m

@@ -2,12 +2,11 @@
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from paxoskv.backup import file
+from paxoskv.backup import file, versions
 from paxoskv.backup.retrying import TRANSIENT, with_retries
 from paxoskv.client.calls import call
 from paxoskv.client.client import Client
@@ -37,9 +36,10 @@ async def export(kv: Client, path: Path, report: Callable[[str], None]) -> int:
 
 
 async def _make_header(kv: Client) -> file.Header:
-    for status in await kv.status():
+    statuses = await kv.status()
+    for status in statuses:
         if "mode" in status:
-            return file.Header(status["cluster"], status["mode"], time.time_ns() // 1_000_000)
+            return file.Header(status["cluster"], status["mode"], versions.current_time_ms(statuses))
     raise NotReached("no node reported its status; check the endpoints")
 
 

@@ -1,7 +1,6 @@
 """Verifies a backup and sends it to a cluster. `server.restore_calls` is the other side."""
 
 import asyncio
-import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import cycle
@@ -19,6 +18,7 @@ from paxoskv.wire import backup as wire
 _BATCH_BLOCKS: Final = 6
 _BATCH_BYTES: Final = 4 << 20
 _CALL_TIMEOUT_S: Final = 15.0
+_STATUS_TIMEOUT_S: Final = 2.0
 
 
 class Restored(NamedTuple):
@@ -50,7 +50,7 @@ class Restore:
     async def run(self, kv: Client, floor_min: int = 0) -> Restored:
         """Load the file into an empty cluster, or continue an interrupted restore of it."""
         contents = self.contents
-        age_ms = time.time_ns() // 1_000_000 - contents.header.created_ms
+        age_ms = versions.current_time_ms(await kv.status(timeout=_STATUS_TIMEOUT_S)) - contents.header.created_ms
         floor = versions.choose_floor(contents.trailer.highest_version, age_ms, floor_min)
         begin = wire.BeginRestore(contents.digest, floor, contents.longest_key, contents.longest_value)
         resumed_at = await _call(kv, wire.BEGIN_RESTORE, begin)

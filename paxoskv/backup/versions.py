@@ -6,7 +6,9 @@ allowance that grows with the file's age. The allowance also puts a second resto
 A Paxos round spans 2**28 versions, and a Raft log entry 2**20.
 """
 
-from typing import Final
+import time
+from collections.abc import Iterable
+from typing import Any, Final
 
 from paxoskv.core.errors import OutOfLimits
 from paxoskv.wire.backup import VERSION_FLOOR_MAX
@@ -17,12 +19,17 @@ ALLOWANCE_PER_S: Final = 2**32
 EXACT_DOUBLE_MAX: Final = 2**53
 
 
+def current_time_ms(statuses: Iterable[dict[str, Any]]) -> int:
+    """Return the cluster time from the nodes' status or, if none reports it, this machine's time."""
+    times: list[int | None] = [status.get("clock", {}).get("time_ms") for status in statuses]
+    return max(filter(None, times), default=0) or time.time_ns() // 1_000_000
+
+
 def choose_floor(highest_version: int, age_ms: int, at_least: int = 0) -> int:
     """Return the floor for a backup of this age. Raises OutOfLimits if too few versions would remain."""
     floor = max(at_least, highest_version + MARGIN + max(age_ms, 0) * ALLOWANCE_PER_S // 1000)
     if floor > VERSION_FLOOR_MAX:
         raise OutOfLimits(
-            f"versions would have to start at {floor}, above the limit of {VERSION_FLOOR_MAX}; "
-            "check this machine's clock"
+            f"versions would have to start at {floor}, above the limit of {VERSION_FLOOR_MAX}; check the clocks"
         )
     return floor

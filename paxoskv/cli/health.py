@@ -20,7 +20,8 @@ def health(endpoints: str, timeout: float, as_json: bool) -> None:
     """Check that every slot has a quorum, and show how many more nodes may fail.
 
     One endpoint is enough to find all members. A member counts as failed if it does not answer in time, does not vote
-    yet, is cut off from its peers, or has a full or hung disk.
+    yet, is cut off from its peers, or has a full or hung disk. A clock that is more than 2 s off makes the cluster
+    degraded, but its node still counts.
 
     Exits with 0 if every slot has a quorum, and otherwise with 3.
 
@@ -36,7 +37,8 @@ def health(endpoints: str, timeout: float, as_json: bool) -> None:
         click.echo(json.dumps(msgspec.to_builtins(verdict)))
     else:
         for member in verdict.members:
-            click.echo(f"node {member.node}: {member.problem or 'ok'}")
+            problems = [each for each in (member.problem, member.clock_problem) if each]
+            click.echo(f"node {member.node}: {', '.join(problems) or 'ok'}")
         click.echo(verdict.summary)
     if not verdict.quorum:
         raise SystemExit(DEFINITE_ERROR)

@@ -33,6 +33,11 @@ def _dropped(status: Status) -> object:
     return sum(peer.get("dropped_frames", 0) for peer in status.get("peers", {}).values())
 
 
+def _clock_offset(status: Status) -> object:
+    clock = status.get("clock")
+    return clock and (clock["offset_s"] if clock["known"] else "time unknown")
+
+
 def _peers(status: Status) -> object:
     return " ".join(f"{number}:{peer.get('state')}" for number, peer in status.get("peers", {}).items())
 
@@ -43,6 +48,7 @@ _ROWS: list[tuple[str, Callable[[Status], object]]] = [
     ("cluster id", lambda status: (status.get("cluster_id") or "")[:_ID_CHARACTERS] or None),
     ("build", _field("build")),
     ("up for (s)", _field("uptime_s")),
+    ("clock offset (s)", _clock_offset),
     ("peers", _peers),
     ("keys", _field("keys")),
     ("cached keys", _field("cached_keys")),

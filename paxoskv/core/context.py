@@ -25,7 +25,7 @@ class EngineContext(Generic[MessageT]):
         self.rng = rng
         self.capacity = capacity
         self.wall_ms = 0
-        """Wall-clock time in milliseconds since the epoch. Used only for expiry."""
+        """Cluster time in milliseconds since the epoch. Used only for expiry and retention."""
         self.sends: dict[int, list[MessageT]] = {}
         self.answers: list[tuple[Operation, Result]] = []
         self.in_flight = 0
@@ -208,6 +208,7 @@ NO_QUORUM: Final = Result(
     b"this node is cut off from the majority; nothing was changed, ask another node",
     0,
 )
+TIME_UNKNOWN: Final = "this node does not know the time until a majority of the members' clocks agree"
 _OVERLOADED: Final = Result(
     errors.Overloaded.status,
     b"the node has too many operations in flight; nothing was changed, retry later",

@@ -93,7 +93,7 @@ class Engine(Protocol[MessageT]):
       `effects.scans` through `scanned`. A hung disk may delay these indefinitely.
     - Durably reserve the next n incarnations before `incarnations_used` reaches n (B13).
     - Pass a `now` that never decreases. Its origin is arbitrary.
-    - Report the wall clock at the start of each iteration. A wrong wall clock affects only when values expire.
+    - Report the cluster time at the start of each iteration. A wrong time affects only when values expire.
 
     At startup the driver calls `recover` with an empty row, because the journal may be empty, and then with each
     journal row, oldest first. It then ends an iteration to learn the first deadline.
@@ -109,7 +109,7 @@ class Engine(Protocol[MessageT]):
         """Record that part of a large frame has arrived from a peer, which is therefore alive."""
 
     def wall(self, milliseconds: int) -> None:
-        """Set the wall-clock time, in milliseconds since the epoch."""
+        """Set the cluster time, in milliseconds since the epoch. While it is unknown, pass a time that has passed."""
 
     def set_output_backlog(self, value_bytes: int) -> None:
         """Report the size of earlier responses that clients have not read. It resets to 0 after each iteration."""

@@ -1,4 +1,4 @@
-"""Decides from the nodes' status reports whether every slot has a quorum."""
+"""Decides from the nodes' status reports whether every slot has a quorum, and whether the clocks agree."""
 
 from collections.abc import Collection, Sequence
 from typing import Any, Final
@@ -8,6 +8,7 @@ from msgspec import Struct
 Status = dict[str, Any]
 
 DOWN: Final = "down"
+CLOCK_OFFSET_S_MAX: Final = 2.0
 # A disk that is only behind with checkpoints catches up by itself.
 _DISK_PROBLEMS: Final = {"full": "disk full", "hangs": "disk hangs"}
 
@@ -18,6 +19,10 @@ class MemberHealth(Struct, frozen=True):
     node: int
     address: str | None
     problem: str | None
+    clock_offset_s: float | None = None
+    """How far its system clock is ahead of the cluster time, if that is known."""
+    clock_problem: str | None = None
+    """Degrades the cluster, but does not keep the member from voting."""
 
 
 class Health(Struct, frozen=True):
@@ -35,6 +40,20 @@ def find_problem(state: str, disk: str) -> str | None:
     return _DISK_PROBLEMS.get(disk) if state == "ready" else state
 
 
+def is_wrong_clock(offset_s: float) -> bool:
+    """Whether a clock this far from the cluster time needs the operator's attention."""
+    return abs(offset_s) > CLOCK_OFFSET_S_MAX
+
+
+def find_clock_problem(offset_s: float | None, is_time_unknown: bool) -> str | None:
+    """Return what is wrong with a node's clock, or None."""
+    if is_time_unknown:
+        return "time unknown"
+    if offset_s is None or not is_wrong_clock(offset_s):
+        return None
+    return f"clock {abs(offset_s):,.1f} s {'ahead' if offset_s > 0 else 'behind'}"
+
+
 def summarize(members: list[MemberHealth], replica_sets: Collection[Collection[int]]) -> Health:
     """Judge the cluster by its weakest replica set."""
     working = {member.node for member in members if member.problem is None}
@@ -42,9 +61,10 @@ def summarize(members: list[MemberHealth], replica_sets: Collection[Collection[i
     count = f"{len(working)} of {len(members)} nodes available"
     if spare < 0:
         return Health(False, spare, f"no quorum: {count}", members)
-    state = "healthy" if len(working) == len(members) else "degraded"
+    clocks = "".join(f"; {each.clock_problem} on node {each.node}" for each in members if each.clock_problem)
+    state = "healthy" if len(working) == len(members) and not clocks else "degraded"
     failures = "1 more failure" if spare == 1 else f"{spare or 'no'} more failures"
-    return Health(True, spare, f"{state}: {count}; tolerates {failures}", members)
+    return Health(True, spare, f"{state}: {count}; tolerates {failures}{clocks}", members)
 
 
 def member_addresses(statuses: Sequence[Status]) -> dict[int, str | None]:
@@ -76,13 +96,20 @@ def assess(statuses: Sequence[Status]) -> Health:
             return None if link.get("votes", True) else "joining"
         return DOWN
 
+    def describe(node: int, observer: Status) -> MemberHealth:
+        if clock := reports.get(node, {}).get("clock"):
+            offset_s, is_time_unknown = clock["offset_s"], not clock["known"]
+        else:
+            # A node of an older release does not report its clock, but its upgraded peers do.
+            measured = [each["peers"].get(str(node), {}).get("clock_offset_s") for each in answers]
+            offset_s, is_time_unknown = next((each for each in measured if each is not None), None), False
+        clock_problem = find_clock_problem(offset_s, is_time_unknown)
+        return MemberHealth(node, addresses[node], judge(node, observer), offset_s, clock_problem)
+
     replica_sets = _newest(answers).get("replica_sets", [list(addresses)])
     # A node that cannot vote cannot coordinate writes either, so its links do not make a quorum.
     observers = [each for each in answers if judge(each["node"], each) is None] or answers
-    views = [
-        summarize([MemberHealth(node, at, judge(node, observer)) for node, at in addresses.items()], replica_sets)
-        for observer in observers
-    ]
+    views = [summarize([describe(node, observer) for node in addresses], replica_sets) for observer in observers]
     return max(views, key=lambda view: (view.tolerated_failures, sum(not each.problem for each in view.members)))
 
 

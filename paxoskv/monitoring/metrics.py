@@ -80,6 +80,7 @@ class Scrape(Collector):
         yield from self._collect_requests()
         yield from self._collect_disk()
         yield from self._collect_cluster()
+        yield from self._collect_clocks()
 
     def _collect_requests(self) -> Iterator[Metric]:
         counts: Counter[tuple[str, str]] = Counter()
@@ -118,6 +119,17 @@ class Scrape(Collector):
                 yield _scalar("slots_ratio", "Fraction of all slots assigned to this node.", own["share"])
                 yield _scalar("move_progress_ratio", "This node's progress in the current move.", own["progress"])
                 yield _scalar("move_copied_keys", "Keys that this node has copied in this move.", own["copied_keys"])
+
+    def _collect_clocks(self) -> Iterator[Metric]:
+        clock = self.status["clock"]
+        yield _scalar("time_known", "Whether this node knows the cluster time.", clock["known"])
+        own = {} if clock["offset_s"] is None else {(): clock["offset_s"]}
+        yield _labelled("clock_offset_seconds", "This node's system clock minus the cluster time.", (), own)
+        offsets = {(node,): peer["clock_offset_s"] for node, peer in self.status["peers"].items()}
+        known = {labels: offset for labels, offset in offsets.items() if offset is not None}
+        yield _labelled(
+            "peer_clock_offset_seconds", "The peer's system clock minus the cluster time.", ("peer",), known
+        )
 
 
 def _scalar(name: str, text: str, value: float) -> Metric:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.operations import Operation
@@ -11,6 +11,8 @@ from paxoskv.core.scan import ScanOperation
 from paxoskv.net.output_backlog import OutputBacklog
 from paxoskv.net.partial_requests import PartialRequests
 from paxoskv.security.session import Session
+
+TIME_POLL_S: Final = 0.01
 
 
 class Host(Protocol):
@@ -68,7 +70,13 @@ class Host(Protocol):
         """Return monotonic time in seconds."""
 
     def wall_ms(self) -> int:
-        """Return wall-clock time in milliseconds since the epoch."""
+        """Return the cluster time in milliseconds since the epoch or, while it is unknown, a time that has passed."""
+
+    def knows_time(self) -> bool:
+        """Whether a TTL may be added to `wall_ms`."""
+
+    def awaits_time(self) -> bool:
+        """Whether the time is unknown, but may be known in a moment. Poll every TIME_POLL_S."""
 
     def submit(self, operations: Sequence[Operation], session: Session) -> None:
         """Queue operations whose `reply` is `(connection, waiter)`.

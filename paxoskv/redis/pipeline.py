@@ -22,9 +22,11 @@ from paxoskv.redis import replies, rights
 from paxoskv.redis.atomic.executor import DEFERRED
 from paxoskv.redis.commands import find
 from paxoskv.redis.commands.client import NO_DATABASE
+from paxoskv.redis.commands.expiry import TimeUnknown
 from paxoskv.redis.commands.strings import ok_reply, value_reply
 from paxoskv.redis.commands.table import AsyncCall, Call, Command, CommandError, Plan, SingleCall, arity_error, failure
 from paxoskv.redis.commands.transactions import NOT_QUEUED, abort, enqueue
+from paxoskv.redis.host import TIME_POLL_S
 from paxoskv.redis.order import EXCLUSIVE, IN_FLIGHT, OPERATION_S_MAX, Order
 from paxoskv.redis.parser import DISCARDED
 from paxoskv.redis.session import OFF, ON, SKIP, SKIP_NEXT, Session
@@ -95,6 +97,7 @@ class Pipeline:
         self._validated_arguments = 0
         """Progress through the first queued command, if it is validated in slices."""
         self._protocol_error = ""
+        self._waits_for_time = False
 
     def pending(self) -> int:
         """Return the number of started commands whose replies have not been taken."""
@@ -182,8 +185,22 @@ class Pipeline:
                 return self._try_long_command(command, spec)
             return self._try_handler(command, spec, now)
         except CommandError as error:
+            if isinstance(error, TimeUnknown) and self._host.awaits_time():
+                self._wait_for_time()
+                return False
             self._refuse(command, str(error))
             return True
+
+    def _wait_for_time(self) -> None:
+        """Try again shortly. Redis clients would not retry an error."""
+        if not self._waits_for_time:
+            self._waits_for_time = True
+            asyncio.get_running_loop().call_later(TIME_POLL_S, self._end_wait_for_time)
+
+    def _end_wait_for_time(self) -> None:
+        self._waits_for_time = False
+        if self._driver is not None:
+            self._driver.resume_soon()
 
     def _admit(self, command: list[bytes]) -> Command:
         """Return the command's table entry. Raises CommandError if the session may not run it."""

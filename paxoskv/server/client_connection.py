@@ -8,6 +8,7 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from paxoskv.core import errors
+from paxoskv.core.context import TIME_UNKNOWN
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -35,6 +36,7 @@ _BACKLOG_BYTES_MAX: Final = 1024 * 1024 * 1024
 _STALLED_CHECKS_MAX: Final = 3
 STALL_CHECK_S: Final = 10.0
 _BAD: Final = errors.BadRequest.status
+_TIME_UNKNOWN: Final = Result(errors.Unavailable.status, TIME_UNKNOWN.encode(), 0)
 _ANSWERS_BYTES_MAX: Final = 512 * 1024
 
 
@@ -147,7 +149,7 @@ class ClientConnection(asyncio.Protocol):
         elif kind == wire.CANCEL and len(body) == 2 and type(body[1]) is int:
             self._calls.cancel(body[1])
         elif kind == wire.PING and len(body) == 2 and type(body[1]) is int:
-            self._write(framing.pack((wire.PING, body[1], self._dispatcher.wall_ms())))
+            self._write(framing.pack((wire.PING, body[1], self._context.clocks.estimate_ms())))
         elif kind == wire.HELLO:
             self._handshake(wire.parse_hello(body))
         elif kind == wire.STATUS and len(body) == 2 and type(body[1]) is int:
@@ -185,13 +187,13 @@ class ClientConnection(asyncio.Protocol):
 
     def _send_hello(self, hello: wire.NodeHello) -> None:
         self._node_hello = hello
-        self._write(wire.pack_node_hello(replace(hello, wall_ms=self._dispatcher.wall_ms()), self._version))
+        self._write(wire.pack_node_hello(replace(hello, wall_ms=self._context.clocks.estimate_ms()), self._version))
 
-    def refresh_hello(self) -> None:
+    def refresh_hello(self, even_if_unchanged: bool = False) -> None:
         """Send HELLO again if the cluster id, features or map have changed since the last one."""
         if self._client_hello is not None and self._version > wire.LEGACY_VERSION:
             hello = self._dispatcher.hello_for(self._client_hello)
-            if hello != self._node_hello:
+            if even_if_unchanged or hello != self._node_hello:
                 self._send_hello(hello)
 
     def send_leader_hint(self) -> None:
@@ -208,6 +210,7 @@ class ClientConnection(asyncio.Protocol):
             self.close()
 
     def _submit(self, requests: list[wire.Request]) -> None:
+        knows_time = self._dispatcher.knows_time()
         now, wall_ms = self._dispatcher.now(), self._dispatcher.wall_ms()
         operations = [
             Operation(
@@ -217,15 +220,27 @@ class ClientConnection(asyncio.Protocol):
                 request.condition,
                 now + request.timeout_ms / 1000,
                 (self, request.id),
-                # Fix the expiry now, by this node's clock, because the operation may be forwarded.
+                # Fix the expiry now, because the operation may be forwarded.
                 request.expiry if request.lifetime_ms is None else wall_ms + request.lifetime_ms,
                 request.retry,
             )
             for request in requests
         ]
         self._in_flight += len(operations)
+        if not knows_time:
+            operations = self._refuse_lifetimes(requests, operations)
         self._dispatcher.submit(operations, self._session)
         self._throttle()
+
+    def _refuse_lifetimes(self, requests: list[wire.Request], operations: list[Operation]) -> list[Operation]:
+        """Refuse the operations with a TTL, which the client then sends again, and return the others."""
+        others: list[Operation] = []
+        for request, operation in zip(requests, operations, strict=True):
+            if request.lifetime_ms is None:
+                others.append(operation)
+            else:
+                self._dispatcher.refuse(operation, self._session, _TIME_UNKNOWN)
+        return others
 
     def _scan(self, request: wire.ScanRequest) -> None:
         try:

@@ -73,6 +73,11 @@ class Clients:
         for connection in self._native:
             connection.refresh_hello()
 
+    def announce_time(self) -> None:
+        """Tell native clients that the time has stepped. They put it in their operation ids."""
+        for connection in self._native:
+            connection.refresh_hello(even_if_unchanged=True)
+
     def announce_shutdown(self) -> None:
         """Ask native clients to send no more requests."""
         for connection in list(self._native):

@@ -27,14 +27,14 @@ TOLERANCE_MS: Final = 2000
 """Clocks agree if they differ by at most this."""
 STEP_MS: Final = 250
 """A larger change is a step. A smaller one is drift."""
+ROUNDING_MS: Final = 2
+"""Covers rounding to whole milliseconds, and the time between reading the two clocks."""
 
 _READING_LIFETIME_MS: Final = 3000
 # The local clocks are read for every heartbeat, which is too often to repeat the estimate in a large cluster.
 _UPDATE_MS: Final = 100
 # A running node calls `observe` more often than this.
 _PAUSE_MS: Final = 750
-# Covers rounding to whole milliseconds, and the time between reading the two clocks.
-_ROUNDING_MS: Final = 2
 # Heartbeats of older releases have no echo. Their assumed delay, and how long after a request one counts as its answer.
 _ASSUMED_DELAY_MS: Final = 500
 _ASSUMED_ANSWER_MS: Final = 1000
@@ -151,7 +151,7 @@ class ClusterTime:
         request, delay = self._bound_delay(report)
 
         def interval(time_ms: int) -> Interval:
-            return Interval(time_ms - self._now, time_ms - self._now + delay + _ROUNDING_MS)
+            return Interval(time_ms - self._now, time_ms - self._now + delay + ROUNDING_MS)
 
         cluster = None if report is None or report.cluster_ms is None else interval(report.cluster_ms)
         previous = self._readings.get(peer)
@@ -280,7 +280,7 @@ class ClusterTime:
 
     def _clocks(self, answers_only: bool = False) -> dict[int, Interval]:
         clocks = {peer: each.system for peer, each in self._select(answers_only).items()}
-        clocks[self._node] = Interval(self._own, self._own)
+        clocks[self._node] = Interval(self._own, self._own + ROUNDING_MS)
         return clocks
 
     def _select(self, answers_only: bool) -> dict[int, _Reading]:

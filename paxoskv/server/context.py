@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.net.machine import current_machine
+from paxoskv.server.clocks import Clocks
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.exits import Exit
 from paxoskv.server.logs import Log
@@ -45,6 +46,7 @@ class NodeContext:
         """Storage is about to close, so no more input may be processed."""
         self.clock_offset = 0.0
         """Seconds added to `now` by fault injection."""
+        self.clocks = Clocks(self)
         self._started_at = self.machine.monotonic()
         self._tasks: dict[asyncio.Task[None], None] = {}
 
@@ -53,8 +55,8 @@ class NodeContext:
         return self.machine.monotonic() + self.clock_offset
 
     def wall_ms(self) -> int:
-        """Wall-clock milliseconds since the Unix epoch, used for expiry."""
-        return self.machine.wall_ms()
+        """Cluster time in milliseconds since the Unix epoch. Add a TTL to it only if `clocks.knows_time()`."""
+        return self.clocks.time_ms()
 
     def uptime_s(self) -> float:
         """Seconds since the node started."""

@@ -122,8 +122,16 @@ class Dispatcher:
         return self._context.now()
 
     def wall_ms(self) -> int:
-        """Wall-clock milliseconds, for expiry."""
+        """Cluster time in milliseconds, for expiry."""
         return self._context.wall_ms()
+
+    def knows_time(self) -> bool:
+        """Whether a TTL may be added to `wall_ms`."""
+        return self._context.clocks.knows_time()
+
+    def awaits_time(self) -> bool:
+        """Whether the time is unknown, but may be known in a moment."""
+        return self._context.clocks.awaits_time()
 
     def hello_for(self, client: wire.ClientHello) -> wire.NodeHello:
         """Build the reply to a client's handshake."""
@@ -169,6 +177,13 @@ class Dispatcher:
         if self._reservations.active:
             operations = self._reservations.delay(operations, partial(self.submit_now, session=session))
         self.submit_now(operations, session)
+
+    def refuse(self, operation: Operation, session: Session, error: Result) -> None:
+        """Answer an operation as `submit` would, with `error` unless it fails an ordinary check."""
+        if self.stats is not None:
+            self.stats.record_start([operation])
+        answer: tuple[Operation, Result] = (operation, self.check(operation, session) or error)
+        self._context.loop.call_soon(self.deliver, [answer])
 
     def reserve(self, key: bytes) -> AbstractContextManager[None]:
         """Make `submit` delay a key's operations briefly, on all nodes."""

@@ -19,7 +19,7 @@ from paxoskv.core.operations import GET, Operation
 from paxoskv.core.slots import SLOTS
 from paxoskv.core.system_keys import SYSTEM_PREFIX
 from paxoskv.monitoring.app import HttpServer
-from paxoskv.monitoring.health import DOWN, Health, MemberHealth, find_problem, summarize
+from paxoskv.monitoring.health import DOWN, Health, MemberHealth, find_clock_problem, find_problem, summarize
 from paxoskv.monitoring.histogram import Histogram
 from paxoskv.monitoring.load import LoadWindow
 from paxoskv.monitoring.metrics import Scrape
@@ -128,8 +128,14 @@ class NodeSource:
 
     def _assess(self) -> Health:
         current = self._context.cluster_map
-        members = [MemberHealth(each.id, each.client, self._problem_of(each.id)) for each in current.members]
+        members = [self._health_of(each.id, each.client) for each in current.members]
         return summarize(members, {nodes for each in current.ranges for nodes in (each.old, each.new)})
+
+    def _health_of(self, node: int, address: str | None) -> MemberHealth:
+        clocks = self._context.clocks
+        offset_s = clocks.offset_s(node)
+        clock_problem = find_clock_problem(offset_s, clocks.is_unknown_to(node))
+        return MemberHealth(node, address, self._problem_of(node), offset_s, clock_problem)
 
     def _problem_of(self, node: int) -> str | None:
         peers = self._node.peers

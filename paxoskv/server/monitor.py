@@ -63,7 +63,7 @@ class Monitor:
                 self._check_quorum()
             self._evict_slow_clients()
             self._reserve_operation_numbers()
-            self._peers.clocks.check(self._context.wall_ms(), self._context.machine.monotonic())
+            self._context.clocks.check(self._peers.has_quorum())
 
     async def report_readiness(self, log_ready: Callable[[], None]) -> None:
         """Log "ready" or "refused" once every peer has been tried, and again whenever that changes."""

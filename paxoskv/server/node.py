@@ -58,6 +58,7 @@ class Node:
     ) -> None:
         self._storage = storage
         self._drained = asyncio.Event()
+        self._heartbeat_due = False
         self.context = context = NodeContext(config, number, options, codec, log, engine.cluster_map)
         self.cluster = ClusterState(context, storage, self._on_cluster_change)
         self.driver = Driver(context, storage, engine, self)
@@ -73,6 +74,8 @@ class Node:
         MemberCalls(context, storage, self.cluster, self.members).register(self.dispatcher.calls)
         StorageCalls(context, storage, self.driver.checkpointer, self.dispatcher).register()
         RestoreCalls(self.dispatcher, self.members.raise_version_floor).register()
+        context.clocks.on_heartbeat_due = self._schedule_heartbeats
+        context.clocks.on_step = self.clients.announce_time
 
     # Lifecycle.
 
@@ -138,6 +141,16 @@ class Node:
         self.peers.join_if_ready()
         self.clients.announce_cluster_state()
 
+    def _schedule_heartbeats(self) -> None:
+        if not self._heartbeat_due:
+            self._heartbeat_due = True
+            self.context.loop.call_soon(self._send_due_heartbeats)
+
+    def _send_due_heartbeats(self) -> None:
+        self._heartbeat_due = False
+        if not self.context.stopped:
+            self.peers.send_heartbeats()
+
     def _on_map_change(self) -> None:
         current = self.context.cluster_map
         self.context.log.info(
@@ -196,6 +209,7 @@ class Node:
             "client": str(addresses.client),
             "peer": str(addresses.peer),
             "uptime_s": round(context.uptime_s(), 1),
+            "clock": context.clocks.status(),
             "keys": max(storage.record_count - own_records, engine["cached_keys"]),
             "clients": self.clients.count,
             "watches": self.watches.count,
@@ -224,4 +238,5 @@ class Node:
             "kept": registry.commits.get(link.target.id, 0),
             "votes": link.target.id in registry.voters,
             "reason": link.reason,
+            "clock_offset_s": self.context.clocks.offset_s(link.target.id),
         }

@@ -76,3 +76,9 @@ def test_the_floor_rises_with_age_and_stays_within_63_bits():
     assert versions.choose_floor(7, 50 * 365 * 86_400_000) < 2**63
     with pytest.raises(OutOfLimits):
         versions.choose_floor(2**63 - 1, 0)
+
+
+def test_a_backup_is_dated_by_the_cluster_time_if_any_node_knows_it():
+    statuses = [{"up": False}, {"clock": {"time_ms": None}}, {"clock": {"time_ms": 5000}}]
+    assert versions.current_time_ms(statuses) == 5000
+    assert versions.current_time_ms(statuses[:2]) > 1_700_000_000_000

@@ -27,6 +27,7 @@ class Host:
     value_bytes_max = 1024 * 1024
     clients_max = 1000
     stopping = False
+    is_time_known = True
 
     def __init__(self) -> None:
         self.backlogs: set[OutputBacklog] = set()
@@ -47,6 +48,12 @@ class Host:
 
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000
+
+    def knows_time(self) -> bool:
+        return self.is_time_known
+
+    def awaits_time(self) -> bool:
+        return False
 
     def submit(self, operations: Sequence[Operation], session: Session) -> None:
         self.submitted += len(operations)

@@ -129,6 +129,23 @@ tests:
             exp_annotations: {summary: 'a is making no progress in the current move.'}
   - interval: 1m
     input_series:
+      - {series: 'paxoskv_clock_offset_seconds{job="paxoskv",instance="a"}', values: '-60+0x40'}
+      - {series: 'paxoskv_clock_offset_seconds{job="paxoskv",instance="b"}', values: '0.1+0x40'}
+      - {series: 'paxoskv_time_known{job="paxoskv",instance="a"}', values: '0+0x40'}
+      - {series: 'paxoskv_time_known{job="paxoskv",instance="b"}', values: '1+0x40'}
+    alert_rule_test:
+      - alertname: PaxoskvClockWrong
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: warning}
+            exp_annotations: {summary: 'The clock of a is more than 2 s from the cluster time.'}
+      - alertname: PaxoskvTimeUnknown
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {job: paxoskv, instance: a, severity: critical}
+            exp_annotations: {summary: 'a does not know the time, and refuses writes with a TTL.'}
+  - interval: 1m
+    input_series:
       - {series: 'paxoskv_raft_term{job="paxoskv",instance="a"}', values: '1+1x40'}
       - {series: 'paxoskv_raft_term{job="paxoskv",instance="b"}', values: '1+0x30 2+0x9'}
     alert_rule_test:

@@ -53,6 +53,18 @@ def test_only_voting_nodes_count_and_each_counts_once():
     assert not assess([first, first]).quorum
 
 
+def test_a_wrong_or_unknown_clock_degrades_the_cluster_but_costs_no_vote():
+    right = report(1, [2, 3], clock={"known": True, "offset_s": 1.5})
+    right["peers"]["3"]["clock_offset_s"] = -60.0
+    health = assess([right, report(2, [1, 3], clock={"known": False, "offset_s": None}), report(3, [1, 2])])
+    assert (health.quorum, health.tolerated_failures) == (True, 1)
+    assert [member.clock_offset_s for member in health.members] == [1.5, None, -60]
+    assert health.summary == (
+        "degraded: 3 of 3 nodes available; tolerates 1 more failure; "
+        "time unknown on node 2; clock 60.0 s behind on node 3"
+    )
+
+
 def test_a_node_without_a_cluster_map_vouches_for_its_peers():
     old = report(1, [2])
     del old["membership"], old["replica_sets"]

@@ -89,6 +89,12 @@ def test_native_and_redis_requests_are_counted_without_revealing_data(cluster):
     assert "secret" not in get(cluster, "/metrics")[1] + get(cluster, "/overview.json")[1]
 
 
+def test_metrics_report_every_members_clock(cluster):
+    offset = re.compile(r"^paxoskv_(?:peer_)?clock_offset_seconds", re.MULTILINE)
+    wait_until(lambda: len(offset.findall(get(cluster, "/metrics")[1])) == 3)
+    assert metric(cluster, "time_known", 1) == 1
+
+
 def test_metrics_pass_promtool_and_include_all_that_alerts_use(cluster):
     text = get(cluster, "/metrics")[1]
     expected = {name for name, _, _ in SCALARS} | set(

@@ -1,31 +1,163 @@
-"""Warnings about clock jumps and skew."""
+"""A node's use of its clocks, and wrong clocks in clusters of real processes."""
 
-from typing import Any
+import os
+import subprocess
+import sys
+import time
 
+import pytest
+import redis
+from harness.native import wait_until
+from harness.processes import running_cluster
+
+import paxoskv.sync
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.server.clocks import Clocks
 
+HOUR_S = 3600
+# Shifts a node's system clock by the seconds in the file `clock-N` next to this module.
+SHIFT = """
+import pathlib, sys, time
+if "--node" in sys.orig_argv:
+    path = pathlib.Path(__file__).with_name("clock-" + sys.orig_argv[sys.orig_argv.index("--node") + 1])
+    real = time.time_ns
+    time.time_ns = lambda: real() + (int(path.read_text()) * 10**9 if path.exists() else 0)
+"""
 
-class Log:
-    def __init__(self) -> None:
-        self.lines: list[tuple[str, object]] = []
 
-    def info(self, event: str, **fields: Any) -> None:
+class Host:
+    id = 1
+    cluster_map = ClusterMap.of([1, 2, 3])
+
+    def __init__(self):
+        self.log = self.machine = self
+        self.lines = []
+        self.now_s = 100.0
+        self.error_s = 0
+
+    def info(self, event, **fields):
         self.lines.append((event, fields.get("seconds")))
 
     warning = info
 
+    def monotonic(self):
+        return self.now_s
 
-def test_a_jump_is_logged_once_and_a_pause_is_not() -> None:
-    log = Log()
-    clocks = Clocks(log)  # type: ignore[arg-type]
-    for wall_s, steady_s in ((5000, 1), (5060, 61), (1461, 62), (1462, 63), (1473, 64)):
-        clocks.check(1000 * wall_s, steady_s)
-    assert log.lines == [("clock jumped", -3600), ("clock jumped", 10)]
+    def wall_ms(self):
+        return int(1000 * (5000 + self.now_s + self.error_s))
+
+    def run(self, clocks, seconds, peers=(2, 3)):
+        for _ in range(2 * seconds):
+            self.now_s += 0.5
+            for peer in peers:
+                clocks.record_heartbeat(peer, int(1000 * (5000 + self.now_s)), None)
+            clocks.check(has_quorum=True)
 
 
-def test_a_fast_peer_clock_is_logged_and_a_late_heartbeat_is_not() -> None:
-    log = Log()
-    clocks = Clocks(log)  # type: ignore[arg-type]
-    for ahead_s in (0, -30, 60, 60, -30, 60, 0, 0):
-        clocks.record_peer_clock(2, 1000 * (100 + ahead_s), 100_000)
-    assert log.lines == [("peer's clock is ahead", 60), ("clocks agree again", None)]
+def test_a_step_has_no_effect_and_is_logged_once_and_a_pause_is_not():
+    host = Host()
+    clocks = Clocks(host)
+    host.run(clocks, 1)
+    host.now_s += 60
+    host.run(clocks, 1)
+    host.error_s = 60
+    assert clocks.time_ms() == 5_162_000
+    assert clocks.awaits_time()
+    host.run(clocks, 3)
+    assert clocks.status() == {"known": True, "time_ms": 5_165_000, "offset_s": 60}
+    host.error_s = 0
+    host.run(clocks, 1)
+    events = [("clock jumped", 60), ("clock is wrong", 60), ("clock jumped", -60), ("clocks agree again", None)]
+    assert host.lines == events
+
+
+def test_a_node_that_hears_nobody_expires_nothing_and_stops_waiting():
+    host = Host()
+    clocks = Clocks(host)
+    host.run(clocks, 3, peers=())
+    assert (clocks.time_ms(), clocks.estimate_ms(), clocks.awaits_time()) == (0, 5_103_000, False)
+    host.run(clocks, 1, peers=[2])
+    assert host.lines == [("time unknown", None), ("time known", None)]
+
+
+@pytest.fixture
+def set_clock(tmp_path, monkeypatch):
+    folder = tmp_path / "clocks"
+    folder.mkdir()
+    (folder / "sitecustomize.py").write_text(SHIFT)
+    monkeypatch.setenv("PYTHONPATH", str(folder), prepend=os.pathsep)
+
+    def set_clock(node, seconds):
+        (folder / "next").write_text(str(seconds))
+        (folder / "next").rename(folder / f"clock-{node}")
+
+    return set_clock
+
+
+def connect(cluster, node, timeout=30):
+    return paxoskv.sync.connect(str(cluster.config.node(node).client), discover=False, timeout=timeout)
+
+
+def connect_redis(cluster, node):
+    address = cluster.config.node(node).client
+    return redis.Redis(address.host, address.port)
+
+
+def offset_s(kv):
+    offset = kv.status()[0]["clock"]["offset_s"]
+    return None if offset is None else round(offset, -1)
+
+
+@pytest.mark.parametrize(
+    ("mode", "nodes", "replicas"),
+    [("paxos", 3, None), ("raft", 3, None), pytest.param("paxos", 5, 3, marks=pytest.mark.slow)],
+)
+def test_one_wrong_clock_changes_no_ttl(tmp_path, set_clock, mode, nodes, replicas):
+    set_clock(1, 8 * HOUR_S)
+    with running_cluster(tmp_path / "cluster", nodes, mode=mode, replicas=replicas) as cluster:
+        keys = []
+        for wrong, error_s in ((1, 8 * HOUR_S), (1, -8 * HOUR_S), (2, 8 * HOUR_S), (3, 8 * HOUR_S)):
+            set_clock(wrong, error_s)
+            with connect(cluster, wrong) as kv, connect_redis(cluster, wrong) as resp:
+                keys += [f"native/{len(keys)}", f"redis/{len(keys)}"]
+                kv.put(keys[-2], "x", ttl=HOUR_S)
+                wait_until(lambda: offset_s(kv) == error_s)  # noqa: B023
+                resp.set(keys[-1], "x", ex=HOUR_S)
+                assert resp.time()[0] == pytest.approx(time.time(), abs=600)
+                assert [kv.ttl(key) for key in keys] == pytest.approx([HOUR_S] * len(keys), abs=600)
+                assert [resp.expiretime(key) - time.time() for key in keys] == pytest.approx(
+                    [HOUR_S] * len(keys), abs=600
+                )
+                assert len(list(kv.scan())) == len(keys)
+                if wrong == 3:
+                    break
+                set_clock(wrong, 0)
+                wait_until(lambda: offset_s(kv) == 0)
+        command = [sys.executable, "-m", "paxoskv", "health", "--endpoints", ",".join(cluster.endpoints)]
+        lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.splitlines()
+        assert lines[2].startswith("node 3: clock 28,")
+        assert lines[-1].startswith("degraded")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_two_restarted_nodes_that_disagree_refuse_only_new_ttls(tmp_path, set_clock, mode):
+    with running_cluster(tmp_path / "cluster", mode=mode) as cluster:
+        with connect(cluster, 1) as kv:
+            kv.put("session", "x", ttl=HOUR_S)
+        for node in (1, 2, 3):
+            cluster.kill(node)
+        set_clock(2, 8 * HOUR_S)
+        for node in (1, 2):
+            cluster.start(node)
+            cluster.wait_ready(node)
+        with connect(cluster, 2) as kv, connect_redis(cluster, 2) as resp:
+            kv.put("plain", "x")
+            assert kv.get("session").value == b"x"
+            with pytest.raises(paxoskv.Unavailable, match="does not know the time"):
+                kv.put("lease", "x", ttl=HOUR_S, timeout=3)
+            with pytest.raises(redis.ResponseError, match="does not know the time"):
+                resp.set("lease", "x", ex=HOUR_S)
+            cluster.start(3)
+            kv.put("lease", "x", ttl=HOUR_S)
+            assert [kv.ttl("lease"), kv.ttl("session")] == pytest.approx([HOUR_S] * 2, abs=600)

@@ -44,7 +44,7 @@ function showHealth(text, tone) {
 function showHeader({ cluster, mode, node, health }) {
   setText("cluster", cluster);
   setText("identity", `${mode === "raft" ? "Raft" : "Paxos"} mode, as seen by node ${node}`);
-  const tone = health.members.some((member) => member.problem) ? "warning" : "good";
+  const tone = health.members.some((member) => member.problem || member.clock_problem) ? "warning" : "good";
   showHealth(health.summary, health.quorum ? tone : "bad");
 }
 

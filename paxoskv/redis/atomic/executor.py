@@ -20,7 +20,7 @@ from paxoskv.core.results import Result
 from paxoskv.redis import replies
 from paxoskv.redis.atomic.messages import KeyState, Program, Request, Response
 from paxoskv.redis.atomic.process import WorkerFailed
-from paxoskv.redis.host import Host
+from paxoskv.redis.host import TIME_POLL_S, Host
 from paxoskv.security.session import Session as Access
 
 DEFERRED: Final = Result(CONDITION_FAILED, None, 0)
@@ -192,7 +192,10 @@ class _Batch:
         host, value = self._host, current.value
         assert not isinstance(value, int)
         state = KeyState(None, 0, 0) if value is None else KeyState(value, current.expires_at, current.version)
-        request = Request(self._key, state, [job.program for job in self._jobs], host.wall_ms(), host.value_bytes_max)
+        while host.awaits_time() and host.now() < self._deadline:  # noqa: ASYNC110
+            await asyncio.sleep(TIME_POLL_S)
+        programs, knows_time = [job.program for job in self._jobs], host.knows_time()
+        request = Request(self._key, state, programs, host.wall_ms(), host.value_bytes_max, knows_time)
         return await asyncio.wait_for(self._worker.evaluate(request), self._deadline + _GRACE_S / 2 - host.now())
 
     def _write(self, state: KeyState, read: Result) -> Operation:

@@ -57,6 +57,7 @@ class Request(Struct, frozen=True):
     programs: list[Program]
     now_ms: int
     value_bytes_max: int
+    knows_time: bool = True
 
 
 class Response(Struct, frozen=True):

@@ -26,6 +26,7 @@ from paxoskv.redis.atomic.messages import (
     Step,
     frame,
 )
+from paxoskv.redis.commands.expiry import TimeUnknown
 from paxoskv.redis.commands.table import (
     REPLY_BYTES_MAX,
     Command,
@@ -54,6 +55,7 @@ class _FrozenHost:
 
     def __init__(self, request: Request) -> None:
         self.stopping = False
+        self._knows_time = request.knows_time
         self.key_bytes_max = len(request.key)
         self.value_bytes_max = request.value_bytes_max
         # The key had not expired when it was read.
@@ -62,6 +64,9 @@ class _FrozenHost:
 
     def wall_ms(self) -> int:
         return self._now_ms
+
+    def knows_time(self) -> bool:
+        return self._knows_time
 
 
 class Draft:
@@ -138,6 +143,9 @@ class Draft:
             raise Aborted("NOPERM this user has no write right for the key")
         try:
             outcome = spec.handler(self._session, arguments)
+        except TimeUnknown as error:
+            # Committing the other commands could leave a key without its TTL.
+            raise Aborted(str(error)) from None
         except CommandError as error:
             return replies.error(str(error))
         if isinstance(outcome, SingleCall):

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from paxoskv.core.context import TIME_UNKNOWN
 from paxoskv.core.numbers import INTEGER_MAX, INTEGER_MIN
 from paxoskv.core.operations import (
     EXPIRE,
@@ -29,6 +30,17 @@ FIRST_MS: Final = 1
 """The earliest expiry that an operation can carry."""
 
 
+class TimeUnknown(CommandError):
+    """A command needs the cluster time, and the node does not know it."""
+
+
+def current_time_ms(session: Session) -> int:
+    """Return the cluster time. Raises TimeUnknown."""
+    if not session.host.knows_time():
+        raise TimeUnknown(f"CLUSTERDOWN {TIME_UNKNOWN}")
+    return session.host.wall_ms()
+
+
 def lifetime_option(options: Sequence[bytes], at: int) -> tuple[bytes, bytes] | None:
     """Return the option and its argument if `options[at]` is EX, PX, EXAT or PXAT and has one."""
     unit = options[at].upper()
@@ -43,7 +55,7 @@ def parse_expiry_option(session: Session, unit: bytes, text: bytes, name: str) -
         raise CommandError(error_text)
     number *= _UNITS_MS[unit]
     if unit in RELATIVE:
-        number += session.host.wall_ms()
+        number += current_time_ms(session)
         if number > INTEGER_MAX:
             raise CommandError(error_text)
     return number
@@ -75,7 +87,7 @@ def parse_expire_time(session: Session, text: bytes, name: str, unit_ms: int = 1
         raise CommandError(error_text)
     number *= unit_ms
     if relative:
-        number += session.host.wall_ms()
+        number += current_time_ms(session)
         if number > INTEGER_MAX:
             raise CommandError(error_text)
     return max(number, FIRST_MS)
@@ -97,6 +109,9 @@ def _expire(name: str, unit_ms: int, relative: bool) -> Callable[[Session, Argum
 
 def _remaining(unit_ms: int, relative: bool) -> Callable[[Session, Arguments], SingleCall]:
     def handler(session: Session, arguments: Arguments) -> SingleCall:
+        if relative:
+            current_time_ms(session)
+
         def finish(result: Result, protocol: int) -> bytes:
             if result.value is None:
                 return replies.integer(-2)

@@ -4,7 +4,6 @@ import os
 import platform
 import re
 import resource
-import time
 from collections.abc import Callable, Iterable
 from functools import lru_cache
 from importlib.metadata import version
@@ -15,6 +14,7 @@ from paxoskv.core.numbers import parse_integer
 from paxoskv.redis import replies
 from paxoskv.redis.commands import hints
 from paxoskv.redis.commands.client import REDIS_VERSION
+from paxoskv.redis.commands.expiry import current_time_ms
 from paxoskv.redis.commands.globs import matcher
 from paxoskv.redis.commands.syntax import arguments_of
 from paxoskv.redis.commands.table import (
@@ -32,9 +32,9 @@ from paxoskv.redis.commands.table import (
 from paxoskv.redis.session import Session
 
 
-@command("time", 1, "loading stale fast", NO_KEY, "server", "2.6.0", "The time of the node's clock.")
+@command("time", 1, "loading stale fast", NO_KEY, "server", "2.6.0", "The cluster time.")
 def time_(session: Session, arguments: Arguments) -> bytes:
-    seconds, milliseconds = divmod(session.host.wall_ms(), 1000)
+    seconds, milliseconds = divmod(current_time_ms(session), 1000)
     return replies.bulks([b"%d" % seconds, b"%d" % (milliseconds * 1000)])
 
 
@@ -294,7 +294,7 @@ def _server_info(session: Session) -> dict[str, object]:
         "process_id": os.getpid(),
         "run_id": f"{status['node']:08x}{status['incarnation']:032x}",
         "tcp_port": session.local_address.rpartition(":")[2],
-        "server_time_usec": time.time_ns() // 1000,
+        "server_time_usec": session.host.wall_ms() * 1000,
         "uptime_in_seconds": uptime_s,
         "uptime_in_days": uptime_s // 86400,
         "paxoskv_version": _VERSION,
@@ -330,7 +330,7 @@ def _persistence_info(session: Session) -> dict[str, object]:
         "loading": 0,
         "rdb_changes_since_last_save": 0,
         "rdb_bgsave_in_progress": 0,
-        "rdb_last_save_time": int(time.time()),
+        "rdb_last_save_time": session.host.wall_ms() // 1000,
         "aof_enabled": 1,
         "aof_rewrite_in_progress": 0,
         "aof_last_write_status": "ok",

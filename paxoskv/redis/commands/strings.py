@@ -21,7 +21,7 @@ from paxoskv.core.operations import (
 )
 from paxoskv.core.results import Result
 from paxoskv.redis import replies
-from paxoskv.redis.commands.expiry import KEEPTTL, PERSIST, RELATIVE, lifetime_option, parse_expiry_option
+from paxoskv.redis.commands.expiry import KEEPTTL, PERSIST, RELATIVE, TimeUnknown, lifetime_option, parse_expiry_option
 from paxoskv.redis.commands.table import (
     ALL_KEYS,
     ONE_KEY,
@@ -198,6 +198,8 @@ def getex(session: Session, arguments: Arguments) -> SingleCall:
         raise CommandError(SYNTAX_ERROR)
     try:
         expiry = parse_expiry_option(session, *lifetime, "getex")
+    except TimeUnknown:
+        raise
     except CommandError as error:
         # Redis checks that the key exists before it validates the expiry.
         text = str(error)
