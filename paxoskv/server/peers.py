@@ -11,7 +11,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from paxoskv.core.errors import ProtocolError
-from paxoskv.server.clocks import Clocks
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
@@ -75,7 +74,6 @@ class Peers:
         )
         self.registry = PeerRegistry(self._hello, storage.peers, storage.membership.voters)
         self.registry.restore_commits(storage.metadata.get(_COMMITS, "[]"))
-        self.clocks = Clocks(context.log)
         self.listener = PeerListener(context, self)
         self._links = PeerLinks(context, self)
         self._apply_map()
@@ -138,11 +136,13 @@ class Peers:
         membership, cluster = self._storage.membership, self._cluster
         progress, members = self._driver.engine.move_progress(), self._context.cluster_map.ids
         for node, link in self.links.items():
+            system_ms, clock = self._context.clocks.report_for(node)
             heartbeat = peer.Heartbeat(
                 commits=self._storage.boundary(),
                 votes=not membership.joining,
                 founder=membership.founding and not membership.joining,
-                wall_ms=self._context.wall_ms(),
+                wall_ms=system_ms,
+                clock=clock,
                 hears_recipient=link.up,
                 cluster_id=cluster.id,
                 id_vote=cluster.vote,
@@ -320,7 +320,7 @@ class Peers:
         self.reservations.update(node, heartbeat.reserved_keys)
         self._enable_features()
         self.links[node].record_heartbeat(heartbeat.hears_recipient)
-        self.clocks.record_peer_clock(node, heartbeat.wall_ms, self._context.wall_ms())
+        self._context.clocks.record_heartbeat(node, heartbeat.wall_ms, heartbeat.clock)
         if self.registry.record_heartbeat(node, heartbeat.commits, heartbeat.votes, heartbeat.founder):
             self._context.spawn(self._storage.remember(lambda membership: membership.with_voter(node)))
 

@@ -16,6 +16,7 @@ from paxoskv.core import features
 from paxoskv.core.errors import ProtocolError
 from paxoskv.core.message import Fields, Number
 from paxoskv.wire import framing
+from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.handshake import Capabilities, Extensible, Token, Version, VersionRange, validate
 from paxoskv.wire.vitals import Vitals
 
@@ -147,6 +148,7 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     vitals: Vitals = msgspec.field(default_factory=Vitals)
     reserved_keys: tuple[bytes, ...] = ()
     """See `server.reservations`."""
+    clock: ClockReport | None = None
 
 
 _DECODER: Final[msgspec.msgpack.Decoder[Frame | Heartbeat]] = msgspec.msgpack.Decoder(Frame | Heartbeat)
