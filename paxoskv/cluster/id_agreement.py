@@ -10,8 +10,8 @@ those that it has seen, so lost, repeated and reordered heartbeats are harmless:
     Chosen     a majority has accepted the same ballot
 
 Safety needs three things from the caller. It publishes a vote only once that is durable. A joining node does not vote.
-A node that enters through a membership change stores the chosen id before it finishes joining. All votes therefore
-come from members of one configuration, and since clusters never shrink, any two majorities intersect.
+A node that enters later stores the chosen id before it finishes joining, and no move begins without an id. All votes
+therefore come from one node list, and since later lists are no shorter, any two majorities intersect.
 """
 
 from typing import Final, NamedTuple

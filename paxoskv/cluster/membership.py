@@ -1,10 +1,10 @@
-"""The stored cluster membership and the rules for changing it (protocol.md section 7).
+"""A node's stored membership (protocol.md section 7).
 
-A fully replicated cluster starts with its members defined by cluster.toml. A change is then a new file with a higher
-epoch. A node never returns to a lower epoch, so once the new configuration has a quorum, the old one has none.
+cluster.toml gives a new data directory its node list: the members at map epoch 0. From the node's first vote on, the
+file never changes that list. Members change only by moves, and an edited file merely asks for one.
 
-A node that has *pinned* its first cluster map no longer takes members from the file; they change only by moves. No map
-is proposed until a majority has pinned, and a new file needs a majority that has not, so at most one of them happens.
+Versions up to 0.1.0 do take a new list from the file, unless the directory has *pinned* its first cluster map. Every
+voter therefore pins, and makes its peers pin, before the first move.
 """
 
 from collections.abc import Iterable, Mapping
@@ -20,9 +20,9 @@ class Identity:
     node: int
     mode: str
     nodes: tuple[int, ...]
-    """All nodes of the cluster, ascending."""
+    """The nodes in cluster.toml, ascending."""
     epoch: int = 1
-    """The epoch in cluster.toml. `nodes` may change only with a higher one."""
+    """The epoch in cluster.toml."""
 
 
 def named(nodes: Iterable[int]) -> str:
@@ -39,21 +39,23 @@ class Membership:
     """The membership as stored by one node."""
 
     epoch: int
+    """The epoch of the newest cluster.toml of this node that has taken effect."""
     nodes: tuple[int, ...]
+    """The members at map epoch 0. Peers must have the same list."""
     voters: tuple[int, ...]
     """The peers that are known to vote."""
     founding: bool
     """Whether this is the cluster's initial configuration. Provisional while `joining`."""
     joining: bool
-    """Whether the node has yet to vote: it is waiting for a new cluster to form, or copying data."""
+    """Whether the node has yet to vote: it waits for a new cluster to form or for its admission, or is copying data."""
     first_map: bytes = b""
-    """The encoded map that the engine starts from, once pinned. `nodes` then stays the member list of map epoch 0."""
+    """The encoded map that the engine starts from, once pinned."""
     disk: str = ""
     """The name under which `serve --join` registered this data directory, before it had a storage UUID."""
 
     @property
     def pinned(self) -> bool:
-        """Whether the members are defined by the cluster map instead of cluster.toml."""
+        """Whether the first map is stored."""
         return bool(self.first_map)
 
     @classmethod
@@ -86,60 +88,35 @@ class Membership:
         }
 
     def check_change(self, identity: Identity) -> tuple[str, str] | None:
-        """Return the reason and remedy if changing to this configuration is unsafe, else None."""
+        """Return the reason and remedy if the node must not start with this cluster.toml, else None."""
         if identity.epoch < self.epoch:
             return (
                 f"was used with epoch {self.epoch}, and its cluster.toml has epoch {identity.epoch}, which is older",
                 "Give it the newest cluster.toml.",
             )
-        # A node that has never voted has no promises to keep.
-        if identity.nodes == self.nodes or self.joining or self.pinned:
-            return None
-        has = f"belongs to a cluster of the nodes {named(self.nodes)}, and its cluster.toml has {named(identity.nodes)}"
-        if identity.epoch == self.epoch:
-            return (
-                f"{has}, both with epoch {self.epoch}",
-                "If a node was replaced or added, increment epoch in that file and give it to all nodes "
-                "(docs/guides/replace-a-node.md); else give this one the nodes that it had.",
-            )
-        new = set(identity.nodes) - set(self.nodes)
-        if new and min(new) < max(self.nodes):
-            return (
-                f"{has}, and node {min(new)} may have been there before",
-                f"Give the new node an id above all others, such as {max(identity.nodes) + 1}, and an empty directory.",
-            )
-        if len(identity.nodes) < len(self.nodes):
-            return (
-                f"{has}, which are fewer",
-                "Restore the previous cluster.toml, then use `paxoskv member remove`.",
-            )
-        stay = {identity.node, *self.voters}.intersection(identity.nodes)
-        if len(stay) <= len(identity.nodes) // 2:
-            return (
-                f"{has}, of which no majority is known to vote (only {named(sorted(stay))})",
-                "Wait until `paxoskv status` shows no joining node, then change fewer nodes at once. If this node "
-                "missed earlier changes, start it once with each missed cluster.toml, in epoch order.",
-            )
         return None
 
-    def moved(self, identity: Identity) -> "Membership":
-        """Return the membership after a permitted change of configuration."""
-        if self.pinned:
-            return replace(self, epoch=identity.epoch)
-        return replace(
-            self,
-            epoch=identity.epoch,
-            nodes=identity.nodes,
-            voters=tuple([node for node in self.voters if node in identity.nodes]),
-            founding=self.founding and (self.joining or identity.nodes == self.nodes),
-        )
+    def with_file(self, identity: Identity) -> "Membership":
+        """Return the membership at startup. Only a node that has met no voter takes its list from the file (N1)."""
+        if self.joining and not self.voters:
+            return replace(self, epoch=identity.epoch, nodes=identity.nodes)
+        return self
+
+    def with_epoch(self, epoch: int) -> "Membership":
+        """Return the membership after the cluster has applied a cluster.toml of this epoch."""
+        return replace(self, epoch=max(self.epoch, epoch))
+
+    def relisted(self, nodes: tuple[int, ...], first_map: bytes, source: int) -> "Membership":
+        """Return the membership with the node list of the voter `source` (N6, N7)."""
+        voters = tuple(sorted({source, *self.voters}))
+        return replace(self, nodes=nodes, voters=voters, founding=False, first_map=b"" if self.joining else first_map)
 
     def joined(self, founding: bool) -> "Membership":
         """Return the membership after this node has become a voter."""
         return replace(self, founding=founding, joining=False)
 
     def pin(self, first_map: bytes) -> "Membership":
-        """Return the membership with its first map fixed for good."""
+        """Return the membership with its first map stored."""
         return self if self.pinned else replace(self, first_map=first_map)
 
     def admitted(self, first_map: bytes, founders: tuple[int, ...], disk: str = "") -> "Membership":

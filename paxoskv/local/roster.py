@@ -70,7 +70,8 @@ async def fetch(local: launcher.LocalCluster, variables: Mapping[str, str]) -> R
     if not answers:
         return None
     newest = max(answers, key=lambda status: status["membership"]["epoch"])
-    addresses = {each["id"]: Address.parse(each["client"]) for each in newest["membership"]["members"]}
+    members = newest["membership"]["members"]
+    addresses = {each["id"]: Address.parse(each["client"]) for each in members if each["client"]}
     return Roster(addresses, newest["replica_sets"])
 
 

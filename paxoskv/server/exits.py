@@ -17,11 +17,19 @@ class Superseded:
 
 
 @dataclass(frozen=True, slots=True)
-class Adopted:
-    """The node took its members from cluster.toml, but its cluster uses maps. It must restart with this first map."""
+class Admitted:
+    """A move adds this node, which an edited cluster.toml lists. It must restart with the map of that move."""
 
     first_map: ClusterMap
     source: PeerHello
 
 
-Exit = Removed | Superseded | Adopted
+@dataclass(frozen=True, slots=True)
+class Relisted:
+    """The node must restart with a peer's node list and this map of epoch 0 (`node_lists`)."""
+
+    first_map: ClusterMap
+    source: int
+
+
+Exit = Removed | Superseded | Admitted | Relisted

@@ -1,25 +1,31 @@
 """The cluster map with which a node constructs its engine."""
 
 import hashlib
+from collections.abc import Iterable
 
 import msgspec
 from msgspec.structs import replace
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.cluster.membership import Membership
 from paxoskv.server.config import ClusterConfig
 
 
 def first_map(config: ClusterConfig, membership: Membership) -> ClusterMap:
-    """Return the stored first map, or derive one from cluster.toml. The file never changes where existing data is."""
+    """Return the stored first map, or derive one from the stored node list. The file never changes where data is."""
     if membership.pinned:
         stored = ClusterMap.decode(membership.first_map)
         return stored if stored.epoch else _with_addresses(stored, config)
-    members = [node.as_member() for node in config.nodes.values()]
-    if config.epoch == 1:
+    members = listed_members(config, membership.nodes)
+    if membership.epoch == 1:
         return ClusterMap.initial(members, config.replicas if membership.joining else 0, config_epoch=1)
     # The cluster may hold fully replicated data, so `replicas` counts as an edit that a move has yet to apply.
-    return ClusterMap.initial(members, config_epoch=config.epoch - 1 if config.replicas else config.epoch)
+    return ClusterMap.initial(members, config_epoch=membership.epoch - 1 if config.replicas else membership.epoch)
+
+
+def listed_members(config: ClusterConfig, nodes: Iterable[int]) -> list[Member]:
+    """Return these nodes as members. One that the file omits has no address; it is reachable only if it dials in."""
+    return [config.nodes[node].as_member() if node in config.nodes else Member(node) for node in nodes]
 
 
 def _with_addresses(stored: ClusterMap, config: ClusterConfig) -> ClusterMap:

@@ -7,12 +7,14 @@ members, so every handshake carries the sender's map, which is installed before 
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
-from paxoskv.server.exits import Adopted
+from paxoskv.server.exits import Admitted, Relisted
+from paxoskv.server.first_map import listed_members
+from paxoskv.server.node_lists import NodeLists
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import peer
 
@@ -39,12 +41,13 @@ class MapExchange:
         self._cluster = cluster
         self._on_pinned = on_pinned
         self._is_pinning = False
+        self._lists = NodeLists(context.id, storage.membership.nodes)
         self._applicants: dict[int, tuple[str, float]] = {}
 
     def pin(self) -> None:
-        """Start storing the first map, which ends membership changes by restart (`cluster.membership`)."""
+        """Start storing the first map (N2), unless this node is about to restart with another."""
         membership = self._storage.membership
-        if not (membership.pinned or membership.joining or self._is_pinning):
+        if not (membership.pinned or membership.joining or self._is_pinning or self._context.exit.done()):
             self._is_pinning = True
             self._context.spawn(self._store_first_map())
 
@@ -60,9 +63,11 @@ class MapExchange:
     def record_hello(self, hello: peer.PeerHello) -> None:
         """Learn from a handshake with this cluster's name. Raises ProtocolError if the two cannot be peers yet."""
         context = self._context
+        if not context.cluster_map.epoch:
+            self._compare_lists(hello)
         if hello.map_epoch > context.cluster_map.epoch:
             self._learn(hello, _decode(hello.cluster_map))
-        if self._storage.membership.pinned and hello.joining and hello.node > context.cluster_map.last_id:
+        if hello.joining and not self._storage.membership.joining and hello.node > context.cluster_map.last_id:
             if hello.node in context.config.nodes and hello.epoch == context.config.epoch:
                 self._applicants[hello.node] = (hello.storage_uuid, context.now())
             raise ProtocolError(
@@ -72,28 +77,33 @@ class MapExchange:
 
     def record_heartbeat(self, heartbeat: peer.Heartbeat) -> None:
         """Learn from an accepted peer. Raises ProtocolError."""
-        if heartbeat.pinned:
-            self.pin()
         if heartbeat.cluster_map:
             self._offer(_decode(heartbeat.cluster_map))
+
+    def _compare_lists(self, hello: peer.PeerHello) -> None:
+        membership = self._storage.membership
+        is_trusted = self._has_cluster_id(hello) or self._storage.peers.get(hello.node) == hello.storage_uuid
+        # A joining node pins when it becomes a voter, which may be at any moment.
+        is_pinned = membership.pinned or membership.joining or self._is_pinning
+        if self._lists.should_take(hello, is_trusted, is_pinned):
+            members = listed_members(self._context.config, hello.nodes)
+            # The edit that gave this node its list may still have to be applied, as a move.
+            first = ClusterMap.initial(members, config_epoch=max(membership.epoch - 1, 1))
+            self._context.request_exit(Relisted(first, hello.node))
+
+    def _has_cluster_id(self, hello: peer.PeerHello) -> bool:
+        return bool(self._cluster.id) and self._cluster.id == hello.cluster_id
 
     def _learn(self, hello: peer.PeerHello, chosen: ClusterMap) -> None:
         own, membership = self._context.id, self._storage.membership
         members = {member.id: member for member in chosen.members}
         has_own_disk = own in members and members[own].disk in self._disk_names
-        if not has_own_disk and not (self._cluster.id and self._cluster.id == hello.cluster_id):
+        if not has_own_disk and not self._has_cluster_id(hello):
             raise ProtocolError(f"the cluster of node {hello.node} does not know the data directory of node {own}")
         if hello.nodes == membership.nodes:
             self._offer(chosen)
-        elif membership.pinned:
-            return
         elif membership.joining and has_own_disk and own not in hello.nodes:
-            self._context.request_exit(Adopted(chosen, hello))
-        elif not membership.joining and own in hello.nodes:
-            # This node was down while a majority pinned, and then took its members from an edited file. That
-            # configuration never had a quorum, so nothing depends on it.
-            founders = [members.get(node, Member(node)) for node in hello.nodes]
-            self._context.request_exit(Adopted(ClusterMap.initial(founders, config_epoch=membership.epoch), hello))
+            self._context.request_exit(Admitted(chosen, hello))
 
     def _offer(self, chosen: ClusterMap) -> None:
         self._driver.engine.offer_map(chosen, self._context.now())

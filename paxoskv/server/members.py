@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.cluster.reconfiguration import MoveProgress
-from paxoskv.core import features
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.core.slots import SLOTS
 from paxoskv.server import move_plan
@@ -115,12 +114,7 @@ class Members:
             raise Busy("another move is in progress; `paxoskv member abort` cancels it")
         if self._storage.membership.joining or not self._cluster.has_stored_id or self._driver.draining:
             raise Busy(f"node {self._context.id} is starting or stopping")
-        if features.CLUSTER_MAP not in self._cluster.features:
-            raise Unavailable(
-                "online changes begin once all members have run this release together; upgrade them, and replace a "
-                "dead node through cluster.toml (docs/guides/replace-a-node.md)"
-            )
-        # A node that cluster.toml added can copy its data only at map epoch 0.
+        # A node with a stored `joining` state can copy its data only at map epoch 0 (N3).
         unproven = set(current.ids).intersection(staying) - self._peers.registry.voters - {self._context.id}
         if unproven and not current.epoch:
             raise Busy(f"node {min(unproven)} has not joined yet; start it, or remove it")
@@ -192,7 +186,7 @@ class Members:
             await asyncio.sleep(_POLL_S)
 
     def _has_pinned_majority(self) -> bool:
-        """Whether no edited cluster.toml can get a quorum any more (`cluster.membership`)."""
+        """Whether no other node list can get a quorum any more (N2)."""
         current = self._context.cluster_map
         pinned = 1 + sum([heartbeat.pinned for heartbeat in self._peers.heartbeats.values()])
         return current.epoch > 0 or (self._storage.membership.pinned and 2 * pinned > len(current.members))

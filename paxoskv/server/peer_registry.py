@@ -89,7 +89,7 @@ class PeerRegistry:
         is_removed = hello.node <= self._last_id and hello.node not in self._members
         if is_removed and hello.joining:
             raise peer.IdTaken(f"node {hello.node} was removed; add a new node with `paxoskv serve --join`")
-        self._check_configuration(hello)
+        self._check_node_list(hello)
         if expected is not None and hello.node != expected:
             raise ProtocolError(f"node {hello.node} answers at the address of node {expected}; check cluster.toml")
         if hello.node == own.node:
@@ -103,12 +103,8 @@ class PeerRegistry:
                 "replicas, zones and paxoskv release on all nodes"
             )
 
-    def _check_configuration(self, hello: peer.PeerHello) -> None:
+    def _check_node_list(self, hello: peer.PeerHello) -> None:
         own = self.own
-        if hello.epoch != own.epoch and not (hello.pinned or own.pinned):
-            raise ProtocolError(
-                f"its configuration has epoch {hello.epoch}, this node's {own.epoch}; give both the same cluster.toml"
-            )
         if hello.nodes != own.nodes:
             # Majorities of different node lists need not intersect.
             raise ProtocolError(

@@ -193,6 +193,12 @@ class Peers:
 
     # Joining.
 
+    @property
+    def is_joining(self) -> bool:
+        """Whether this node adds no fault tolerance yet: it does not vote, or the move that adds it is unfinished."""
+        move = self._context.cluster_map.move
+        return self._storage.membership.joining or (move is not None and self._context.id in move.joining)
+
     def join_if_ready(self) -> None:
         """Become a voter once the membership rules allow it."""
         if not self._waiting_to_join:
@@ -205,9 +211,8 @@ class Peers:
 
     async def _join(self) -> None:
         founding = self.registry.is_new_cluster
-        # A sharded layout is stored before the first vote, so that nothing recomputes it under existing data.
-        layout = self.maps.first_map.encode() if self.maps.first_map.replicas else b""
-        await self._storage.remember(lambda membership: membership.joined(founding).pin(layout))
+        first = self.maps.first_map.encode()
+        await self._storage.remember(lambda membership: membership.joined(founding).pin(first))
         self._driver.engine.joined(founding, self._context.now())
         self._driver.wake()
         self._cluster.wake()
@@ -231,9 +236,8 @@ class Peers:
         """Learn a peer's map and address, and check its cluster, configuration and disk. Raises ProtocolError."""
         self._cluster.check_peer(hello, hello.cluster_id, hello.features)
         self.registry.check_cluster(hello)
-        if hello.map_epoch or self._storage.membership.pinned:
-            # Before its map is installed: copies of a majority's disks can choose maps of their own.
-            self.registry.check_disk(hello)
+        # Before its map or node list is taken: copies of a majority's disks can choose maps of their own.
+        self.registry.check_disk(hello)
         if not self._context.stopped:
             self.maps.record_hello(hello)
             self.follow_map()
@@ -275,6 +279,7 @@ class Peers:
             self.on_data(hello.node)
 
     def _record_hello(self, hello: peer.PeerHello) -> None:
+        self.maps.pin()
         is_new_disk, is_new_incarnation = self.registry.record_hello(hello)
         self.newest_config_epoch = max(self.newest_config_epoch, hello.epoch)
         if is_new_disk:

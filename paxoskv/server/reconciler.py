@@ -5,6 +5,7 @@ the cluster has removed it.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from typing import Final
 
@@ -53,12 +54,13 @@ class Reconciler:
         while context.id in context.cluster_map.ids:
             self._map_changed.clear()
             self._record_listed_members()
+            self._record_applied_epoch()
             if zones := context.cluster_map.shared_zones():
                 self._warn("replicas share a zone", f"too few zones; several copies of a key are in {', '.join(zones)}")
-            if all([await self._apply_file(), await self._publish_addresses()]):
-                await self._map_changed.wait()
-            else:
-                await asyncio.sleep(_RETRY_S)
+            is_done = all([await self._apply_file(), await self._publish_addresses()])
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None if is_done else _RETRY_S):
+                    await self._map_changed.wait()
         await self._leave()
 
     def _record_listed_members(self) -> None:
@@ -66,6 +68,13 @@ class Reconciler:
         if new := (context.config.nodes.keys() & context.cluster_map.ids) - self._listed:
             self._listed |= new
             context.spawn(self._storage.save_metadata({_LISTED: " ".join(map(str, sorted(self._listed)))}))
+
+    def _record_applied_epoch(self) -> None:
+        """Refuse older files from now on. Until an edit has started its move, the previous file still works."""
+        context = self._context
+        applied = min(context.config.epoch, context.cluster_map.config_epoch)
+        if applied > self._storage.membership.epoch:
+            context.spawn(self._storage.remember(lambda membership: membership.with_epoch(applied)))
 
     def _warn(self, event: str, reason: str) -> None:
         if self._logged.get(event) != reason:

@@ -13,7 +13,7 @@ from paxoskv.server.cluster_state import enable_founding_features, store_cluster
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import TASK_FAILED
 from paxoskv.server.data_directory import DataDirectory
-from paxoskv.server.exits import Adopted, Exit, Removed, Superseded
+from paxoskv.server.exits import Admitted, Exit, Relisted, Removed, Superseded
 from paxoskv.server.listening import is_hidden, listen
 from paxoskv.server.logs import Log
 from paxoskv.server.modes import MODES
@@ -131,10 +131,13 @@ async def _record_exit(cause: Exit | None, storage: Storage, directory: DataDire
             assert storage.membership.joining
             log.warning("rejoining", reason="this id belongs to a lost data directory")
             join.issue_ticket(directory)
-        case Adopted(first_map, source):
+        case Admitted(first_map, source):
             log.info("restarting", reason=f"node {source.node} has supplied the cluster map")
             await store_cluster_state(storage, source.cluster_id, source.features)
             await storage.remember(lambda membership: membership.admitted(first_map.encode(), source.nodes))
+        case Relisted(first_map, peer):
+            log.info("restarting", reason=f"node {peer} has supplied the cluster's node list")
+            await storage.remember(lambda membership: membership.relisted(first_map.ids, first_map.encode(), peer))
 
 
 def _die(process: Process, log: Log, event: str, **fields: Any) -> NoReturn:

@@ -74,7 +74,7 @@ class MemoryStorage:
             objection = disk.membership.check_change(identity)
             if former != identity or objection is not None:
                 raise StorageError(f"the disk in memory belongs to {disk.identity}, not {identity}. Use another.")
-            disk.membership = disk.membership.moved(identity)
+            disk.membership = disk.membership.with_file(identity)
         disk.identity = identity
         disk.incarnation += 1
         disk.user = cls(disk, identity, auto_commit)

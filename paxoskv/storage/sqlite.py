@@ -156,7 +156,7 @@ class SqliteStorage:
         await self._checkpoint_wal()
         await self._extend_wal(changes)
         wal_bytes = min(walfile.size(self._wal_path), WAL_BYTES_KEPT)
-        self.membership = Membership.from_metadata(meta).moved(self.identity)
+        self.membership = Membership.from_metadata(meta).with_file(self.identity)
         begun = {"incarnation": before + 1, "wal_bytes": wal_bytes, **self._journal.to_metadata()}
         await changes.run(*schema.upsert_meta({**self.membership.to_metadata(), **begun}))
         self.incarnation = before + 1

@@ -203,15 +203,15 @@ async def test_mismatched_handshakes_are_refused_with_the_reason(cluster: LocalC
     right = replace(right, capabilities=peer.CAPABILITIES)
     assert "belongs to cluster 'other'" in await _refusal(cluster, replace(right, cluster="other"))
     assert "raft mode" in await _refusal(cluster, replace(right, mode="raft"))
-    assert "epoch 2" in await _refusal(cluster, replace(right, epoch=2))
+    assert "a different disk" in await _refusal(cluster, right)
+    right = replace(right, node=9)
     more = await _refusal(cluster, replace(right, nodes=(1, 2, 3, 4)))
     assert "its cluster.toml has the nodes 1, 2, 3, 4, this node's 1, 2, 3; give both the same" in more
     longer = await _refusal(cluster, replace(right, value_bytes_max=2 << 20))
     assert "its cluster.toml has value_bytes_max = 2097152, this node's 1048576; give both the same file" in longer
     assert "key_bytes_max = 7, this node's 1024" in await _refusal(cluster, replace(right, key_bytes_max=7))
     assert "another process runs as node 1" in await _refusal(cluster, replace(right, node=1))
-    assert "node 9 is not in" in await _refusal(cluster, replace(right, node=9))
-    assert "a different disk" in await _refusal(cluster, right)
+    assert "node 9 is not in" in await _refusal(cluster, right)
 
 
 async def test_a_mutated_peer_frame_never_kills_a_node(cluster: LocalCluster) -> None:

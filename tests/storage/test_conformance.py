@@ -75,7 +75,7 @@ async def test_another_identity_is_refused_without_side_effects(kit: Any, other:
     assert (await kit.open()).incarnation == 2
 
 
-async def test_a_disk_keeps_the_nodes_of_its_highest_epoch(kit: Any) -> None:
+async def test_a_disk_keeps_its_nodes_and_its_highest_applied_epoch(kit: Any) -> None:
     """This covers persistence. test_membership.py covers which changes are allowed."""
     storage = await kit.open()
     assert (storage.membership.founding, storage.membership.joining) == (True, True)
@@ -84,12 +84,12 @@ async def test_a_disk_keeps_the_nodes_of_its_highest_epoch(kit: Any) -> None:
     await storage.close()
     later = Identity("cluster-1", 1, "paxos", (1, 2, 4), epoch=2)
     storage = await kit.open(later)
-    assert (storage.membership.founding, storage.membership.joining) == (False, False)
+    assert (storage.membership.epoch, storage.membership.nodes, storage.membership.voters) == (1, (1, 2, 3), (2, 3))
+    await storage.remember(lambda membership: membership.with_epoch(2))
     await kit.crash(storage)
-    for former in (Identity("cluster-1", 1, "paxos", (1, 2, 3)), Identity("cluster-1", 1, "paxos", (1, 2, 3), 3)):
-        with pytest.raises(StorageError):
-            await kit.open(former)
-    assert not (await kit.open(later)).membership.founding
+    with pytest.raises(StorageError):
+        await kit.open(Identity("cluster-1", 1, "paxos", (1, 2, 3)))
+    assert (await kit.open(later)).membership.nodes == (1, 2, 3)
 
 
 async def test_the_commit_count_never_resets(kit: Any, record_callbacks: Any) -> None:

@@ -1,6 +1,4 @@
-"""Which membership changes a disk accepts. Each refusal prevents two disjoint majorities."""
-
-import re
+"""What cluster.toml may change in a node's stored membership."""
 
 import pytest
 
@@ -11,68 +9,33 @@ def identity(epoch: int, *nodes: int) -> Identity:
     return Identity("c", nodes[0], "paxos", nodes, epoch)
 
 
-def after(*steps: Identity) -> Membership:
-    """Return the membership after these changes, with all nodes voting before each one."""
-    membership = Membership.of_new_disk(steps[0]).joined(founding=True)
-    for step in steps:
-        assert membership.check_change(step) is None
-        membership = membership.moved(step)
-        for node in set(step.nodes) - {step.node}:
-            membership = membership.with_voter(node)
-    return membership
-
-
-BEGUN = after(identity(1, 1, 2, 3))
+NEW = Membership.of_new_disk(identity(1, 1, 2, 3))
+VOTER = NEW.joined(founding=True)
 
 
 @pytest.mark.parametrize(
-    ("membership", "wanted"),
-    [
-        (BEGUN, identity(1, 1, 2, 3)),
-        (BEGUN, identity(7, 1, 2, 3)),
-        (BEGUN, identity(2, 1, 2, 4)),
-        (BEGUN, identity(2, 1, 2, 3, 4)),
-        (BEGUN, identity(2, 1, 2, 3, 4, 5)),
-        # It was down when 4 was replaced by 6.
-        (after(identity(1, 1, 2, 3, 4, 5)), identity(3, 1, 2, 3, 6, 7)),
-    ],
-    ids=str,
+    "membership", [VOTER, VOTER.pin(b"map"), NEW.with_voter(2)], ids=["unpinned", "pinned", "copying"]
 )
-def test_changes_that_keep_a_voting_majority_are_accepted(membership: Membership, wanted: Identity) -> None:
-    assert membership.check_change(wanted) is None
-    moved = membership.moved(wanted)
-    assert (moved.epoch, moved.nodes) == (wanted.epoch, wanted.nodes)
-    assert moved.founding == (wanted.nodes == membership.nodes)
-    assert moved.check_change(wanted) is None
-    assert Membership.from_metadata(moved.to_metadata()) == moved
+@pytest.mark.parametrize("edited", [identity(1, 1, 2, 4), identity(2, 1, 2, 4), identity(7, 1)], ids=str)
+def test_no_file_changes_a_node_that_may_have_voted(membership: Membership, edited: Identity) -> None:
+    assert membership.check_change(edited) is None
+    assert membership.with_file(edited) == membership
 
 
-@pytest.mark.parametrize(
-    ("membership", "wanted", "what"),
-    [
-        (after(identity(1, 1, 2, 3), identity(4, 1, 2, 3)), identity(3, 1, 2, 3), "used with epoch 4, .* epoch 3"),
-        (BEGUN, identity(1, 1, 2, 4), "both with epoch 1"),
-        (BEGUN, identity(2, 1, 2), "which are fewer"),
-        (BEGUN, identity(2, 1, 4, 5), r"no majority is known to vote \(only 1\)"),
-        (after(identity(1, 1)), identity(2, 1, 2), "no majority is known to vote"),
-        # Node 4 has not joined yet.
-        (BEGUN.moved(identity(2, 1, 2, 4)), identity(3, 1, 4, 5), "no majority is known to vote"),
-        # Node 3 was replaced by 4 and returns with its old disk. Later members have never seen it.
-        (after(identity(1, 1, 2, 3), identity(2, 1, 2, 4)), identity(3, 1, 2, 3), "node 3 may have been there"),
-        (after(identity(2, 4, 1, 2)), identity(3, 4, 2, 3), "node 3 may have been there"),
-    ],
-    ids=str,
-)
-def test_unsafe_changes_are_refused(membership: Membership, wanted: Identity, what: str) -> None:
-    objection = membership.check_change(wanted)
-    assert objection is not None
-    assert re.search(what, objection[0])
-    assert objection[1].endswith(".")
+def test_a_node_that_has_met_no_voter_follows_any_file() -> None:
+    changed = NEW.with_file(identity(2, 1, 2, 4))
+    assert (changed.epoch, changed.nodes, changed.joining) == (2, (1, 2, 4), True)
 
 
-def test_a_disk_that_never_voted_follows_any_file_and_still_has_to_copy() -> None:
-    """A disk created with an old epoch by mistake must not count as an initial member."""
-    early = Membership.of_new_disk(identity(1, 4, 1, 2))
-    moved = early.moved(identity(2, 4, 1, 2)).moved(identity(3, 4, 1, 5))
-    assert moved.joining
-    assert not moved.joined(founding=False).founding
+def test_a_file_older_than_an_applied_one_is_refused() -> None:
+    applied = VOTER.with_epoch(4).with_epoch(2)
+    assert applied.check_change(identity(4, 1, 2, 3)) is None
+    assert "used with epoch 4, and its cluster.toml has epoch 3" in applied.check_change(identity(3, 1, 2, 3))[0]
+
+
+@pytest.mark.parametrize("membership", [VOTER, NEW], ids=["voter", "joining"])
+def test_a_list_from_a_peer_survives_a_restart_and_ends_initial_ballots(membership: Membership) -> None:
+    relisted = membership.relisted((1, 2, 4), b"map", source=2)
+    restarted = Membership.from_metadata(relisted.to_metadata()).with_file(identity(1, 1, 2, 3))
+    assert (restarted.nodes, restarted.founding) == ((1, 2, 4), False)
+    assert (restarted.joining, restarted.pinned) == (membership.joining, not membership.joining)

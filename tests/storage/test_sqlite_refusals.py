@@ -144,13 +144,12 @@ async def test_a_refusal_leaves_the_wal_untouched(folder: Path, tmp_path: Path) 
     assert after == before
 
 
-async def test_a_different_membership_is_refused(folder: Path) -> None:
+async def test_an_older_epoch_is_refused(folder: Path) -> None:
     storage = await SqliteStorage.open(folder, NODE)
-    await storage.remember(lambda membership: membership.joined(founding=True))
+    await storage.remember(lambda membership: membership.joined(founding=True).with_epoch(2))
     await storage.close()
-    more = Identity(NODE.cluster, NODE.node, NODE.mode, (1, 2, 3, 4, 5))
-    with pytest.raises(StorageError, match=r"paxoskv\.db belongs to a cluster of the nodes 1, 2, 3, .*increment epoch"):
-        await SqliteStorage.open(folder, more)
+    with pytest.raises(StorageError, match=r"paxoskv\.db was used with epoch 2, .*newest cluster\.toml"):
+        await SqliteStorage.open(folder, NODE)
 
 
 async def test_a_corrupt_page_found_at_run_time_is_reported(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
