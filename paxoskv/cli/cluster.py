@@ -215,8 +215,10 @@ def _start_joined_nodes(
         warn(f"only the nodes in cluster.toml were started, because the members cannot be listed: {error}")
         return
     running = members.running(local.config)
+    listed = [node.client for node in local.config.nodes.values()]
     for number, address in members.addresses.items():
-        if number in local.nodes or given_up():
+        # A member whose address the file gives to another node is being replaced.
+        if number in local.nodes or address in listed or given_up():
             continue
         if number in running:
             state = "runs separately, and Ctrl-C does not stop it"

@@ -16,6 +16,7 @@ from paxoskv.local.launcher import free_base_port, prepare
 from paxoskv.server import move_plan
 from paxoskv.server.config import Options
 from paxoskv.server.logs import NodeLog
+from paxoskv.server.map_exchange import MapExchange
 from paxoskv.server.modes import MODES
 from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
@@ -158,13 +159,17 @@ async def test_a_peer_without_an_enabled_feature_is_refused(cluster: Cluster) ->
 
 
 async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypatch):
+    for number in (1, 2, 3):
+        await cluster.create_voter(number, cluster_id="ours")
+    requests, pin = [], MapExchange.pin
+    # Nodes 2 and 3 stand for a released version whose disk has not stored the pin yet.
+    monkeypatch.setattr(MapExchange, "pin", lambda self: pin(self) if self._context.id == 1 else None)
     nodes = [await cluster.start(number, "cluster-map") for number in (1, 2, 3)]
-    await until(lambda: all(node.cluster.features and not node.peers.missing_voters() for node in nodes))
-    requests = []
-    for node in nodes[1:]:
-        monkeypatch.setattr(node.peers.maps, "pin", lambda: requests.append(1))
+    await until(lambda: all(not node.peers.missing_voters() for node in nodes))
+    has_majority = nodes[0].members._has_pinned_majority
+    monkeypatch.setattr(nodes[0].members, "_has_pinned_majority", lambda: requests.append(1) or has_majority())
     raising = asyncio.create_task(nodes[0].members.raise_version_floor(1 << 45))
-    await until(lambda: len(requests) >= 6)  # One for each heartbeat of node 1.
+    await until(lambda: len(requests) >= 30)
     assert [node.context.cluster_map.epoch for node in nodes] == [0, 0, 0]
     # The mutant without the rule proposes at once, so nothing else was holding the map back.
     monkeypatch.setattr(nodes[0].members, "_has_pinned_majority", lambda: True)

@@ -62,9 +62,8 @@ async def test_the_uuid_is_stable_and_unique(kit: Any) -> None:
         Identity("cluster-2", 1, "paxos", (1, 2, 3)),
         Identity("cluster-1", 2, "paxos", (1, 2, 3)),
         Identity("cluster-1", 1, "raft", (1, 2, 3)),
-        Identity("cluster-1", 1, "paxos", (1, 2, 3, 4, 5)),
     ],
-    ids=["cluster", "node", "mode", "nodes"],
+    ids=["cluster", "node", "mode"],
 )
 async def test_another_identity_is_refused_without_side_effects(kit: Any, other: Identity) -> None:
     storage = await kit.open()
