@@ -48,4 +48,7 @@ class NodeLists:
             for node, hello in self._hellos.items()
             if hello.pinned and hello.nodes == earlier.nodes and node in self._nodes and node in self._trusted
         ]
-        return earlier.map_epoch > 0 or len(pinned) >= max(len(earlier.nodes) // 2, 1)
+        # Each list since the earlier one is longer or lacks one of its nodes, and so needs all but this many of them.
+        size = len(earlier.nodes)
+        spare = (size - 2) // 2 if len(self._nodes) > size else (size - 3) // 2
+        return earlier.map_epoch > 0 or len(pinned) > max(spare, 0)

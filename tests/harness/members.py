@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import subprocess
 import sys
 
@@ -9,6 +10,7 @@ import paxoskv
 from harness.processes import wait_until_all_vote
 from paxoskv.client.members import list_members
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.server import config
 
 TIMEOUT_S = 120
 
@@ -23,6 +25,29 @@ def growable_cluster(folder, nodes, mode="paxos", replicas=None):
         yield cluster
     finally:
         cluster.stop_all()
+
+
+def edit_members(cluster, replacing=(), adding=0, same_address=True):
+    """Raise the epoch in cluster.toml, replace and add nodes, and return the new ids."""
+    old, first = cluster.config, min(cluster.config.nodes.values(), key=lambda node: node.client)
+    entries = [(node.id, str(node.client), str(node.peer), node.data.name) for node in old.nodes.values()]
+    new = range(max(old.nodes) + 1, max(old.nodes) + 1 + len(replacing) + adding)
+    for number, replaced in itertools.zip_longest(new, replacing):
+        model, offset = (old.node(replaced), 0) if replaced and same_address else (first, number - 1)
+        client, peer = (f"{host}:{port + offset}" for host, port in (model.client, model.peer))
+        entries.append((number, client, peer, f"node-{number}"))
+    text = config.render(old.cluster, old.mode, [each for each in entries if each[0] not in replacing], None, False)
+    old.path.write_text(text.replace("epoch = 1", f"epoch = {old.epoch + 1}"))
+    cluster.config = config.load(old.path)
+    return list(new)
+
+
+async def restart(cluster, number):
+    """Stop a node if it runs, and start it with the present cluster.toml."""
+    if number in cluster.nodes:
+        await asyncio.to_thread(cluster.stop, number)
+    cluster.start(number)
+    await asyncio.to_thread(cluster.wait_ready, number)
 
 
 async def close_server(server):

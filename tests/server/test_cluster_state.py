@@ -2,14 +2,17 @@
 
 import asyncio
 import contextlib
+import dataclasses
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from harness.members import close_server, until
+from harness.members import close_server, edit_members, until
+from harness.mutants import MethodMutant, planted
 from msgspec.structs import replace
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.membership import Identity
 from paxoskv.core import errors, operations
 from paxoskv.local.launcher import free_base_port, prepare
@@ -30,7 +33,7 @@ class Cluster:
         self.running: dict[int, contextlib.AsyncExitStack] = {}
 
     async def open_storage(self, number: int) -> SqliteStorage:
-        identity = Identity(self.config.cluster, number, self.config.mode, (1, 2, 3))
+        identity = Identity(self.config.cluster, number, self.config.mode, tuple(self.config.nodes), self.config.epoch)
         return await SqliteStorage.open(self.config.node(number).data, identity)
 
     async def create_voter(self, number: int, **metadata: str) -> None:
@@ -178,6 +181,32 @@ async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypat
         operations.Operation(operations.PUT, b"k", b"v", deadline=nodes[1].context.now() + 30)
     )
     assert result.version > 1 << 45
+
+
+def take_list_from_file(self, identity):
+    return self if self.pinned else dataclasses.replace(self, epoch=identity.epoch, nodes=identity.nodes)
+
+
+CHANGES_BY_RESTART = MethodMutant(
+    "an unpinned voter takes its node list from the file",
+    "N1",
+    "paxoskv.cluster.membership:Membership.with_file",
+    take_list_from_file,
+)
+
+
+@pytest.mark.parametrize("is_mutated", [False, True])
+async def test_an_edit_after_an_interrupted_member_command_splits_only_the_mutant(cluster, is_mutated):
+    for number in (1, 2):
+        await cluster.create_voter(number, cluster_id="ours")
+    storage = await cluster.open_storage(1)
+    await storage.remember(lambda membership: membership.pin(ClusterMap.of((1, 2, 3)).encode()))
+    await storage.close()
+    edit_members(cluster, replacing=[3])
+    with planted(CHANGES_BY_RESTART) if is_mutated else contextlib.nullcontext():
+        one, _ = await cluster.start(1), await cluster.start(2)
+        await until(lambda: one.peers.has_quorum() or one.peers.refusal())
+    assert one.peers.has_quorum() != is_mutated
 
 
 async def test_the_map_of_a_copied_disk_is_not_installed(cluster):

@@ -1,70 +1,50 @@
-"""Replacing lost nodes through cluster.toml, under load."""
+"""Replacing and adding nodes through cluster.toml, on real processes: docs/guides/replace-a-node.md."""
 
 import asyncio
 import shutil
-from pathlib import Path
 
 import pytest
-from harness.processes import running_cluster
+from harness.members import edit_members, growable_cluster, read_keys, restart, settled, until_logged, write_keys
 
 import paxoskv
-from paxoskv.local.launcher import LocalCluster
-from paxoskv.server import config
 
+MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 WRITERS = 4
 
 
-async def all_vote(cluster: LocalCluster) -> None:
-    """Wait until every node votes, and every other one knows it."""
-    async with paxoskv.connect(cluster.endpoints) as kv:
-        while True:
-            nodes = await kv.status()
-            if all(node["up"] and all(peer["votes"] for peer in node["peers"].values()) for node in nodes):
-                return
-            await asyncio.sleep(0.05)
-
-
-async def replace(cluster: LocalCluster, number: int) -> int:
-    """Delete a node's disk, edit the file and restart the other nodes one at a time."""
-    await all_vote(cluster)
+async def replace(cluster, number):
+    """Delete a node's disk, edit the file, restart the other nodes one at a time, and start the new one."""
     cluster.kill(number)
-    del cluster.nodes[number]
-    shutil.rmtree(cluster.config.node(number).data)
-    path, epoch, new = cluster.config.path, cluster.config.epoch, max(cluster.config.nodes) + 1
-    text = path.read_text().replace(f"epoch = {epoch}", f"epoch = {epoch + 1}")
-    path.write_text(text.replace(f"id = {number}\n", f"id = {new}\n").replace(f'"node-{number}"', f'"node-{new}"'))
-    cluster.config = config.load(path)
-    for other in list(cluster.nodes):
-        assert await asyncio.to_thread(cluster.stop, other) == 0
-        cluster.start(other)
-        await asyncio.to_thread(cluster.wait_ready, other)
-    cluster.start(new)
-    await asyncio.to_thread(cluster.wait_ready, new)
-    await all_vote(cluster)
-    return new
+    shutil.rmtree(cluster.nodes.pop(number).config.data)
+    [new] = edit_members(cluster, replacing=[number])
+    for other in [*cluster.nodes, new]:
+        await restart(cluster, other)
+    async with paxoskv.connect(cluster.endpoints) as kv:
+        await settled(kv, *sorted(cluster.nodes))
 
 
-@pytest.mark.parametrize("mode", ["paxos", "raft"])
+@MODES
 @pytest.mark.slow
-async def test_no_data_is_lost_when_all_disks_are_replaced_in_turn(tmp_path: Path, mode: str) -> None:
-    with running_cluster(tmp_path / "data", mode=mode) as cluster:
+async def test_no_data_is_lost_when_all_disks_are_replaced_in_turn(tmp_path, mode):
+    with growable_cluster(tmp_path, 3, mode) as cluster:
         stopping = False
         added = dict.fromkeys(range(WRITERS), 0)
         doubtful = dict.fromkeys(range(WRITERS), 0)
 
-        async def write(kv: paxoskv.Client, writer: int) -> None:
+        async def write(kv, writer):
             while not stopping:
                 try:
                     await kv.incr(b"counter-%d" % writer)
                     added[writer] += 1
                 except paxoskv.PaxosKVError as error:
                     doubtful[writer] += not error.definite
-                    await asyncio.sleep(0.01)
+                await asyncio.sleep(0.01)
 
-        async with paxoskv.connect(cluster.endpoints) as kv:
+        async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
+            await settled(kv, 1, 2, 3)
             await asyncio.gather(*[kv.put(b"key-%d" % n, b"%d" % n) for n in range(1000)])
             await asyncio.gather(*[kv.delete(b"key-%d" % n) for n in range(0, 1000, 3)])
-            [cluster_id] = {node["cluster_id"] for node in await kv.status()}
+            [cluster_id] = {node["cluster_id"] for node in await kv.status()} - {None}
             writers = [asyncio.create_task(write(kv, writer)) for writer in added]
             for number in (1, 2, 3):
                 await replace(cluster, number)
@@ -82,15 +62,42 @@ async def test_no_data_is_lost_when_all_disks_are_replaced_in_turn(tmp_path: Pat
                 assert 0 < acknowledged <= int(value) <= acknowledged + doubtful[writer]
 
 
-async def test_a_node_refuses_an_older_epoch(tmp_path: Path) -> None:
-    """Node 1 and a surviving node 3 could otherwise form a second majority."""
-    with running_cluster(tmp_path / "data") as cluster:
-        old = cluster.config.path.read_text()
-        await replace(cluster, 3)
-        cluster.stop(1)
-        cluster.config.path.write_text(old)
-        cluster.start(1)
-        with pytest.raises(
-            paxoskv.ConfigurationError, match=r"was used with epoch 2, and its cluster\.toml has epoch 1"
-        ):
-            cluster.wait_ready(1)
+@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
+async def test_the_new_node_may_start_first_and_one_edited_member_starts_the_move(tmp_path, mode):
+    with growable_cluster(tmp_path, 3, mode) as cluster:
+        old_file = cluster.config.path.read_text()
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            await settled(kv, 1, 2, 3)
+            expected = await write_keys(kv)
+            cluster.kill(3)
+            edit_members(cluster, replacing=[3])
+            cluster.start(4)
+            await until_logged(cluster, 4, "node 4 is not a member yet")
+            assert await read_keys(kv) == expected
+            await restart(cluster, 1)
+            await settled(kv, 1, 2, 4)
+            cluster.stop(1)
+            assert await read_keys(kv) == expected
+        cluster.config.path.write_text(old_file)
+        with pytest.raises(paxoskv.ConfigurationError, match=r"used with epoch 2, and its cluster\.toml has epoch 1"):
+            await restart(cluster, 1)
+
+
+@MODES
+@pytest.mark.slow
+async def test_an_edit_whose_new_node_never_starts_changes_nothing_and_can_be_undone(tmp_path, mode):
+    with growable_cluster(tmp_path, 3, mode) as cluster:
+        old_file = cluster.config.path.read_text()
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            await settled(kv, 1, 2, 3)
+            expected = await write_keys(kv)
+            edit_members(cluster, adding=1)
+            for number in (1, 2):
+                await restart(cluster, number)
+                await until_logged(cluster, number, "the new node 4 is not running yet")
+            cluster.kill(3)
+            assert await read_keys(kv) == expected
+            cluster.config.path.write_text(old_file)
+            await restart(cluster, 1)
+            assert (await settled(kv, 1, 2)).epoch == 0
+            assert await read_keys(kv) == expected

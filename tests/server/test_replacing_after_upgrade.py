@@ -1,0 +1,136 @@
+"""Edits of cluster.toml in clusters that a released version has run, where an edit could change the list at once."""
+
+import asyncio
+import sys
+
+import pytest
+from compat.conftest import export_release  # noqa: F401
+from compat.release import COMMITS, LATEST, command
+from harness.members import edit_members, exit_code, read_keys, restart, settled, until_logged, write_keys
+
+import paxoskv
+from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", ["paxos", "raft"])]
+
+# The first step of a member command in the latest release, and all that remains if the command is interrupted.
+PIN = """
+import asyncio, pathlib, sys
+from paxoskv.server import config, first_map
+from paxoskv.storage import datafile, sqlite
+
+async def pin(file, node):
+    data = file.node(node).data
+    storage = await sqlite.SqliteStorage.open(data, datafile.read_identity(data / datafile.FILE))
+    await storage.remember(lambda membership: membership.pin(first_map.first_map(file, membership).encode()))
+    await storage.close()
+
+asyncio.run(pin(config.load(pathlib.Path(sys.argv[1])), int(sys.argv[2])))
+"""
+
+
+@pytest.fixture
+def release(export_release, request):  # noqa: F811
+    return export_release(getattr(request, "param", LATEST))
+
+
+@pytest.fixture
+def cluster(tmp_path, mode, request):
+    cluster = LocalCluster(prepare(tmp_path, getattr(request, "param", 3), free_base_port(9), mode))
+    yield cluster
+    cluster.stop_all()
+
+
+def start_released(release, cluster, *nodes):
+    for node in nodes:
+        release.start_node(cluster, node)
+    for node in nodes:
+        cluster.wait_ready(node)
+
+
+@pytest.fixture
+async def expected(release, cluster):
+    """Write keys with the release, and stop it once every node has the cluster id."""
+    with release.running(cluster):
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            return await write_keys(kv)
+
+
+def interrupt_member_command(release, cluster, node):
+    release.run([sys.executable, "-c", PIN, str(cluster.config.path), str(node)])
+
+
+async def check_members(cluster, expected, without):
+    """Require the members of the file, and all keys after stopping the nodes in `without`."""
+    async with paxoskv.connect(cluster.endpoints) as kv:
+        found = await settled(kv, *sorted(cluster.config.nodes))
+        assert [member.id for member in found.members] == sorted(cluster.config.nodes)
+        for node in without:
+            cluster.stop(node)
+        assert await read_keys(kv) == expected
+        return found
+
+
+async def test_an_edit_after_an_interrupted_member_command_is_applied(release, cluster, expected):
+    interrupt_member_command(release, cluster, 1)
+    edit_members(cluster, adding=1)
+    cluster.start_all()
+    await check_members(cluster, expected, without=[2])
+
+
+@pytest.mark.parametrize("edit", [{"adding": 1}, {"replacing": [3]}], ids=["add", "replace"])
+async def test_directories_that_the_release_has_stranded_come_back(release, cluster, expected, edit):
+    interrupt_member_command(release, cluster, 1)
+    edit_members(cluster, **edit)
+    start_released(release, cluster, *cluster.config.nodes)
+    await until_logged(cluster, 2, "give both the same")
+    cluster.stop_all()
+    cluster.start_all()
+    await until_logged(cluster, 2, "node 1 has supplied the cluster's node list")
+    await check_members(cluster, expected, without=[2])
+
+
+@pytest.mark.parametrize("release", COMMITS, indirect=True)
+async def test_a_dead_node_is_replaced_in_the_restart_that_upgrades(release, cluster, expected):
+    edit_members(cluster, replacing=[3])
+    cluster.start_all()
+    await check_members(cluster, expected, without=[1])
+
+
+async def test_one_upgraded_node_applies_an_edit_while_the_others_run_the_release(release, cluster, expected):
+    start_released(release, cluster, 2, 3)
+    edit_members(cluster, replacing=[3], same_address=False)
+    await restart(cluster, 1)
+    async with paxoskv.connect(cluster.endpoints[0], discover=False) as kv:
+        await settled(kv, 1, 2, 3)
+        assert await read_keys(kv) == expected
+    cluster.start(4)
+    assert await exit_code(cluster, 3) == 0
+    await check_members(cluster, expected, without=[1])
+
+
+@pytest.mark.parametrize("cluster", [5], indirect=True)
+@pytest.mark.parametrize("is_pinned", [False, True], ids=["unpinned", "pinned"])
+async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluster, expected, is_pinned):
+    if is_pinned:
+        interrupt_member_command(release, cluster, 1)
+    edit_members(cluster, replacing=[5])
+    start_released(release, cluster, 2, 3, 4, 6)
+    await asyncio.to_thread(release.run, command("wait_until_ready", *cluster.endpoints[1:]))
+    async with paxoskv.connect(cluster.endpoints[1:]) as kv:
+        expected = await write_keys(kv, 2 * len(expected))
+    cluster.start(1)
+    assert (await check_members(cluster, expected, without=[2, 3])).epoch == 0
+
+
+async def test_a_node_that_was_copying_finishes_before_the_next_edit_is_applied(release, cluster, expected):
+    edit_members(cluster, replacing=[3])
+    start_released(release, cluster, 1, 4)  # One voter is no quorum to copy from.
+    async with paxoskv.connect(cluster.endpoints[2], discover=False) as kv, asyncio.timeout(120):
+        while not (await kv.status())[0]["peers"]["1"]["votes"]:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+    cluster.stop_all()
+    edit_members(cluster, adding=1)
+    cluster.start_all()
+    await until_logged(cluster, 4, "event=joined")
+    await check_members(cluster, expected, without=[1])
