@@ -42,8 +42,8 @@ def check_all_edits():
         for node in set(pinned).intersection(new):
             assert takes_list(node, old, later) == has_quorum, (old, new, moved)
         assert not (goes_back and has_quorum), (old, new, moved)
-        if len(old) <= 4 and len(new) <= len(old) + 1 + len(old) % 2:
-            assert has_quorum or goes_back or is_majority(old, pinned) or not set(pinned) & set(new), (old, new, moved)
+        if len(old) == 3 or max(new) == max(old) + 1:
+            assert has_quorum or goes_back, (old, new, moved)
 
 
 def test_no_node_leaves_a_list_that_may_have_had_a_quorum():
