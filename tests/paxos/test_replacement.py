@@ -6,6 +6,7 @@ from harness.cluster import Cluster
 
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, GET, OK, PUT, Operation
+from paxoskv.paxos.ballot import ballot_of, round_of
 from paxoskv.paxos.messages import Promised, Proposals
 
 
@@ -163,3 +164,38 @@ def test_copying_from_one_replica_would_lose_a_write():
         cluster = join_while_node_2_is_cut_off()
         join(cluster, 4, (1,))
         assert read(cluster, (1, 4)) is None
+
+
+def joining_mutant(name):
+    return mutants.planted(next(each for each in mutants.PAXOS_JOINING if each.name == name))
+
+
+@pytest.mark.parametrize(
+    ("name", "kind", "argument"),
+    [("a joining node answers reads", GET, None), ("a joining node promises", APPEND, b"x")],
+)
+def test_a_joining_node_completes_no_quorum(name, kind, argument):
+    def proceeds_without_the_value():
+        cluster = replace_after_a_write_that_node_1_missed()
+        operation = Operation(kind, b"k", argument)
+        cluster.submit(1, operation)
+        run(cluster, (1, 4), seconds=1)
+        record = cluster.engine(1).records.resident.get(b"k")
+        return cluster.result(operation) is not None or bool(record and record.accepted)
+
+    assert not proceeds_without_the_value()
+    with joining_mutant(name):
+        assert proceeds_without_the_value()
+
+
+def test_a_new_home_prepares_a_key_that_it_has_never_seen():
+    def skips_prepare():
+        cluster = Cluster(3)
+        cluster.replace(3, 4)
+        join(cluster, 4, (1, 2))
+        home = cluster.engine(1).context.placement.home(b"k")
+        return not round_of(ballot_of(cluster.run(home, Operation(PUT, b"k", b"v")).version))
+
+    assert not skips_prepare()
+    with joining_mutant("initial ballots used after a membership change"):
+        assert skips_prepare()
