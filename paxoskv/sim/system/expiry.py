@@ -34,14 +34,20 @@ class Expirer:
                 elif rng.random() < 0.3:
                     await self._change_ttl(kv, rng.choice([*self._expiries]), rng.choice((*_TTLS_S, math.inf)))
                 else:
-                    await self._check(kv, rng.choice([*self._expiries]))
+                    await self._read(kv, rng.choice([*self._expiries]))
             await asyncio.sleep(self._world.scenario.duration_s / 10 * rng.random())
         await kv.close()
 
     async def check_all(self, kv: Client) -> None:
-        """Check every key. Raises PaxosKVError."""
-        for key in list(self._expiries):
-            await self._check(kv, key)
+        """Check every key. Raises PaxosKVError.
+
+        Call it only once all nodes know the time. Before that they expire nothing, so only early expiry is wrong.
+        """
+        world = self._world
+        for key, (_, latest) in list(self._expiries.items()):
+            began_at, left_s = world.scheduler.now, await self._read(kv, key)
+            if left_s is not None and world.trusts_clocks and began_at + left_s > latest + _TOLERANCE_S:
+                world.fail("expiry", f"{key!r} should expire by {latest:.3f} s, and has {left_s} s left")
 
     async def _put(self, kv: Client, key: bytes, ttl_s: float) -> None:
         began_at = self._world.scheduler.now
@@ -60,15 +66,11 @@ class Expirer:
         self._world.log(self._name, f"has given {key!r} a TTL of {ttl_s} s")
         self._expiries[key] = began_at + ttl_s, self._world.scheduler.now + ttl_s
 
-    async def _check(self, kv: Client, key: bytes) -> None:
-        world, (earliest, latest) = self._world, self._expiries[key]
-        began_at, is_calm = world.scheduler.now, world.is_calm
-        left_s = await kv.ttl(key)
-        if left_s is None:
+    async def _read(self, kv: Client, key: bytes) -> float | None:
+        earliest, _ = self._expiries[key]
+        if (left_s := await kv.ttl(key)) is None:
             self._check_absence(key, earliest)
-        # A node that does not know the time yet expires nothing, so a late expiry is allowed during faults.
-        elif is_calm and world.trusts_clocks and began_at + left_s > latest + _TOLERANCE_S:
-            world.fail("expiry", f"{key!r} should expire by {latest:.3f} s, and has {left_s} s left")
+        return left_s
 
     def _check_absence(self, key: bytes, earliest: float) -> None:
         world = self._world

@@ -94,12 +94,17 @@ class Recovery:
             async with kv.lock(LOCK_KEY, timeout=2 * LOCK_TTL_S_MAX) as lock:
                 lockers.record_acquisition("director", lock)
 
+        if not await world.wait_until(lambda: self._is_time_known() or not world.trusts_clocks, _SERVICE_S):
+            raise Stalled("a member does not learn the time, although a majority of the clocks is right")
         for expirer in expirers:
             await self._repeat("reading the keys with a TTL", expirer.check_all)
         if world.scenario.lockers and world.trusts_clocks:
             await self._repeat("taking the lock", take_lock)
         for watcher in watchers:
             await self._check_watcher(watcher)
+
+    def _is_time_known(self) -> bool:
+        return all([server.node and server.node.context.clocks.knows_time() for server in self._cluster.surviving()])
 
     async def _check_watcher(self, watcher: Watcher) -> None:
         # A write with an unknown outcome may still take effect, so the final state is read again.
