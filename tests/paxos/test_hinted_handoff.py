@@ -5,12 +5,14 @@ from dataclasses import dataclass, field
 
 import pytest
 from harness.cluster import Cluster
+from harness.moves import MovingCluster, key_where
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
+from paxoskv.paxos.ballot import ballot_of, node_of
 from paxoskv.paxos.context import Context, Timing
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.messages import Accepted, Proposals, Refusal
@@ -184,3 +186,35 @@ def test_accepts_for_one_replica_are_split_so_that_each_batch_fits_a_frame(write
     keys = [b"%d" % number for number in range(5)]
     messages = sent(write_back, 2, *keys, waiter=Waiter(), register=bytes(300_000))
     assert [list(message.accept_keys) for message in messages] == [keys[:2], keys[2:4], keys[4:]]
+
+
+def missed_by_a_replica_of_another_group(keys: int) -> tuple[MovingCluster, dict[bytes, int], int]:
+    """Node 1 writes keys that it does not replicate. Return their versions, and the replica that has missed them."""
+    cluster = MovingCluster(6, 3, capacity=Capacity(window_bytes=200))
+    tag = key_where(cluster.map(1), lambda nodes, home: 1 not in nodes)
+    *others, lagging = cluster.engine(1).context.placement.replicas(tag).nodes
+    written = [b"{%s}%d" % (tag, number) for number in range(keys)]
+    for key in written:
+        cluster.put((lagging, 1, *others), b"old", key)
+    # The owner is silent. In so small a window the values count as large, so the other replicas leave them to node 1.
+    versions = {key: cluster.put((1, *others), bytes(100), key) for key in written}
+    assert all(node_of(ballot_of(version)) == 1 for version in versions.values())
+    cluster.run_among((1, *others), 3.0)
+    return cluster, versions, lagging
+
+
+def test_a_coordinator_without_the_record_resends_a_missed_write() -> None:
+    cluster, versions, lagging = missed_by_a_replica_of_another_group(1)
+    cluster.run_among(seconds=3.0)
+    [(key, version)] = versions.items()
+    assert cluster.record(lagging, key).accepted == version
+    assert not cluster.record(1, key).promised
+    assert not cluster.engine(1).handoff.waiting
+    assert not cluster.engine(1).handoff._steps_bytes
+
+
+def test_a_coordinator_without_the_records_keeps_a_bounded_size_of_missed_writes() -> None:
+    cluster, versions, lagging = missed_by_a_replica_of_another_group(5)
+    cluster.run_among(seconds=3.0)
+    assert sum(cluster.record(lagging, key).accepted == version for key, version in versions.items()) == 2
+    assert cluster.engine(1).handoff.counters["repairs_dropped"] == 3

@@ -8,6 +8,7 @@ from typing import Any, Final
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Refusal
+from paxoskv.paxos.propose.key_state import PendingAccept
 from paxoskv.paxos.read.write_back import WriteBack
 
 _SLICE_KEYS: Final = 512
@@ -37,6 +38,9 @@ class HintedHandoff:
         self._behind: dict[int, dict[bytes, None]] = {}
         self._sent: dict[int, dict[bytes, int]] = {}
         """Keys and versions in flight, by peer."""
+        self._steps: dict[tuple[int, bytes], tuple[int, bytes]] = {}
+        """By (peer, key): the version and register to resend, for keys that this node does not replicate."""
+        self._steps_bytes = 0
         self._wake: dict[int, float] = {}
         self._refused: dict[tuple[int, bytes], tuple[int, int]] = {}
         """By (peer, key): the refused version and the ballot in the refusal."""
@@ -45,16 +49,41 @@ class HintedHandoff:
         self._awaits_records = False
         self.counters = {"repaired": 0, "repairs_dropped": 0}
 
-    def add(self, peer: int, keys: Iterable[bytes]) -> None:
-        """Record that the peer has missed writes to these keys."""
+    def add(self, peer: int, keys: Iterable[bytes], accepts: Iterable[PendingAccept] = ()) -> None:
+        """Record that the peer has missed writes to these keys.
+
+        A key that this node does not replicate needs its Accept, since there is no record to send.
+        """
+        context = self._context
+        for accept in accepts:
+            self._keep_step(peer, accept)
         behind = self._behind.setdefault(peer, {})
-        for key in filter(self._context.is_local, keys) if self._context.is_partial else keys:
-            if len(behind) >= self._context.capacity.repairs and key not in behind:
+        for key in keys:
+            if context.is_partial and not context.is_local(key) and (peer, key) not in self._steps:
+                continue
+            if len(behind) >= context.capacity.repairs and key not in behind:
                 self.counters["repairs_dropped"] += 1
-                self.lost_hints += peer in self._context.up
+                self.lost_hints += peer in context.up
                 self._refused.pop((peer, key), None)
+                self._forget_step(peer, key)
             else:
                 behind[key] = None
+
+    def _keep_step(self, peer: int, accept: PendingAccept) -> None:
+        kept = self._steps.get((peer, accept.key))
+        if kept is not None and kept[0] >= accept.version:
+            return
+        if self._steps_bytes > self._context.capacity.window_bytes:
+            self.counters["repairs_dropped"] += 1
+            return
+        self._forget_step(peer, accept.key)
+        self._steps[peer, accept.key] = accept.version, accept.register
+        self._steps_bytes += len(accept.register)
+
+    def _forget_step(self, peer: int, key: bytes) -> None:
+        kept = self._steps.pop((peer, key), None)
+        if kept is not None:
+            self._steps_bytes -= len(kept[1])
 
     def behind(self, peer: int) -> int:
         """Return the number of hints for the peer."""
@@ -72,6 +101,8 @@ class HintedHandoff:
         version = self._answered(node, key)
         if not version:
             return  # The repair has timed out and is already queued again.
+        if not self._context.is_local(key):
+            return  # Only a replica can propose the value again.
         if len(self._refused) >= self._context.capacity.repairs:
             self.counters["repairs_dropped"] += 1
             self.lost_hints += 1
@@ -84,7 +115,10 @@ class HintedHandoff:
 
     def _answered(self, peer: int, key: bytes) -> int:
         """Remove an in-flight repair and return its version, or 0 if there is none."""
-        return self._sent.get(peer, {}).pop(key, 0)
+        version = self._sent.get(peer, {}).pop(key, 0)
+        if self._steps and key not in self._behind.get(peer, ()):
+            self._forget_step(peer, key)
+        return version
 
     def peer_lost(self, peer: int) -> None:
         """Queue the peer's in-flight repairs again."""
@@ -93,6 +127,7 @@ class HintedHandoff:
     def clear(self) -> None:
         """Drop all hints after a change of map. The anti-entropy pass that follows replaces them."""
         self._behind, self._sent, self._refused, self._later = {}, {}, {}, deque()
+        self._steps, self._steps_bytes = {}, 0
 
     def loaded(self) -> None:
         """Use newly loaded records before they can be evicted."""
@@ -130,6 +165,13 @@ class HintedHandoff:
             for key in keys:
                 if size > _SLICE_BYTES_MAX:
                     break
+                if not context.is_local(key):
+                    del behind[key]
+                    if (step := self._steps.get((peer, key))) is not None:
+                        size += len(step[1])
+                        sent[key] = step[0]
+                        self._write_back.accept(peer, key, step[0], step[1], self)
+                    continue
                 if not self._acceptor.records.has((key,)):
                     # Load no more than one batch, to limit evictions.
                     missing.append(key)

@@ -76,7 +76,7 @@ class Proposer:
         records: Records,
         vote: Callable[[Proposals], None],
         read: Callable[[Operation], None],
-        behind: Callable[[int, Iterable[bytes]], None],
+        behind: Callable[[int, Iterable[bytes], Iterable[PendingAccept]], None],
     ) -> None:
         """`vote` and `behind` are passed to `Rounds`. `read` hands a get back to the reader."""
         self._context = context

@@ -33,7 +33,8 @@ _ARRIVAL_S_MAX = 30.0
 class Rounds:
     """Holds the outboxes and the batches in flight.
 
-    `vote` passes a batch to the local acceptor. `behind` reports the keys that a replica never acknowledged.
+    `vote` passes a batch to the local acceptor. `behind` reports the keys that a replica never acknowledged, with
+    their Accepts if this node has no records of them.
     """
 
     def __init__(
@@ -44,7 +45,7 @@ class Rounds:
         result_cache: ResultCache,
         counters: dict[str, int],
         vote: Callable[[Proposals], None],
-        behind: Callable[[int, Iterable[bytes]], None],
+        behind: Callable[[int, Iterable[bytes], Iterable[PendingAccept]], None],
     ) -> None:
         self._context = context
         self._detector = detector
@@ -187,7 +188,7 @@ class Rounds:
                 if not self._extend_wait(batch, lagging) and not batch.is_preparing:
                     finished.append(number)
                     for node in lagging:
-                        self._behind(node, batch.keys)
+                        self._behind(node, batch.keys, () if context.node in batch.group.nodes else batch.accepts)
                     self._request_repair(batch)
                 continue
             votes_again = self.voting and context.node in batch.group.nodes and not batch.acks.has_vote(context.node)
