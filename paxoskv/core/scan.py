@@ -16,6 +16,7 @@ from paxoskv.core.engine import Scan
 from paxoskv.core.limits import Capacity
 from paxoskv.core.listings import Listings
 from paxoskv.core.operations import Operation
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 
 PAGE_KEYS_MAX: Final = Capacity().page_keys
@@ -31,6 +32,11 @@ _UNWANTED_TIMES: Final = 32
 # Limits on page requests in flight and waiting. Further requests are dropped, since the disk must be hung.
 _PAGES_MAX: Final = 1024
 _PAGES_WAITING_MAX: Final = 65_536
+
+_MERGES_RUNS: Final = Probe("scan merges sorted runs", "paxos", "raft")
+_CUT_AT_UNSAVED: Final = Probe("scan page full of unsaved keys", "paxos", "raft")
+_CUT_BY_SIZE: Final = Probe("scan page cut by size", "paxos", "raft")
+_STOPS_AT_END: Final = Probe("scan stops at its end key", "paxos", "raft")
 
 
 class Item(NamedTuple):
@@ -135,6 +141,8 @@ class KeyOrder:
                 fresh += self._runs.pop()
             fresh.sort()
             self._runs.append(fresh)
+        if len(self._runs) > 1:
+            _MERGES_RUNS.hit()
         found: list[bytes] = []
         last = None
         # Index directly, because islice would iterate over every key before `start`.
@@ -304,6 +312,7 @@ class LocalPages:
             # The two lists are disjoint and sorted, so this is a merge.
             keys = sorted([*unsaved, *blobs])
             if len(memory) == most:
+                _CUT_AT_UNSAVED.hit()
                 goes_on = after(memory[-1])
                 keys = keys[: bisect_left(keys, goes_on)]
             if limit is not None and len(keys) > limit:
@@ -381,6 +390,7 @@ class PageBuilder:
                     Operation(operations.GET, key, deadline=operation.deadline, reply=InternalReply(self._answered))
                 )
             if self._size > self._page_bytes and self._left:
+                _CUT_BY_SIZE.hit()
                 self._following = self._left[0][0]
                 self._left.clear()
         if not self._waits:
@@ -406,6 +416,8 @@ class PageBuilder:
                 del items[index:]
                 break
             size += len(item.key) + _ITEM_BYTES + len(item.value or b"")
+        if operation.end is not None and self._following is None:
+            _STOPS_AT_END.hit()
         operation.items, operation.following = items, self._following
         self._answer(operation, Result(operations.OK, None, 0))
 

@@ -5,13 +5,17 @@ The rules are deterministic and idempotent, so recovery can replay the journal o
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
+from paxoskv.core.probes import Probe
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.messages import Refusal
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import EMPTY, EXPIRING, KIND_MASK, PRESENT, descends, highest_timestamp, is_tombstone
 from paxoskv.records.cache import DIRTY
+
+_KEEPS_TOMBSTONE: Final = Probe("checkpoint keeps a dropped tombstone", "paxos")
+_TRIMS_UNREPORTED_DROP: Final = Probe("checkpoint trims an unreported drop", "paxos")
 
 
 class Acceptor:
@@ -273,7 +277,13 @@ class Acceptor:
         with the votes that follow it, so it must write those.
         """
         dropped = self._dropped.get(key)
-        return dropped[1] if dropped is not None and dropped[0] > row else None
+        if dropped is None:
+            return None
+        if dropped[0] <= row:
+            _TRIMS_UNREPORTED_DROP.hit()
+            return None
+        _KEEPS_TOMBSTONE.hit()
+        return dropped[1]
 
     def is_dropping(self) -> bool:
         """Whether any drop is uncommitted."""

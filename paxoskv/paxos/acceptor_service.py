@@ -2,7 +2,9 @@
 
 from collections.abc import Sequence
 from itertools import pairwise
+from typing import Final
 
+from paxoskv.core.probes import Probe
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.pending_loads import PendingLoads
@@ -28,6 +30,9 @@ from paxoskv.paxos.messages import (
     Versions,
 )
 from paxoskv.paxos.register import highest_timestamp
+
+_SPLITS_PROMISES: Final = Probe("promises split", "paxos")
+_SPLITS_REGISTERS: Final = Probe("registers split", "paxos")
 
 
 class AcceptorService:
@@ -127,6 +132,7 @@ class AcceptorService:
             items.append(Fetched(fetch.number, version, register))
             size += len(register)
             if size > self._context.capacity.batch_bytes:
+                _SPLITS_REGISTERS.hit()
                 self._context.send(sender, Registers(tuple(items)))
                 items, size = [], 0
         if items:
@@ -194,6 +200,7 @@ def _split_promises(
         if register is not None:
             size += len(register)
         if size > bytes_max and index > bounds[-1]:
+            _SPLITS_PROMISES.hit()
             bounds.append(index)
             size = len(register or b"")
     # A part may arrive alone, so it carries its own refusals. Without them, a refused key would look like a promise

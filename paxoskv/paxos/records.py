@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import Operation
+from paxoskv.core.probes import Probe
 from paxoskv.paxos import register
 from paxoskv.records.cache import CLEAN, NEGATIVE, RecordCache
 
@@ -17,6 +18,8 @@ RECORD_BYTES: Final = 360
 # A linked list of a record's earlier states, back to the durable one: (sequence, accepted, register, older state or
 # None). It is a tuple because every change allocates one. mypyc does not support recursive aliases, hence Any.
 PriorState = tuple[int, int, bytes, Any]
+
+_PINNED: Final = Probe("eviction waits for a commit", "paxos")
 
 
 class Record:
@@ -120,7 +123,10 @@ class Records(RecordCache[Record]):
         A reloaded record counts as durable, so its vote would be revealed. But only the journal protects a vote from
         the replay of an earlier purge.
         """
-        return record.prior is not None
+        if record.prior is None:
+            return False
+        _PINNED.hit()
+        return True
 
     def _has_none(self, key: bytes) -> bool:
         """Whether a non-resident key is known to have no stored record."""

@@ -5,6 +5,7 @@ from typing import Final
 
 import msgspec
 
+from paxoskv.core.probes import Probe
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
@@ -25,6 +26,11 @@ _RECOVERED_AT_ONCE: Final = 512
 FLOOR_KEY: Final = b""
 """Storage key of the acceptor's floor, which `Metadata` may follow. Client keys are never empty."""
 _FLOOR_BYTES: Final = 8
+
+_REPLAYS_PURGE: Final = Probe("purge replayed", "paxos")
+_REPLAYS_DROP: Final = Probe("drop replayed", "paxos")
+_SKIPS_ENTRY: Final = Probe("replay skips a checkpointed entry", "paxos")
+_AHEAD_OF_ENGINE: Final = Probe("checkpoint begins before a commit is reported", "paxos")
 
 
 class Recovery:
@@ -96,12 +102,15 @@ class Recovery:
         if isinstance(message, GcRequest | SyncPage):
             acceptor.raise_time_floor(message.time_floor)
         if self._is_checkpointed(message):
+            _SKIPS_ENTRY.hit()
             return
         if isinstance(message, MapState):
             self._maps.restore(message)
         elif isinstance(message, Purged):
+            _REPLAYS_PURGE.hit()
             acceptor.purge(message.keys)
         elif isinstance(message, GcRequest):
+            _REPLAYS_DROP.hit()
             acceptor.replay_forget(message.keys, message.versions)
         elif isinstance(message, SyncPage):
             acceptor.adopt(message.keys, message.promised, message.versions, message.registers)
@@ -125,6 +134,8 @@ class Recovery:
 
     def begin_checkpoint(self, sequence: int) -> None:
         """Fix the floor and metadata that this checkpoint will save."""
+        if sequence > self._acceptor.durable:
+            _AHEAD_OF_ENGINE.hit()
         # Use the floor as of the oldest retained row. With a later one, replay would refuse acknowledged votes (B12).
         row = self._row = max(sequence, self._acceptor.durable)
         self._due = self._acceptor.floor_at(row).to_bytes(_FLOOR_BYTES, "big")

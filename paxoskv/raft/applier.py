@@ -1,11 +1,16 @@
 """Feeds committed entries to the state machine, a bounded amount per iteration."""
 
+from typing import Final
+
+from paxoskv.core.probes import Probe
 from paxoskv.raft.context import Context
 from paxoskv.raft.journal import Journal
 from paxoskv.raft.loads import Loads
 from paxoskv.raft.log import Log
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.origin import Origin
+
+_POSTPONED: Final = Probe("entry waits for the next iteration", "raft")
 
 
 class Applier:
@@ -39,6 +44,7 @@ class Applier:
         machine.bytes_left = capacity.backlog_bytes
         while machine.applied < log.committed:
             if machine.applied_operations >= enough:
+                _POSTPONED.hit()
                 self.has_backlog = True
                 return
             index = machine.applied + 1

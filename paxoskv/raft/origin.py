@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Operation, value_bytes
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.raft.context import Context, ResendTimer, Transit
@@ -26,6 +27,9 @@ _REQUEST_BITS: Final = 39
 # Limits on batches in flight. Further operations wait and form a larger batch.
 PENDING_BYTES_MAX: Final = 4 * 1024 * 1024
 REQUESTS_MAX: Final = 4
+
+_SPLITS_FORWARD: Final = Probe("forward split", "raft")
+_BATCH_FULL: Final = Probe("batch of writes full", "raft")
 
 
 class Pending:
@@ -142,6 +146,7 @@ class Origin:
         size = 0
         for batch in self.batches(0):
             if batches and size + len(batch.encoded) > self._context.capacity.batch_bytes:
+                _SPLITS_FORWARD.hit()
                 self._context.send(leader, Forward(term, tuple(batches)))
                 batches, size = [], 0
             batches.append(batch)
@@ -160,6 +165,8 @@ class Origin:
             end, size = start + 1, _size(waiting[start])
             while end < count and (size := size + _size(waiting[end])) <= capacity.message_bytes:
                 end += 1
+            if end < count:
+                _BATCH_FULL.hit()
             operations_ = waiting[start:end]
             start = end
             conditions: list[Any] = [operation.condition for operation in operations_]

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from paxoskv.core.limits import Capacity, Retention
+from paxoskv.sim.limits import draw_capacity
 from paxoskv.workload import MIXES
 
 OPERATIONS_DEFAULT: Final = 300
@@ -64,6 +65,8 @@ _SLOW_S_MAX: Final = 0.3
 # The Paxos limit is larger because that engine charges a per-key overhead on top of the value.
 _LITTLE_BACKLOG_BYTES: Final = {"paxos": 8000, "raft": 1000}
 _SWARM_SHARE: Final = 0.4
+_STALLING_SHARE: Final = 0.5
+_TRIM_STALL_S_MAX: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,11 +191,21 @@ class Configuration:
     """Maximum entries in a result table."""
     results_ms: int = 5000
     """Age at which a stored result is evicted."""
+    tiny_limits: bool = False
+    """Whether the batch, message and page limits that have no parameter here are drawn from the seed."""
+    scan_ends: float = 0.0
+    """Fraction of scan pages that have an end key."""
+    commit_stall_s: float = 0.0
+    """Longest stall of a journal commit, on some of the nodes. Checkpoints overtake the journal meanwhile."""
+    trim_stall_s: float = 0.0
+    """Longest stall of a trim, which keeps old rows in the journal although checkpoints are frequent."""
 
     @property
     def capacity(self) -> Capacity:
         """The resource limits of each node's engine."""
-        return Capacity(
+        drawn = draw_capacity(random.Random(f"{self.seed} limits")) if self.tiny_limits else Capacity()
+        return replace(
+            drawn,
             operations=self.in_flight,
             answer_bytes=self.answer_bytes,
             backlog_bytes=self.backlog_bytes,
@@ -205,7 +218,7 @@ class Configuration:
             unapplied_bytes=self.unapplied_bytes,
             lag=self.lag,
             page_bytes=self.page_bytes,
-            retention=Retention(self.results_ms, self.results),
+            retention=Retention(self.results_ms, self.results, drawn.retention.table_bytes),
         )
 
 
@@ -377,6 +390,24 @@ def add_retries(configuration: Configuration) -> Configuration:
         results=rng.choice((0, 1, 3, 8, 512, 512)),
         # Fast tombstone collection needs results that age quickly.
         results_ms=rng.choice((0, 5, 50) if configuration.tombstones == 1 else (5, 200, 5000, 5000)),
+    )
+
+
+def add_rare_paths(configuration: Configuration) -> Configuration:
+    """Add tiny limits and scans with an end key, and in some runs let checkpoints and syncs overtake the journal."""
+    rng = random.Random(f"{configuration.seed} rare paths")
+    configuration = replace(configuration, tiny_limits=True, scan_ends=rng.choice((0.2, 0.8)))
+    # The journal's delay matters most where records are deleted: by tombstone collection, and by the purge of a move.
+    deletes_records = configuration.moves or configuration.tombstones == 1
+    if rng.random() >= (_STALLING_SHARE if deletes_records else _STALLING_SHARE / 4):
+        return configuration
+    unit_s = configuration.commit_s_max + configuration.wire.delay_s_max + configuration.turn_s
+    return replace(
+        configuration,
+        commit_stall_s=min(unit_s * rng.choice((10, 30, 100)), _SLOW_S_MAX),
+        trim_stall_s=rng.choice((0.0, _SLOW_S_MAX, _TRIM_STALL_S_MAX)) if configuration.moves else 0.0,
+        cache_bytes=rng.choice((1, 1, 1500, configuration.cache_bytes)),
+        journal_bytes=rng.choice((1, 1, 1000)),
     )
 
 

@@ -50,6 +50,10 @@ class Disk:
         self.fail_next = False
         self.torn = 0
         """Number of torn rows found during recovery."""
+        self.database_writes = 0
+        """Number of slices written and trims done."""
+        self.commit_stalls = self.trim_stalls = (0.0, 0.0)
+        """The probability that a commit or a trim stalls while other requests proceed, and the longest stall."""
         self.on_committed: Callable[[int], None] = lambda sequence: None
         self.on_failed: Callable[[], None] = lambda: None
         self._timeline = timeline
@@ -59,7 +63,7 @@ class Disk:
         self._slow = slow
         self._slow_s_max = slow_s_max
         self._rows: list[bytes] = []
-        self._trimmed = 0
+        self.trimmed = 0
         """Number of trimmed rows, which is the index of the first remaining row."""
         self._queue: list[tuple[int, bytes]] = []
         self._committing: list[tuple[int, bytes]] = []
@@ -77,7 +81,7 @@ class Disk:
     def _begin_commit(self) -> None:
         if self._queue and not self._committing and not self.full:
             self._committing, self._queue = self._queue, []
-            self._later(self._end_commit)
+            self._after_stall(self.commit_stalls, self._end_commit)
 
     def _end_commit(self) -> None:
         if self.full:
@@ -95,6 +99,11 @@ class Disk:
         self._begin_commit()
         self.on_committed(rows[-1][0])
 
+    @property
+    def has_uncommitted_rows(self) -> bool:
+        """Whether a crash could lose journal rows."""
+        return bool(self._queue or self._committing)
+
     def replay(self) -> list[bytes]:
         """Return all rows, oldest first. A torn final row was never acknowledged and is dropped."""
         rows = []
@@ -110,19 +119,20 @@ class Disk:
 
     def boundary(self) -> int:
         """Return the number of rows committed so far, including trimmed ones."""
-        return self._trimmed + len(self._rows)
+        return self.trimmed + len(self._rows)
 
     def trim(self, boundary: int, then: Callable[[], None]) -> None:
         """Discard the rows before `boundary`, an earlier result of `boundary()`."""
 
         def trimmed() -> None:
-            count = boundary - self._trimmed
+            count = boundary - self.trimmed
             self.journal_bytes -= sum(len(row) for row in self._rows[:count])
             del self._rows[:count]
-            self._trimmed = boundary
+            self.trimmed = boundary
+            self.database_writes += 1
             then()
 
-        self._later(trimmed)
+        self._after_stall(self.trim_stalls, trimmed)
 
     # Records.
 
@@ -175,6 +185,7 @@ class Disk:
                     self.records.pop(key, None)
                 else:
                     self.records[key] = record
+            self.database_writes += 1
             then()
 
         self._slowly(_SLOW_FLUSH_PROBABILITY, flushed)
@@ -233,6 +244,14 @@ class Disk:
     def stop_slow_requests(self) -> None:
         """Stop injecting slow requests."""
         self._slow_s_max = 0.0
+        self.commit_stalls = self.trim_stalls = (0.0, 0.0)
+
+    def _after_stall(self, stalls: tuple[float, float], action: Callable[[], None]) -> None:
+        share, seconds_max = stalls
+        if seconds_max and self._slow.random() < share:
+            self._timeline.after(self._slow.uniform(0, seconds_max), self._end, self._generation, action)
+        else:
+            self._later(action)
 
     def _slowly(self, share: float, action: Callable[..., None], *arguments: Any) -> None:
         """Schedule `action` after the commit latency or, with probability `share`, after a much longer delay."""

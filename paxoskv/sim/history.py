@@ -56,9 +56,10 @@ def _gets(numbers: Iterator[int], call: Call, page: ScanOperation, keys: Sequenc
     shown = {item.key: item for item in page.items if not is_system_key(item.key)}
     unknown = shown.keys() - set(keys)
     assert not unknown, f"a scan returned keys that were never written: {sorted(unknown)}"
+    end = min([bound for bound in (page.following, page.end) if bound is not None], default=None)
     for key in keys:
-        if key < page.key or (page.following is not None and key >= page.following):
-            assert key not in shown, f"a page from {page.key!r} to {page.following!r} shows {key!r}"
+        if key < page.key or (end is not None and key >= end):
+            assert key not in shown, f"a page from {page.key!r} to {end!r} shows {key!r}"
             continue
         item = shown.get(key)
         if item is None:

@@ -18,13 +18,24 @@ from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.disk import Disk
 from paxoskv.sim.join_invariants import JoinInvariants
 from paxoskv.sim.mode import VALUE_BYTES_MAX, Mode
+from paxoskv.sim.paxos_invariants import RecoveryCheck, SyncInvariant
 from paxoskv.wire import paxos
 
 
 def mode() -> Mode:
     """Build the Paxos mode for one simulation run."""
+    watch = _Watch()
     return Mode(
-        paxos.CODEC, _build, _Watch(), _state, _content, _is_older, None, describe.message, _describe_state, quiet=True
+        paxos.CODEC,
+        watch.build,
+        watch,
+        _state,
+        _content,
+        _is_older,
+        None,
+        describe.message,
+        _describe_state,
+        quiet=True,
     )
 
 
@@ -58,7 +69,7 @@ def _build(
 
 
 class _Watch:
-    """Checks A3 across nodes: a version never carries two registers.
+    """Runs the invariant checks, and checks A3 across nodes: a version never carries two registers.
 
     A vote lost in a crash before it was committed or sent does not count, since an initial ballot then reuses its
     version.
@@ -69,15 +80,30 @@ class _Watch:
         self._queued: dict[int, list[tuple[int, Sequence[Any]]]] = defaultdict(list)
         """Uncommitted rows by node: (sequence number, messages)."""
         self._joins = JoinInvariants()
+        self._syncs = SyncInvariant()
+        self._recoveries: dict[int, RecoveryCheck] = {}
+
+    def build(
+        self, node: int, disk: Disk, first_map: ClusterMap, rng: random.Random, configuration: Configuration
+    ) -> PaxosEngine:
+        """Build an engine, and remember its disk."""
+        if node not in self._recoveries:
+            self._recoveries[node] = RecoveryCheck(disk, first_map)
+        return _build(node, disk, first_map, rng, configuration)
 
     def started(self, node: int, engine: Engine[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
         self._joins.record_start(engine)
-        self._queued[node].clear()
+        self._syncs.record_start(node)
+        for _, journal in self._queued.pop(node, []):
+            self._syncs.record_commit(node, journal)  # A checkpoint may have saved these votes.
 
     def check_iteration(self, node: int, engine: Engine[Any], effects: Effects[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
         self._joins.check(engine, effects.journal)
+        self._recoveries[node].check(engine)
+        if engine.context.epoch:
+            self._syncs.check(engine)
         for messages in effects.sends.values():
             self._see(messages)
 
@@ -87,7 +113,10 @@ class _Watch:
     def committed(self, node: int, sequence: int) -> None:
         queued = self._queued[node]
         while queued and queued[0][0] <= sequence:
-            self._see(queued.pop(0)[1])
+            journal = queued.pop(0)[1]
+            self._see(journal)
+            self._syncs.record_commit(node, journal)
+            self._recoveries[node].record_commit(journal)
 
     def _see(self, messages: Iterable[Any]) -> None:
         for message in messages:

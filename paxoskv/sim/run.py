@@ -13,7 +13,7 @@ from multiprocessing import resource_tracker
 from typing import Any, Final, Protocol, TypeVar
 
 from paxoskv.sim import history
-from paxoskv.sim.configuration import Configuration, Wire, add_moves, add_retries, draw, draw_swarm
+from paxoskv.sim.configuration import Configuration, Wire, add_moves, add_rare_paths, add_retries, draw, draw_swarm
 from paxoskv.sim.simulation import Failure, Simulation
 from paxoskv.sim.trace import Trace
 
@@ -119,7 +119,7 @@ class Simulations:
             drawn = add_moves(drawn, self.nodes, self.replicas)
         if random.Random(f"{seed} retryable").random() < _RETRYING_SHARE:
             drawn = add_retries(drawn)
-        return change(drawn, self.changes)
+        return change(add_rare_paths(drawn), self.changes)
 
     def simulate(self, seed: int) -> Report:
         """Run and check one seed. Raises ValueError if the overrides are invalid for it."""
@@ -227,7 +227,9 @@ def _parse(kind: Any, text: str, value: str) -> Any:
 
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
 _ONE_AT_LEAST: Final = frozenset(("clients", "in_flight", "keys", "nodes", "operations"))
-_PROBABILITIES: Final = frozenset(("duplicate", "expiring", "hot", "loss", "reads", "retryable", "sticky", "straggle"))
+_PROBABILITIES: Final = frozenset(
+    ("duplicate", "expiring", "hot", "loss", "reads", "retryable", "scan_ends", "sticky", "straggle")
+)
 
 
 def shrink(configuration: Configuration, kind: str, tried: Callable[[int], object] = lambda count: None) -> list[str]:
@@ -292,6 +294,9 @@ def shrink(configuration: Configuration, kind: str, tried: Callable[[int], objec
             ("retryable", [0.0] if now.retryable else []),
             ("drift", [0.0] if now.drift else []),
             ("slow_s_max", [0.0] if now.slow_s_max else []),
+            ("commit_stall_s", [0.0] if now.commit_stall_s else []),
+            ("trim_stall_s", [0.0] if now.trim_stall_s else []),
+            ("tiny_limits", [False] if now.tiny_limits else []),
             ("cache_bytes", [1 << 28] if now.cache_bytes < 1 << 28 else []),
             ("journal_bytes", [1 << 25] if now.journal_bytes < 1 << 25 else []),
         ):

@@ -17,8 +17,9 @@ from typing import Final, NamedTuple
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
 from paxoskv.core.operations import Argument, Operation
+from paxoskv.core.probes import probe_counts
 from paxoskv.core.results import Result
-from paxoskv.core.scan import Item, ScanOperation
+from paxoskv.core.scan import Item, ScanOperation, after
 from paxoskv.core.slots import key_slot
 from paxoskv.sim import configuration as configurations
 from paxoskv.sim.configuration import Configuration, Fault
@@ -143,6 +144,7 @@ class Simulation:
             self._rng("workload"),
         )
         self._lifetimes = self._rng("lifetimes")
+        self._ends = self._rng("scan ends")
         self._faults: dict[int, list[Fault]] = {}
         self._at_elections = deque(f for f in configuration.faults if f.operation == configurations.AT_ELECTION)
         for fault in configuration.faults:
@@ -170,6 +172,9 @@ class Simulation:
             self._rng(f"node {number}"),
             self._trace,
         )
+        stalls = self._rng(f"stalls {number}")
+        replica.disk.commit_stalls = (stalls.choice((0.0, 0.05, 0.3, 1.0, 1.0)), self.configuration.commit_stall_s)
+        replica.disk.trim_stalls = (stalls.choice((0.1, 1.0)), self.configuration.trim_stall_s)
         replica.on_answer = self._answered
         replica.on_crash = self._crashed
         replica.on_elected = self._elected
@@ -185,6 +190,7 @@ class Simulation:
     def run(self) -> Outcome:
         """Run both phases. The caller checks the returned history for linearizability."""
         failure = None
+        probed = probe_counts(self.configuration.mode)
         try:
             self._run_workload()
             self._heal()
@@ -214,15 +220,16 @@ class Simulation:
             self.timeline.steps,
             self._network.frames,
             sum(replica.crashes for replica in self._members.everybody.values()),
-            self._coverage(),
+            self._coverage(probed),
         )
 
-    def _coverage(self) -> Counter[str]:
-        """Return all coverage counters, including those that are zero."""
+    def _coverage(self, probed: dict[str, int]) -> Counter[str]:
+        """Return all coverage counters, including those that are zero. `probed` has the counts before this run."""
         kinds = configurations.fault_kinds(self.configuration.mode)
         marks: Counter[str] = Counter({f"fault {kind}": 0 for kind in kinds})
         marks.update(f"fault {injection.fault.kind}" for injection in self._injections)
         marks.update({"frames lost": self._network.lost, "frames doubled": self._network.duplicated})
+        marks.update({name: count - probed[name] for name, count in probe_counts(self.configuration.mode).items()})
         marks.update(self._moves.marks)
         marks.update(self._retries.marks)
         for replica in self._members.everybody.values():
@@ -275,8 +282,15 @@ class Simulation:
     def scan(self, process: int, node: int, start: bytes, keys_only: bool, limit: int | None, timeout_s: float) -> Call:
         """Request the scan page that begins at `start`."""
         call = Call(process, node, (operations.GET, start, None, None), self.timeline.now)
-        call.page = ScanOperation(start, None, keys_only, reply=call, limit=limit)
+        call.page = ScanOperation(start, self._draw_end(start), keys_only, reply=call, limit=limit)
         return self._send(call, call.page, timeout_s)
+
+    def _draw_end(self, start: bytes) -> bytes | None:
+        """Return no end key, or one at or just after a key of the workload."""
+        if self._healing or self._ends.random() >= self.configuration.scan_ends:
+            return None
+        ends = [end for key in self._workload.keys for end in (key, after(key)) if end > start]
+        return self._ends.choice(ends) if ends else None
 
     def _send(self, call: Call, operation: Operation, timeout_s: float) -> Call:
         process, node = call.process, call.node
@@ -569,8 +583,10 @@ class Simulation:
         if self.configuration.scanners:
             for number in self._replicas:
                 self._probe_scan(number)
+        # Hints may be dropped. Without anti-entropy, a replica is then sure to be repaired only by its own reads.
         for key in self._workload.keys:
-            for number in self._probed_nodes(key):
+            replicas = self._members.cluster_map.range_of(key_slot(key)).nodes
+            for number in sorted(replicas) if self.configuration.moves else self._probed_nodes(key):
                 self._probe_with(number, (operations.GET, key, None, None))
 
     def _probed_nodes(self, key: bytes) -> list[int]:
@@ -729,7 +745,7 @@ class _Scanner(_Client):
         page = self._call.page
         if outcome == OK and page is not None:
             assert page.following is None or page.following > self._start, "a scan must make progress"
-            self._start = page.following or b""
+            self._start = page.following or page.end or b""
         super().completed(outcome)
 
 

@@ -70,7 +70,7 @@ class Trace(Events):
             node=call.node,
             kind=KIND_NAMES[kind] if call.page is None else "scan",
             key=shown(key),
-            argument=shown(argument),
+            argument=shown(argument if call.page is None else call.page.end),
             condition=shown(condition),
         )
 

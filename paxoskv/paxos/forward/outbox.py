@@ -5,6 +5,7 @@ from itertools import accumulate
 from typing import Final, TypeVar
 
 from paxoskv.core.operations import Operation, value_bytes
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import ForwardedOperation, ForwardItem, ForwardReplies, ForwardReply, Forwards
@@ -16,6 +17,9 @@ _FRAME_SLACK_BYTES: Final = 256 * 1024
 """What the operations of one request may add to two maximum values."""
 OPERATION_BYTES: Final = 48
 """Approximate overhead of one forwarded operation."""
+
+_SPLITS_REPLY: Final = Probe("forward reply split", "paxos")
+_SPLITS_MESSAGE: Final = Probe("message split", "paxos")
 
 
 class ForwardOutbox:
@@ -43,6 +47,7 @@ class ForwardOutbox:
         for index, result in enumerate(results):
             bytes_here = len(result.value) if type(result.value) is bytes else 0
             if index > start and size + bytes_here > self._context.capacity.message_bytes:
+                _SPLITS_REPLY.hit()
                 answers.append(ForwardReply(number, promised, start, tuple(results[start:index])))
                 start, size = index, 0
             size += bytes_here + 16
@@ -75,6 +80,7 @@ def split_by_size(
     for index, item in enumerate(items):
         here = size_of(item)
         if index > start and size + here > bytes_max:
+            _SPLITS_MESSAGE.hit()
             yield tuple(items[start:index])
             start, size = index, 0
         size += here

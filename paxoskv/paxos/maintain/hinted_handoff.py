@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import Any, Final
 
+from paxoskv.core.probes import Probe
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Refusal
@@ -14,6 +15,8 @@ from paxoskv.paxos.read.write_back import WriteBack
 _SLICE_KEYS: Final = 512
 _SLICE_BYTES_MAX: Final = 256 * 1024
 _REFUSED_S: Final = 10.0
+
+_RESENDS_STEP: Final = Probe("non-replica resends a missed write", "paxos")
 
 
 class HintedHandoff:
@@ -168,6 +171,7 @@ class HintedHandoff:
                 if not context.is_local(key):
                     del behind[key]
                     if (step := self._steps.get((peer, key))) is not None:
+                        _RESENDS_STEP.hit()
                         size += len(step[1])
                         sent[key] = step[0]
                         self._write_back.accept(peer, key, step[0], step[1], self)

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Final
 
+from paxoskv.core.probes import Probe
 from paxoskv.core.scan import LocalPages
 from paxoskv.core.slots import key_slot
 from paxoskv.paxos.acceptor import Acceptor
@@ -19,6 +20,8 @@ from paxoskv.paxos.move.store import MapStore
 from paxoskv.paxos.move.throttle import Throttle
 
 _RETRY_S: Final = 1.0
+
+_NEXT_PAGE: Final = Probe("purge takes several pages", "paxos")
 
 
 class Purge:
@@ -91,6 +94,7 @@ class Purge:
         if page.following is None:
             self._store.finish_purge()
         else:
+            _NEXT_PAGE.hit()
             self._cursor, self._wake = page.following, self._throttle.next_page_at()
             context.wake_by(self._wake)
 

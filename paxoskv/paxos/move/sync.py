@@ -14,6 +14,7 @@ from typing import Final
 from paxoskv.cluster.quorum import is_majority, majority
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.paxos import ballot as ballots
@@ -28,6 +29,10 @@ from paxoskv.paxos.move.throttle import Throttle
 
 _PROPOSAL_TIMEOUT_S: Final = 10.0
 _READ_TIMES: Final = 3
+
+_UNCOMMITTED_VOTE: Final = Probe("sync disputes an uncommitted vote", "paxos")
+_LATER_VOTE: Final = Probe("sync disputes a vote that the sources lack", "paxos")
+_SAVES_CURSOR: Final = Probe("sync saves its cursor midway", "paxos")
 
 
 class Sync:
@@ -84,6 +89,11 @@ class Sync:
         durable = self._store.durable
         return durable.epoch == self._context.epoch and (not self._sources or durable.cursor is None)
 
+    @property
+    def position(self) -> tuple[bytes | None, bool]:
+        """The start of the current page or None at the end, and whether that page has been requested."""
+        return self._cursor, self._attempt > 0
+
     def deadline(self) -> float:
         """Return when the next step or retry is due."""
         return self._wake if self._cursor is not None and self._context.serving else inf
@@ -136,8 +146,8 @@ class Sync:
                 self._note_uncommitted_votes(page)
             if all([is_majority(group.old, self._received) for group in self._sources]):
                 merged, disputed = merge_pages(context.placement, context.node, self._received)
-                disputed += [key for key in self._uncommitted if merged.following is None or key < merged.following]
-                self._merged, self._disputed, self._uncommitted = merged, dict.fromkeys(disputed), []
+                self._merged, self._disputed = merged, dict.fromkeys(disputed)
+                self._dispute_uncommitted_votes(merged.following)
                 self._read_s = context.now - self._requested_at
                 self._wake = context.now + context.timeout(context.timing.resend_s)
                 context.wake_by(self._wake)
@@ -150,6 +160,13 @@ class Sync:
         The merged page leaves out a key on which that page agrees with the others, so `_install` would not check it.
         """
         self._uncommitted = self._keys_with_later_vote(own_page)
+
+    def _dispute_uncommitted_votes(self, end: bytes | None) -> None:
+        keys, self._uncommitted = self._uncommitted, []
+        for key in keys:
+            if key not in self._disputed and (end is None or key < end):
+                _UNCOMMITTED_VOTE.hit()
+                self._disputed[key] = None
 
     def _keys_with_later_vote(self, page: SyncPage) -> list[bytes]:
         """Return the keys whose resident record has a later vote than the page.
@@ -169,7 +186,10 @@ class Sync:
             return
         if not context.serving or not self._pending_loads.has(context.node, page, page.keys):
             return
-        self._disputed.update(dict.fromkeys(self._keys_with_later_vote(page)))
+        for key in self._keys_with_later_vote(page):
+            if key not in self._disputed:
+                _LATER_VOTE.hit()
+                self._disputed[key] = None
         acceptor.adopt(page.keys, page.promised, page.versions, page.registers)
         acceptor.raise_floor(page.floor)
         acceptor.raise_time_floor(page.time_floor)
@@ -217,5 +237,7 @@ class Sync:
         self._merged, self._is_installed, self._attempt = None, False, 0
         if self._cursor is None or not self.pages % self._context.capacity.sync_save_pages:
             self._store.save_cursor(self._cursor)
+            if self._cursor is not None:
+                _SAVES_CURSOR.hit()
         self._wake = self._throttle.next_page_at()
         self._context.wake_by(self._wake)

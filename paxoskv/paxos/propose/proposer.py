@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.paxos import ballot as ballots
@@ -64,6 +65,8 @@ _COUNTERS: Final = (
     "unknown_outcomes",
     "timeouts",
 )
+
+_POSTPONED: Final = Probe("proposal waits for the next iteration", "paxos")
 
 
 class Proposer:
@@ -233,6 +236,7 @@ class Proposer:
             self.scheduled = []
             for state in scheduled:
                 if self._context.iteration_bytes > self._context.capacity.iteration_bytes:
+                    _POSTPONED.hit()
                     self._postponed.append(state)
                     continue
                 state.scheduled = False

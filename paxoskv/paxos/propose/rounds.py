@@ -6,8 +6,10 @@ over.
 """
 
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from paxoskv.cluster.placement import ReplicaSet
+from paxoskv.core.probes import Probe
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.result_cache import ResultCache, evaluated
@@ -28,6 +30,8 @@ from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
 _PROMISES_S_MAX = 10.0
 # Maximum time to keep a chosen batch for a replica behind a slow link.
 _ARRIVAL_S_MAX = 30.0
+
+_BATCH_FULL: Final = Probe("batch of proposals full", "paxos")
 
 
 class Rounds:
@@ -89,6 +93,7 @@ class Rounds:
         if outbox is None or outbox.group is not group or outbox.kind != kind:
             outbox = self.outboxes.get((group, kind))
         if outbox is not None and outbox.bytes > self._context.capacity.batch_bytes:
+            _BATCH_FULL.hit()
             self.flush()
             outbox = self.outboxes.get((group, kind))  # The local vote may have opened a new one.
         if outbox is None:

@@ -1,0 +1,41 @@
+"""Counters of rare branches, so that a simulator can show that it reaches them. Compare FoundationDB's CODE_PROBE.
+
+The counts are shared by all engines in a process, and no engine reads them.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+
+class Probe:
+    """Counts how often one branch runs. `modes` names the engines that have the branch."""
+
+    __slots__ = ("count", "modes", "name")
+
+    def __init__(self, name: str, *modes: str) -> None:
+        self.name = name
+        self.modes = modes
+        self.count = 0
+        _PROBES.append(self)
+
+    def hit(self) -> None:
+        """Count one visit."""
+        self.count += 1
+
+
+_PROBES: Final[list[Probe]] = []
+
+
+def probe_counts(mode: str) -> dict[str, int]:
+    """Return the counts of the mode's probes since the process began. Its engine must have been imported."""
+    return {probe.name: probe.count for probe in _PROBES if mode in probe.modes}
+
+
+@contextmanager
+def probes_paused() -> Iterator[None]:
+    """Leave out the branches that run inside the context."""
+    counts = [probe.count for probe in _PROBES]
+    yield
+    for probe, count in zip(_PROBES, counts, strict=False):
+        probe.count = count

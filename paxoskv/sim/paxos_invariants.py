@@ -1,0 +1,139 @@
+"""Invariants of Paxos mode whose violation would reach a client only after several further faults."""
+
+import random
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final
+
+import msgpack
+
+from paxoskv.cluster.map import ClusterMap
+from paxoskv.cluster.quorum import is_majority
+from paxoskv.core.probes import probes_paused
+from paxoskv.core.slots import key_slot
+from paxoskv.paxos.ballot import ballot_of, round_of, show_version
+from paxoskv.paxos.engine import PaxosEngine
+from paxoskv.paxos.messages import GcRequest, Message, Proposals, Purged, SyncPage
+from paxoskv.paxos.records import Record, Records
+from paxoskv.paxos.recovery import FLOOR_KEY
+from paxoskv.paxos.register import is_tombstone
+from paxoskv.sim.disk import Disk
+from paxoskv.wire import paxos
+
+_SAMPLED_CHANGES: Final = 64
+
+
+class RecoveryCheck:
+    """Checks that a crash would lose nothing that one node may have revealed (D1).
+
+    It recovers a second engine from the node's disk and compares the two. That is slow, so it samples the changes of
+    the database and cache, except while the journal has an entry that deletes records.
+    """
+
+    def __init__(self, disk: Disk, first_map: ClusterMap) -> None:
+        self._disk = disk
+        self._first_map = first_map
+        self._seen = (0, 0)
+        self._changes = 0
+        self._deleted_at = -1
+        """The journal position after the last deletion, until a check has seen it trimmed."""
+
+    def record_commit(self, journal: Iterable[Message]) -> None:
+        """Note a row that has become durable."""
+        if any(isinstance(entry, GcRequest | Purged) for entry in journal):
+            self._deleted_at = self._disk.boundary()
+
+    def check(self, engine: PaxosEngine) -> None:
+        """Compare if it is due. The engine must know of every commit, as it does after an iteration."""
+        state = (self._disk.database_writes, engine.records.evictions if self._disk.has_uncommitted_rows else 0)
+        if state == self._seen:
+            return
+        self._seen = state
+        self._changes += 1
+        if self._deleted_at >= 0 or not self._changes % _SAMPLED_CHANGES:
+            with probes_paused():
+                self._compare(engine, self._recover(engine.node))
+            if self._deleted_at <= self._disk.trimmed:
+                self._deleted_at = -1
+
+    def _recover(self, node: int) -> PaxosEngine:
+        disk = self._disk
+        engine = PaxosEngine(
+            node, disk.incarnation, self._first_map, random.Random(0), cache_bytes=1 << 16, stored=len(disk.records)
+        )
+        for row in [(), *[msgpack.unpackb(row, use_list=False) for row in disk.replay()]]:
+            journal = [paxos.CODEC.decode(encoded) for encoded in row]
+            while missing := engine.recover(journal):
+                engine.loaded({key: disk.records.get(key) for key in missing}, 0.0)
+        return engine
+
+    def _record(self, engine: PaxosEngine, key: bytes) -> Record:
+        return engine.records.resident.get(key) or Records(0).decode(key, self._disk.records.get(key))
+
+    def _compare(self, live: PaxosEngine, recovered: PaxosEngine) -> None:
+        acceptor, crash = live.acceptor, f"a crash of node {live.node} would"
+        assert recovered.acceptor.floor >= acceptor.floor_at(acceptor.durable), f"(C1) {crash} lower its floor"
+        stale_slots = recovered.maps.stale_slots
+        for key in sorted({*self._disk.records, *live.records.resident, *recovered.records.resident} - {FLOOR_KEY}):
+            if stale_slots >> key_slot(key) & 1:
+                continue  # A checkpoint may be ahead of the purge.
+            before, after = self._record(live, key), self._record(recovered, key)
+            vote = acceptor.read([key], use=False)[0][0] if key in live.records.resident else before.accepted
+            assert after.accepted >= vote, f"(D1) {crash} lose its vote {show_version(vote)} on {key!r}"
+            assert after.accepted <= max(vote, before.accepted), f"{crash} bring back a deleted vote on {key!r}"
+            if key in live.records.resident and before.sequence <= acceptor.durable:
+                assert after.promised >= before.promised, f"(A1) {crash} lose its promise on {key!r}"
+
+
+class SyncInvariant:
+    """Checks (M5): a replica finishes a page only when each vote that it held at the start is chosen or superseded."""
+
+    def __init__(self) -> None:
+        self._votes: dict[bytes, dict[int, dict[int, int]]] = defaultdict(lambda: defaultdict(dict))
+        """By key, ballot and node: the highest version that the node has journaled, a superset of its votes."""
+        self._pages: dict[int, tuple[int, bytes]] = {}
+        """By node: the epoch and start of the last page that it began."""
+        self._held: dict[int, dict[bytes, int]] = defaultdict(dict)
+        """By node and key: its vote when it began the key's page."""
+
+    def record_start(self, node: int) -> None:
+        """Forget the pages of the node's previous incarnation."""
+        self._pages.pop(node, None)
+        self._held.pop(node, None)
+
+    def record_commit(self, node: int, journal: Iterable[Message]) -> None:
+        """Note a row whose votes may be durable."""
+        for entry in journal:
+            if isinstance(entry, Proposals):
+                self._record_votes(node, entry.accept_keys, entry.accept_versions)
+            elif isinstance(entry, SyncPage):
+                self._record_votes(node, entry.keys, entry.versions)
+
+    def _record_votes(self, node: int, keys: Iterable[bytes], versions: Iterable[int]) -> None:
+        for key, version in zip(keys, versions, strict=True):
+            by_node = self._votes[key][ballot_of(version)]
+            by_node[node] = max(by_node.get(node, 0), version)
+
+    def check(self, engine: PaxosEngine) -> None:
+        """Check the page that an iteration has finished, and note the votes if it has begun one."""
+        node, epoch = engine.node, engine.context.epoch
+        start, is_requested = engine.sync.position
+        held = self._held[node]
+        if held and self._pages[node][0] != epoch:
+            held.clear()
+        for key in [key for key in held if start is None or key < start]:
+            self._check_vote(engine, key, held.pop(key))
+        if start is not None and is_requested and self._pages.get(node) != (epoch, start):
+            self._pages[node] = (epoch, start)
+            for key, record in engine.records.resident.items():
+                # The sources may have no record of a key with an initial ballot or a partly collected tombstone.
+                if key >= start and round_of(ballot_of(record.accepted)) and not is_tombstone(record.register):
+                    held[key] = record.accepted
+
+    def _check_vote(self, engine: PaxosEngine, key: bytes, vote: int) -> None:
+        group = engine.context.placement.replicas(key)
+        if group.is_joint and engine.node in group.new:
+            assert any(
+                is_majority(group.old, {node for node, version in by_node.items() if version >= vote})
+                for by_node in self._votes[key].values()
+            ), f"(M5) node {engine.node} has synced {key!r} without disputing its vote {show_version(vote)}"
