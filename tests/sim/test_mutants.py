@@ -6,25 +6,29 @@ the tests down; REWRITE=1 searches further and records the result.
 
 import json
 import os
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from harness.mutants import (
+    KEEPS_DROPPED_TOMBSTONE,
     LEAP,
     PAXOS,
     PAXOS_JOINING,
     PAXOS_MEMORY,
     PAXOS_SCANS,
+    PAXOS_SLOW_JOURNAL,
     PAXOS_STEPS,
     PAXOS_TOMBSTONE_GC,
+    MethodMutant,
     Mutant,
     planted,
 )
 from harness.raft_mutants import RAFT
 
 from paxoskv.sim import run
-from paxoskv.sim.configuration import draw
+from paxoskv.sim.configuration import Configuration, draw
 
 # By mode and mutant: a seed (default 0), or separate seeds for the configuration and the schedule.
 SEEDS = Path(__file__).with_name("mutant_seeds.json")
@@ -51,13 +55,20 @@ TOO_RARE = {
 )
 @pytest.mark.slow
 def test_the_simulator_catches_each_paxos_mutant(mutant: Mutant) -> None:
-    _find(mutant, "paxos")
+    _find(mutant, "paxos", draw)
 
 
 @pytest.mark.parametrize("mutant", RAFT, ids=str)
 @pytest.mark.slow
 def test_the_simulator_catches_each_raft_mutant(mutant: Mutant) -> None:
-    _find(mutant, "raft")
+    _find(mutant, "raft", lambda seed: draw(seed, "raft"))
+
+
+@pytest.mark.parametrize("mutant", PAXOS_SLOW_JOURNAL, ids=str)
+@pytest.mark.slow
+def test_the_simulator_catches_each_mutant_that_needs_a_slow_journal(mutant: MethodMutant) -> None:
+    simulations = run.Simulations("paxos", None, 300, replicas=0 if mutant is KEEPS_DROPPED_TOMBSTONE else 3)
+    assert run.simulate(_find(mutant, "paxos", simulations.configuration)).failure is None
 
 
 def _candidates(drawn: int, schedule: int, count: int):
@@ -67,20 +78,23 @@ def _candidates(drawn: int, schedule: int, count: int):
         yield drawn + offset + 1, drawn + offset + 1
 
 
-def _find(mutant: Mutant, mode: str) -> None:
+def _find(mutant: Mutant | MethodMutant, mode: str, configure: Callable[[int], Configuration]) -> Configuration:
+    """Return a run that fails with the mutant."""
     recorded = json.loads(SEEDS.read_text())
     entry = recorded[mode].get(mutant.name, 0)
     first = (entry, entry) if isinstance(entry, int) else tuple(entry)
     rewrites = bool(os.environ.get("REWRITE"))
     with planted(mutant):
         for drawn, schedule in _candidates(*first, SEEDS_MAX_TO_REWRITE if rewrites else SEEDS_MAX):
-            if run.simulate(replace(draw(drawn, mode), seed=schedule)).failure is not None:
+            configuration = replace(configure(drawn), seed=schedule)
+            if run.simulate(configuration).failure is not None:
                 break
         else:
             pytest.fail("the simulator misses this mutant" if rewrites else "not caught; search on with REWRITE=1")
     if rewrites and (drawn, schedule) != first:
         recorded[mode][mutant.name] = drawn if drawn == schedule else [drawn, schedule]
         SEEDS.write_text(json.dumps(recorded, indent=2, sort_keys=True) + "\n")
+    return configuration
 
 
 @pytest.mark.slow
