@@ -101,7 +101,7 @@ class Members:
         assert joint.move is not None
         move_plan.check_quorums(joint, [*self._peers.reachable_voters(), *joint.move.joining])
         # A change of placement supersedes every cluster.toml in use, which would otherwise undo it.
-        config_epoch = self._peers.newest_config_epoch if _placement(joint) != _placement(current) else 0
+        config_epoch = self._peers.newest_config_epoch if placement(joint) != placement(current) else 0
         return replace(
             joint,
             version_floor=max(current.version_floor, target.version_floor),
@@ -192,7 +192,7 @@ class Members:
         return current.epoch > 0 or (self._storage.membership.pinned and 2 * pinned > len(current.members))
 
 
-def _placement(cluster_map: ClusterMap) -> tuple[int, dict[int, str]]:
+def placement(cluster_map: ClusterMap) -> tuple[int, dict[int, str]]:
     """Return the replication factor and the members' zones, after the current move."""
     leaving = cluster_map.move.leaving if cluster_map.move else ()
     zones = {member.id: member.zone for member in cluster_map.members if member.id not in leaving}

@@ -13,7 +13,7 @@ from paxoskv.core.errors import PaxosKVError
 from paxoskv.server import move_plan, standby
 from paxoskv.server.context import NodeContext
 from paxoskv.server.exits import Removed
-from paxoskv.server.members import Members
+from paxoskv.server.members import Members, placement
 from paxoskv.server.peers import Peers
 from paxoskv.storage.contract import Storage
 
@@ -83,10 +83,10 @@ class Reconciler:
 
     def _warn_of_ignored_settings(self) -> None:
         config, current = self._context.config, self._context.cluster_map
-        zones = {member.id: member.zone for member in current.members}
+        replicas, zones = placement(current)
         differs = {
             "nodes": config.nodes.keys() != zones.keys(),
-            "replicas": config.replicas not in (0, current.replicas),
+            "replicas": config.replicas not in (0, replicas),
             "zones": any(node.zone not in ("", zones.get(node.id, node.zone)) for node in config.nodes.values()),
         }
         if any(differs.values()) and config.epoch <= current.config_epoch and not config.is_copy:

@@ -76,6 +76,7 @@ async def test_the_new_node_may_start_first_and_one_edited_member_starts_the_mov
             assert await read_keys(kv) == expected
             await restart(cluster, 1)
             await settled(kv, 1, 2, 4)
+            assert "differ from the cluster's" not in cluster.nodes[4].log_path.read_text()
             cluster.stop(1)
             assert await read_keys(kv) == expected
         cluster.config.path.write_text(old_file)
