@@ -1,6 +1,7 @@
 """Feeds the estimate of cluster time with this node's clocks and its peers' heartbeats, and logs wrong clocks."""
 
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final, Protocol
 
 from paxoskv.cluster.map import ClusterMap
@@ -39,8 +40,9 @@ class Clocks:
         now, system_ms = self._read()
         self._time = ClusterTime(host.id, _voters(host.cluster_map), now, system_ms)
         self._system_offset = self._estimate_offset = system_ms - now
-        self._request = self._time.request
-        self._answers_due_at = now + _ANSWER_MS_MAX
+        # The first request leaves with the first heartbeat, which may follow a long recovery.
+        self._request: int | None = None
+        self._answers_due_at = inf
         self._wrong: set[int] = set()
         self._logged_unknown = False
 

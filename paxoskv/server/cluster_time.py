@@ -6,13 +6,15 @@ sent before it arrived, and after the heartbeat that it echoes left this node. D
 
 (T1) The majority range runs from the latest time that a majority of the clocks have reached to the earliest that a
      majority have not passed. It contains the true time while a minority is wrong. With all readings of an odd number
-     of members it is the median. Cluster time moves only as far as it must to stay in this range.
+     of members it is the median. Cluster time stays in this range.
 (T2) A starting node knows the time once that range is narrow, or a peer that knows the time has told it. Until then it
      uses the start of the range, by which nothing expires early.
 (T3) A step needs readings that were taken after it was first indicated. An old reading of a clock that has since been
      corrected could otherwise complete a majority.
 (T4) A system clock that leaps ahead of the monotonic clock may mean that the machine was suspended. The node then
      discards its readings and learns the time again. Meanwhile it uses the old offset, which can only be late.
+(T5) Within the majority range, a node catches up with its peers' cluster time. Locks need the nodes to agree even when
+     the range is wide, as with two skewed clocks. The later time wins because a monotonic clock can stop but not leap.
 
 This module is deterministic. All times are in milliseconds, and `now` is the monotonic clock.
 """
@@ -147,7 +149,7 @@ class ClusterTime:
             self._update()
 
     def record(self, peer: int, system_ms: int, report: ClockReport | None) -> bool:
-        """Take the reading in a heartbeat that has just arrived. Return whether the peer waits for an answer."""
+        """Take the reading in a heartbeat that has just arrived. Return whether the peer is new or wants an answer."""
         request, delay = self._bound_delay(report)
 
         def interval(time_ms: int) -> Interval:
@@ -157,9 +159,9 @@ class ClusterTime:
         previous = self._readings.get(peer)
         self._readings[peer] = _Reading(self._now, request, interval(system_ms), cluster, report)
         self._update()
-        if report is None:
-            return False
-        return previous is None or previous.report is None or previous.report.request != report.request
+        if previous is None:
+            return True
+        return report is not None and (previous.report is None or previous.report.request != report.request)
 
     def report_for(self, peer: int) -> ClockReport:
         """Return the report for a heartbeat to this peer."""
@@ -237,20 +239,22 @@ class ClusterTime:
         if abs(target - offset) <= STEP_MS:
             return None
         majority = self._majority_range(self._clocks(answers_only=True))
-        return self._choose(majority) if majority.is_narrow else target
+        if not majority.is_narrow:
+            return target
+        return self._choose(Interval(target, majority.high) if target > offset else majority)
 
     def _target(self, offset: float, answers_only: bool) -> float:
         """Return the offset that the readings call for."""
         clocks = self._clocks(answers_only)
         majority = self._majority_range(clocks)
-        if not majority.is_narrow:
-            told = self._told_time(answers_only)
-            # A monotonic clock can stop but not leap, so of two nodes that knew the time, the later one is right.
-            if told is not None and told.low - offset > STEP_MS:
-                offset = told.low
-            elif majority.low > -inf:
-                offset = self._agreeing_range(clocks, offset).clamp(offset)
-        return majority.clamp(offset)
+        target = self._catch_up(offset, self._told_time(answers_only))
+        if target - offset <= STEP_MS and majority.low > -inf and not majority.is_narrow:
+            target = self._agreeing_range(clocks, target).clamp(target)
+        return majority.clamp(target)
+
+    def _catch_up(self, offset: float, told: Interval | None) -> float:
+        """(T5)"""
+        return offset if told is None else max(offset, told.low)
 
     def _choose(self, interval: Interval) -> float:
         """Pick an offset in the interval. The local clocks are more exact than a reading from the network."""
@@ -273,10 +277,10 @@ class ClusterTime:
         return Interval(min((each.low for each in near), default=-inf), max((each.high for each in near), default=inf))
 
     def _told_time(self, answers_only: bool = False) -> Interval | None:
-        """Return the median of the cluster times that peers report, or the later of the middle two."""
+        """Return the latest cluster time that a peer reports."""
         readings = self._select(answers_only).values()
-        told = sorted(each.cluster for each in readings if each.cluster is not None and each.cluster.is_narrow)
-        return told[len(told) // 2] if told else None
+        told = [each.cluster for each in readings if each.cluster is not None and each.cluster.is_narrow]
+        return max(told, default=None)
 
     def _clocks(self, answers_only: bool = False) -> dict[int, Interval]:
         clocks = {peer: each.system for peer, each in self._select(answers_only).items()}

@@ -80,6 +80,26 @@ def test_a_node_that_hears_nobody_expires_nothing_and_stops_waiting():
     assert host.lines == [("time unknown", None), ("time known", None)]
 
 
+def test_a_node_waits_for_the_time_after_a_long_recovery():
+    host = Host()
+    clocks = Clocks(host)
+    host.now_s += 30
+    assert clocks.awaits_time()
+    clocks.report_for(2)
+    assert clocks.awaits_time()
+
+
+def test_a_node_waits_for_the_time_when_it_first_hears_an_older_release():
+    host = Host()
+    clocks = Clocks(host)
+    host.run(clocks, 3, peers=())
+    host.now_s += 1
+    clocks.record_heartbeat(2, host.wall_ms(), None)
+    assert clocks.awaits_time()
+    host.run(clocks, 1, peers=[2])
+    assert clocks.knows_time()
+
+
 @pytest.fixture
 def set_clock(tmp_path, monkeypatch):
     folder = tmp_path / "clocks"

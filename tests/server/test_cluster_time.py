@@ -80,6 +80,11 @@ class Network:
         running = [each for each in self.machines.values() if each.time]
         return [round(self._error(each) / 1000) if each.time.is_known else None for each in running]
 
+    def spread(self):
+        """Return the largest difference between the running nodes' times."""
+        errors = [self._error(each) for each in self.machines.values() if each.time]
+        return max(errors) - min(errors)
+
     def _at(self, moment, action, *arguments):
         heapq.heappush(self._events, (moment, next(self._order), action, arguments))
 
@@ -225,6 +230,28 @@ def test_a_drifting_monotonic_clock_follows_the_one_system_clock_that_is_right()
     assert network.errors() == [0, 0]
 
 
+@pytest.mark.parametrize("drift", [0.01, -0.01])
+def test_two_nodes_keep_one_time_while_a_clock_drifts(drift):
+    """A lock has two holders if one node's time passes another's by a tenth of the TTL."""
+    network = settled(0, 0, 0, down=[3])
+    machine = network.machines[2]
+    machine.rate, machine.origin = 1 + drift, machine.origin - drift * network.now
+    for _ in range(600):
+        machine.error += drift * 500
+        network.run(500)
+        assert network.spread() < 30
+
+
+@pytest.mark.parametrize("errors", [(0, 200), (0, 900), (0, 0, 900, 900), (0, 0, 200, 200), (-100, 0, 200, 300)])
+def test_nodes_agree_on_one_time_although_their_clocks_are_skewed(errors):
+    for seed in range(5):
+        network = settled(*errors, seed=seed)
+        assert network.spread() < 30
+        network.heartbeats = 0
+        network.run(5000)
+        assert network.heartbeats == 10 * len(errors) * (len(errors) - 1), "only the periodic ones"
+
+
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5])
 @pytest.mark.parametrize("error", [HOUR, -HOUR])
 def test_the_time_follows_when_all_clocks_are_corrected(size, error):
@@ -333,6 +360,12 @@ def assume_no_delay(self, report):
             "_may_have_been_suspended",
             lambda self, previous: False,
             test_a_resumed_machine_does_not_claim_to_know_the_time,
+        ),
+        (
+            ClusterTime,
+            "_catch_up",
+            lambda self, offset, told: offset,
+            lambda: test_two_nodes_keep_one_time_while_a_clock_drifts(0.01),
         ),
         (
             Interval,
