@@ -299,7 +299,7 @@ class ClientConnection(asyncio.Protocol):
         """Queue the answer of an operation that was in flight. True when it is the first since the last flush."""
         self._in_flight -= 1
         expires_at = result.expires_at
-        left_ms = max(expires_at - self._dispatcher.wall_ms(), 0) if expires_at else 0
+        left_ms = max(expires_at - self._context.clocks.estimate_ms(), 0) if expires_at else 0
         self._answers.append(wire.Answer(identifier, result.status, result.value, result.version, expires_at, left_ms))
         return len(self._answers) == 1
 
