@@ -135,7 +135,7 @@ def from_file(
 def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
     """Raise Unavailable unless every old and new replica set has a majority among the available nodes.
 
-    A joining node counts only in a set with no member down, where the cluster cannot grow without relying on it.
+    In a set with a member down, a joining node counts only if the move is a replacement.
     """
     for each in joint.ranges:
         for nodes, verb in ((each.old, "has"), (each.new, "would have")):
@@ -145,8 +145,9 @@ def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
                     f"the replica set of nodes {named(nodes)} {verb} no quorum (unreachable: {named(down)}); "
                     "restore the unreachable nodes first" + (", or remove or replace them" if nodes != each.old else "")
                 )
-    for each in joint.ranges:
-        _check_independent_of_newcomers(each.new, joint.move.joining if joint.move else (), available)
+    if joint.move is not None and not joint.move.leaving:
+        for each in joint.ranges:
+            _check_independent_of_newcomers(each.new, joint.move.joining, available)
 
 
 def _check_independent_of_newcomers(nodes: Nodes, joining: Nodes, available: Collection[int]) -> None:

@@ -86,7 +86,9 @@ async def test_a_single_node_grows_to_three_and_is_removed(tmp_path, mode):
             assert refused.returncode == 3
             assert "nodes 2, 3 would have no quorum (unreachable: 3)" in refused.stderr
             await restart(cluster, 3, "--data", str(tmp_path / "node-3"))
-            before = await settled(kv, 1, 2, 3)
+            for endpoint in cluster.endpoints:  # The command may ask any node, and each has its own view.
+                async with paxoskv.connect(endpoint, discover=False) as one:
+                    before = await settled(one, 1, 2, 3)
             plan = json.loads((await member_command(cluster, "remove", "1", "--dry-run", "--json")).stdout)
             assert plan["transfers"][0] == {"node": 1, "before": 16384, "gains": 0, "loses": 16384}
             assert (await members.list_members(kv)).epoch == before.epoch

@@ -98,11 +98,9 @@ def moving(old, new, replicas=0):
     return ClusterMap.of(old, replicas).begin_move(map(Member, new), replicas)
 
 
-@pytest.mark.parametrize(
-    ("new", "replicas"), [((1, 2, 3, 4), 0), ((1, 2, 3, 4), 3), ((2, 3, 4), 0)], ids=["add", "shard", "replace another"]
-)
-def test_a_join_that_needs_the_newcomer_while_a_member_is_down_is_refused(new, replicas):
-    joint = moving((1, 2, 3), new, replicas)
+@pytest.mark.parametrize("replicas", [0, 3])
+def test_a_join_that_needs_the_newcomer_while_a_member_is_down_is_refused(replicas):
+    joint = moving((1, 2, 3), (1, 2, 3, 4), replicas)
     down = next(node for each in joint.ranges if 4 in each.new for node in each.new)
     with pytest.raises(Unavailable, match=f"--replace {down}"):
         move_plan.check_quorums(joint, {1, 2, 3, 4} - {down})
@@ -114,6 +112,7 @@ def test_a_join_that_needs_the_newcomer_while_a_member_is_down_is_refused(new, r
         ((1,), (1, 2), ()),
         ((1,), (2,), ()),
         ((1, 2, 3), (1, 2, 4), (3,)),
+        ((1, 2, 3), (2, 3, 4), (3,)),
         ((1, 2, 3, 4), (1, 2, 3, 4, 5), (4,)),
         ((1, 2, 3, 4, 5), (1, 2, 3, 4, 6), (4, 5)),
     ],
