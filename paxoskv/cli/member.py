@@ -68,6 +68,8 @@ def list_members(endpoints: str, timeout: float, as_json: bool) -> None:
 def remove(nodes: tuple[int, ...], endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
     """Remove live or dead members. A live one exits once the others have its keys.
 
+    Removing a node that was lost while joining aborts its move.
+
     \b
     Examples:
         paxoskv member remove 4
@@ -124,6 +126,8 @@ def set_replicas(replicas: int, endpoints: str, timeout: float, dry_run: bool, a
 @_change_options
 def abort(endpoints: str, timeout: float, dry_run: bool, as_json: bool) -> None:
     """Cancel the move in progress and keep the previous placement. A node that was joining is removed.
+
+    An abort needs only a majority of the previous replicas, so it also works if a joining node is lost.
 
     \b
     Examples:

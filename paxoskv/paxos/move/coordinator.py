@@ -1,4 +1,4 @@
-"""Rules M1 and M6: chooses cluster maps, spreads them, and finishes moves.
+"""Rules M1 and M6: chooses cluster maps, spreads them, and finishes or aborts moves.
 
 The map is an ordinary register, changed by compare-and-swap. Every node runs a coordinator, and none has durable state
 of its own, so a move survives the crash of whichever node began it.
@@ -16,7 +16,8 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.messages import MapStatus
+from paxoskv.paxos.messages import MapStatus, Proposals
+from paxoskv.paxos.move.abort import Abort
 from paxoskv.paxos.move.store import MapStore
 from paxoskv.paxos.move.sync import Sync
 
@@ -26,7 +27,7 @@ _REACHABLE_FACTOR: Final = 6
 
 
 class MoveCoordinator:
-    """`submit` starts an internal operation. `install` switches the engine to a newer map."""
+    """`submit` starts an internal operation. `install` switches the engine to a newer map. See `Abort` for `vote`."""
 
     def __init__(
         self,
@@ -35,7 +36,9 @@ class MoveCoordinator:
         sync: Sync,
         submit: Callable[[Operation], None],
         install: Callable[[ClusterMap], None],
+        vote: Callable[[Proposals], None],
     ) -> None:
+        self.abort = Abort(context, vote, self.offer)
         self._context = context
         self._store = store
         self._sync = sync
@@ -61,8 +64,15 @@ class MoveCoordinator:
     def propose(self, successor: ClusterMap) -> None:
         """Try to replace the installed map."""
         latest = self._store.latest
-        if successor.epoch == latest.epoch + 1:
+        if successor.epoch != latest.epoch + 1:
+            return
+        current = self._context.placement.map
+        if current.move is None or successor != current.abort_move():
             self._swap(successor)
+            return
+        self.abort.attempt()
+        if self.abort.is_blocked:
+            self.refresh()
 
     def _swap(self, successor: ClusterMap) -> None:
         """Read the register, and then replace the bytes found there.
@@ -106,6 +116,7 @@ class MoveCoordinator:
         context = self._context
         if chosen.epoch > context.epoch:
             self._synced, self._progress = set(), {}
+            self.abort.clear()
             self._install(chosen)
             for peer in sorted(context.up):
                 self._send_status(peer)

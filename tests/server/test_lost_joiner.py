@@ -1,0 +1,135 @@
+"""A node that is lost while it joins, on real processes: docs/guides/scale.md."""
+
+import asyncio
+import shutil
+from types import SimpleNamespace
+
+import pytest
+from harness.members import (
+    growable_cluster,
+    member_command,
+    read_keys,
+    settled,
+    until_logged,
+    until_members,
+    write_keys,
+)
+from server.test_members import MODES, admit_without_starting
+
+import paxoskv
+from paxoskv.client import members
+from paxoskv.client.calls import call
+from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.security.users import Rights
+from paxoskv.server.calls import CallTable
+from paxoskv.server.member_calls import MemberCalls
+from paxoskv.wire import users
+from paxoskv.wire.members import CHANGE, Abort, ChangeRequest, Remove
+
+
+async def lose_joiner(kv, cluster, number):
+    await admit_without_starting(kv, cluster, number)
+    shutil.rmtree(cluster.config.node(1).data.with_name(f"node-{number}"))
+
+
+async def succeed(cluster, *arguments):
+    done = await member_command(cluster, *arguments)
+    assert done.returncode == 0, done.stderr
+
+
+@MODES
+async def test_a_single_node_aborts_the_join_of_a_lost_node(tmp_path, mode):
+    with growable_cluster(tmp_path, 1, mode) as cluster:
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            expected = await write_keys(kv, 10)
+            await lose_joiner(kv, cluster, 2)
+            await succeed(cluster, "abort")
+            await settled(kv, 1)
+            assert await read_keys(kv) == expected
+
+
+@MODES
+@pytest.mark.slow
+async def test_a_lost_joiner_is_removed_or_replaced(tmp_path, mode):
+    with growable_cluster(tmp_path, 1, mode) as cluster:
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            expected = await write_keys(kv, 10)
+            await lose_joiner(kv, cluster, 2)
+            await succeed(cluster, "remove", "2")
+            await settled(kv, 1)
+
+            await lose_joiner(kv, cluster, 3)
+            cluster.join(3, "--standby")
+            await until_logged(cluster, 3, "paxoskv member replace")
+            await succeed(cluster, "replace", "3")
+            await settled(kv, 1, 4)
+            await succeed(cluster, "remove", "4")
+
+            await lose_joiner(kv, cluster, 5)
+            cluster.join(6, "--replace", "5")
+            await settled(kv, 1, 6)
+            assert await read_keys(kv) == expected
+
+
+@MODES
+@pytest.mark.slow
+async def test_a_degraded_cluster_aborts_a_join_and_then_admits_only_a_replacement(tmp_path, mode):
+    with growable_cluster(tmp_path, 3, mode) as cluster:
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            await settled(kv, 1, 2, 3)
+            expected = await write_keys(kv)
+            await lose_joiner(kv, cluster, 4)
+            cluster.kill(3)
+            await succeed(cluster, "remove", "4")
+            await settled(kv, 1, 2)
+            assert await read_keys(kv) == expected
+
+            cluster.join(5)
+            await until_logged(cluster, 5, "--replace 3")
+            cluster.kill(5)
+            cluster.join(5, "--replace", "3")
+            await settled(kv, 1, 2, 5)
+            cluster.kill(1)
+            assert await read_keys(kv) == expected
+
+
+async def until_refused_for_unconfirmed_users(kv):
+    async with asyncio.timeout(60):
+        while True:
+            with pytest.raises(paxoskv.PaxosKVError) as refusal:
+                await members.begin_change(kv, Remove((9,)))
+            if "confirm users" in str(refusal.value):
+                return
+            await asyncio.sleep(0.2)
+
+
+@pytest.mark.slow
+async def test_only_an_admin_aborts_while_the_users_cannot_be_confirmed(tmp_path):
+    with growable_cluster(tmp_path, 1) as cluster:
+        async with paxoskv.connect(cluster.endpoints, timeout=60) as kv:
+            await call(kv, users.ADD, users.UserChange("root", "root-secret", Rights(admin=True)), type(None))
+        async with paxoskv.connect(cluster.endpoints, user="root", password="root-secret", timeout=60) as kv:
+            await call(kv, users.ADD, users.UserChange("guest", "guest-secret", Rights()), type(None))
+            await lose_joiner(kv, cluster, 2)
+            epoch = (await until_members(kv, lambda found: found.moving)).epoch
+            await until_refused_for_unconfirmed_users(kv)
+        async with paxoskv.connect(cluster.endpoints, user="guest", password="guest-secret") as kv:
+            with pytest.raises(paxoskv.PermissionDenied):
+                await members.begin_change(kv, Abort(epoch))
+        async with paxoskv.connect(cluster.endpoints, user="root", password="root-secret") as kv:
+            await members.begin_change(kv, Abort(epoch))
+            await settled(kv, 1)
+
+
+@pytest.mark.parametrize("change", [Abort(1), Remove((2,))])
+async def test_an_abort_that_comes_too_late_ends_the_command_with_the_remedy(change):
+    async def time_out(epoch, dry_run):
+        raise paxoskv.OutcomeUnknown("undecided")
+
+    context = SimpleNamespace(cluster_map=ClusterMap.of([1]).begin_move(map(Member, (1, 2)), 0))
+    storage = SimpleNamespace(membership=SimpleNamespace(joining=False))
+    listed = SimpleNamespace(members=[SimpleNamespace(id=1, up=True), SimpleNamespace(id=2, up=False)])
+    calls = CallTable()
+    MemberCalls(context, storage, None, SimpleNamespace(abort=time_out, describe=lambda: listed)).register(calls)
+    with pytest.raises(paxoskv.OutcomeUnknown, match=r"may already have finished on unreachable nodes \(2\).*salvage"):
+        await calls.by_name[CHANGE].handler(None, ChangeRequest(change, False))
