@@ -1,6 +1,7 @@
 """Online membership changes in a simulated cluster. This plays the operators; the engines carry out each move."""
 
 import random
+from math import inf
 from typing import Final
 
 from paxoskv.cluster.map import ClusterMap, Member
@@ -13,19 +14,26 @@ _NODES_MAX: Final = 7
 _POLL_S: Final = 0.02
 _ABORT_SHARE: Final = 0.2
 _ATTEMPTS_MAX: Final = 20
+_LOSS_SHARE: Final = 0.25
+_ABORT_INTERVAL_S: Final = 0.1
+# How long the operator tries to abort before restoring joiners on which the move may have finished.
+_PATIENCE_S: Final = 1.0
 
 
 class Moves:
     """Proposes random changes, starts the nodes that join, and stops those that have left."""
 
     def __init__(self, timeline: Timeline, members: Members, configuration: Configuration) -> None:
-        self.marks = {"moves begun": 0, "moves finished": 0, "moves aborted": 0}
+        self.marks = {"moves begun": 0, "moves finished": 0, "moves aborted": 0, "lost joiners removed": 0}
         self.enabled = True
         self._timeline = timeline
         self._members = members
         self._changes_replicas = configuration.mode == "paxos"
         self._rng = random.Random(f"{configuration.seed} operators")
+        self._loss_rng = random.Random(f"{configuration.seed} lost joiners")
         self._maps: dict[int, ClusterMap] = {}
+        self._lost: list[Replica] = []
+        """The joiners of the current move, if they have been lost."""
 
     def request(self, node: int) -> None:
         """Ask a node for a change. If a move is in progress, either abort it or wait for it."""
@@ -64,11 +72,47 @@ class Moves:
             self.marks["moves begun"] += 1
             for node in installed.move.joining:
                 self._timeline.after(self._draw_delay(), members.add(node).let_up)
+            if installed.move.joining and self._loss_rng.random() < _LOSS_SHARE:
+                delay_s = self._loss_rng.choice((0.0, 0.02, 0.3)) * self._loss_rng.random()
+                self._timeline.after(delay_s, self._lose_joiners, installed, installed.move.joining)
             return
-        self.marks["moves finished" if installed == previous.finish_move() else "moves aborted"] += 1
+        if installed == previous.finish_move():
+            self.marks["moves finished"] += 1
+            self._restore_joiners()
+        else:
+            self.marks["moves aborted"] += 1
+            self.marks["lost joiners removed"] += len(self._lost)
+            self._lost = []
         for node in previous.ids:
-            if node not in installed.ids:
+            if node not in installed.ids and node in members.present:
                 self._timeline.after(self._draw_delay(), self._retire, members.everybody[node], installed.epoch)
+
+    def _lose_joiners(self, joint: ClusterMap, joining: tuple[int, ...]) -> None:
+        """Stop the joiners. Unless one of them may have synced, the move has to end without them."""
+        members = self._members
+        if members.cluster_map is not joint:
+            return
+        self._lost = [members.everybody[node] for node in joining]
+        restore_at = self._timeline.now + _PATIENCE_S if any(map(_may_have_synced, self._lost)) else inf
+        for replica in self._lost:
+            members.remove(replica)
+        node = self._loss_rng.choice([node for node in joint.ids if node not in joining])
+        self._abort_until_ended(joint, members.everybody[node], restore_at)
+
+    def _abort_until_ended(self, joint: ClusterMap, replica: Replica, restore_at: float) -> None:
+        if self._members.cluster_map is not joint:
+            return
+        if self._timeline.now >= restore_at:
+            self._restore_joiners()
+            return
+        replica.propose_map(joint.abort_move())
+        self._timeline.after(_ABORT_INTERVAL_S, self._abort_until_ended, joint, replica, restore_at)
+
+    def _restore_joiners(self) -> None:
+        for replica in self._lost:
+            self._members.present[replica.number] = replica
+            self._timeline.after(0.0, replica.let_up)
+        self._lost = []
 
     def _draw_delay(self) -> float:
         return self._rng.choice((0.001, 0.01, 0.2)) * self._rng.random()
@@ -90,3 +134,7 @@ class Moves:
             and tuple(sorted(present)) == newest.ids
             and all([replica.durable_map_epoch() == newest.epoch for replica in present.values()])
         )
+
+
+def _may_have_synced(joiner: Replica) -> bool:
+    return joiner.disk.incarnation > 0 if joiner.engine is None else joiner.engine.move_progress().synced

@@ -302,7 +302,9 @@ def test_simulated_moves_under_faults_break_no_invariant():
         report = Simulations("paxos", None, 80, replicas=3).simulate(seed)
         assert report.failure is None, seed
         totals.add(report)
-    assert not {"moves finished", "moves aborted", "purged_keys", "sync_disputes"} & set(totals.unreached)
+    assert not {"moves finished", "moves aborted", "lost joiners removed", "purged_keys", "sync_disputes"} & set(
+        totals.unreached
+    )
 
 
 def step(cluster):
