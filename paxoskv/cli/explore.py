@@ -2,6 +2,7 @@
 
 import json
 import sys
+from typing import Any
 
 import click
 
@@ -12,6 +13,7 @@ from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
 
 _DIGITS_MAX = 9
+_NODES_MAX = 5
 _EXAMPLES = "1: incr a; 2: incr a"
 
 
@@ -55,6 +57,11 @@ def _operations(
     return tuple(found)
 
 
+def _members(context: click.Context, parameter: click.Parameter, text: str) -> tuple[int, ...]:
+    node_id: click.ParamType[Any] = click.IntRange(1, _NODES_MAX)
+    return tuple(sorted({node_id.convert(word, parameter, context) for word in text.split(",") if word.strip()}))
+
+
 @click.command(short_help="Model-check every interleaving of a few operations.")
 @click.option("--mode", type=Keyword(MODE_NAMES), default="paxos", show_default=True, help="Consensus protocol.")
 @click.option(
@@ -64,7 +71,7 @@ def _operations(
     callback=_operations,
     help="Client operations as NODE: KIND KEY [VALUE] [if VALUE], separated by semicolons.",
 )
-@click.option("--nodes", type=click.IntRange(1, 5), default=3, show_default=True, help="Number of nodes.")
+@click.option("--nodes", type=click.IntRange(1, _NODES_MAX), default=3, show_default=True, help="Number of nodes.")
 @click.option("--losses", type=click.IntRange(0), default=0, show_default=True, help="Maximum number of lost frames.")
 @click.option(
     "--duplicates", type=click.IntRange(0), default=0, show_default=True, help="Maximum number of duplicated frames."
@@ -106,6 +113,16 @@ def _operations(
     help="Raft only: initial state. elected: node 1 leads. cold: no leader and empty logs. earlier-term: figure "
     "3.7(c) of the Raft dissertation.",
 )
+@click.option(
+    "--move-to",
+    metavar="ID,...",
+    default="",
+    callback=_members,
+    help="Start near the end of a move to these members, and race its finish against aborts.",
+)
+@click.option(
+    "--aborts", type=click.IntRange(0), default=1, show_default=True, help="With --move-to: maximum number of aborts."
+)
 @click.option("--slow-disks", is_flag=True, help="Interleave other events between a disk write and its commit.")
 @click.option(
     "--states", type=click.IntRange(1), default=200_000, show_default=True, help="Maximum number of states to visit."
@@ -123,6 +140,8 @@ def explore(
     crowded: bool,
     timeouts: int,
     begin: str,
+    move_to: tuple[int, ...],
+    aborts: int,
     slow_disks: bool,
     states: int,
     as_json: bool,
@@ -143,6 +162,7 @@ def explore(
         paxoskv explore --operations "1: incr a" --crashes 1 --slow-disks
         paxoskv explore --operations "1: incr a; 1: delete a" --forgets 1
         paxoskv explore --operations "2: put a x; 3: put a y" --crowded
+        paxoskv explore --operations "" --nodes 1 --move-to 1,2 --losses 1
         paxoskv explore --mode raft --operations "1: incr a; 2: get a"
         paxoskv explore --mode raft --operations "1: incr a" --timeouts 1
         paxoskv explore --mode raft --begin cold --operations "" --timeouts 1
@@ -170,6 +190,11 @@ def explore(
         raise click.UsageError("--crowded needs --mode paxos")
     if begin == "earlier-term" and nodes != 3:
         raise click.UsageError("--begin earlier-term needs three nodes")
+    if move_to and (forgets or crowded or begin != "elected" or (ticks and mode == "paxos")):
+        raise click.UsageError("--move-to excludes --forgets, --crowded, --begin and, in Paxos mode, --ticks")
+    joining = [node for node in move_to if node > nodes]
+    if move_to == tuple(range(1, nodes + 1)) or joining != list(range(nodes + 1, nodes + 1 + len(joining))):
+        raise click.UsageError(f"--move-to must change the members, and number new ones consecutively from {nodes + 1}")
 
     def progress(count: int, depth: int) -> None:
         if sys.stderr.isatty() and not as_json:
@@ -189,6 +214,8 @@ def explore(
         crowded=crowded,
         timeouts=timeouts,
         begin=begin,
+        move_to=move_to,
+        aborts=aborts,
     )
     found = run(bounds, progress)
     if as_json:

@@ -18,6 +18,7 @@ from paxoskv.core.operations import Argument
 from paxoskv.core.results import Result
 from paxoskv.core.text import shown
 from paxoskv.sim.history import outcome_of
+from paxoskv.sim.move_world import PaxosMoveWorld, RaftMoveWorld
 from paxoskv.sim.paxos_world import PaxosWorld
 from paxoskv.sim.raft_world import RaftWorld
 from paxoskv.sim.world import HELD, Bounds, Step, World
@@ -46,6 +47,8 @@ class Exploration:
 
 def begin(bounds: Bounds) -> World:
     """Return the initial state."""
+    if bounds.move_to:
+        return RaftMoveWorld(bounds) if bounds.mode == "raft" else PaxosMoveWorld(bounds)
     return RaftWorld(bounds) if bounds.mode == "raft" else PaxosWorld(bounds)
 
 
@@ -150,6 +153,7 @@ def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda stat
                 transitions += 1
                 try:
                     act(after)
+                    after.check()
                 except Exception as error:
                     return result(_raised(error), here, text, False)
                 if any(answer is not None for _, answer in after.events[events_before:]) and (
@@ -185,13 +189,11 @@ def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda stat
 def _check_final_reads(world: World, bounds: Bounds) -> str:
     """Run to quiescence, then read every key at every node. Returns the violation, or "" if there is none."""
     try:
-        world.settle()
-        number = len(bounds.operations)
-        for key in bounds.keys:
-            for node in world.nodes:
+        world.conclude()
+        for index, key in enumerate(bounds.keys):
+            for number, node in enumerate(world.nodes, len(bounds.operations) + index * bounds.size):
                 world.submit(node, number, (operations.GET, key, None, None))
                 world.settle()
-                number += 1
     except Exception as error:
         return _raised(error)
     return _check_history(tuple(world.events), bounds)
@@ -224,7 +226,7 @@ def _check_history(events: tuple[tuple[int, Result | None], ...], bounds: Bounds
             kind, key, argument, condition = bounds.operations[number][1]
         else:
             kind, argument, condition = operations.GET, None, None
-            key = keys[(number - len(bounds.operations)) // bounds.nodes]
+            key = keys[(number - len(bounds.operations)) // bounds.size]
         finish, result = returns.get(number, (None, None))
         outcome, value, version = "unknown", None, None
         if result is not None:

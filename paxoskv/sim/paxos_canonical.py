@@ -43,6 +43,7 @@ from paxoskv.paxos.messages import (
     Registers,
     Versions,
 )
+from paxoskv.paxos.move.coordinator import MoveCoordinator
 from paxoskv.paxos.propose.batch import Batch
 from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
 from paxoskv.paxos.propose.rounds import Rounds
@@ -58,7 +59,7 @@ if TYPE_CHECKING:
 _REQUESTS: Final = (Proposals, Reads, Fetches, Forwards, GcRequest)
 _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, ForwardReplies, GcReply)
 
-# References between components, and attributes that cannot affect an exploration: it has one replica set, small values,
+# References between components, and attributes that cannot affect an exploration: it has one range, small values,
 # and no evictions, scans or checkpoints.
 _IGNORED: Final = frozenset(
     (
@@ -113,7 +114,6 @@ _IGNORED: Final = frozenset(
         "_maps",
         "fence",
         "maps",
-        "mover",
         "owner_service",
         "owners",
         "page_source",
@@ -223,7 +223,7 @@ def _named(world: "World", names: Naming, shapes: list["_Shape"], ranks: dict[in
         )
     frames = sorted([marshal.dumps(shape.render(ranks, names), 2) for shape in shapes])
     left = (world.losses, world.duplicates, world.crashes, world.ticks, world.forgets)
-    rest = (world.now, left, tuple(sorted(world.next.items())))
+    rest = (world.now, left, tuple(sorted(world.next.items())), world.operators())
     return digest((rest, history(world.events), tuple(nodes), tuple(frames)))
 
 
@@ -235,7 +235,7 @@ def _recovered(rows: tuple[bytes, ...]) -> tuple[Any, ...]:
         engine.recover([paxos.CODEC.decode(encoded) for encoded in msgpack.unpackb(row, use_list=False)])
     resident = engine.records.resident
     records = [(key, record.promised, record.accepted, record.register) for key, record in sorted(resident.items())]
-    return engine.acceptor.floor, *records
+    return engine.acceptor.floor, engine.cluster_map.encode(), *records
 
 
 # Frames.
@@ -266,6 +266,8 @@ class _Shape:
             return (_kind(message), _plain(message.items))
         if isinstance(message, Missed):
             return (_kind(message), message.keys)
+        if not isinstance(message, _REQUESTS + _ANSWERS):
+            return (type(message).__name__, *_plain(message))  # A message of a move, whose numbers stay as they are.
         requester = self.source if isinstance(message, _REQUESTS) else self.target
         if isinstance(message, Fetches | Registers | Forwards | ForwardReplies):
             self.numbers += [(requester, item.number) for item in message.items]
@@ -307,6 +309,8 @@ def _own_numbers(engine: PaxosEngine) -> Iterable[int]:
     yield from reader._batches
     yield from reader._fetches
     yield from engine.write_back._sent
+    if engine.mover.abort.request is not None:
+        yield engine.mover.abort.request.number
     if engine.tombstone_gc._round is not None:
         yield engine.tombstone_gc._round.message.number
 
@@ -414,6 +418,20 @@ def _round(walk: _Walk, owner: Any, value: Any) -> Any:
     return (walk.batch(asked.number), value.wake, *rest)
 
 
+def _move(walk: _Walk, engine: PaxosEngine, mover: MoveCoordinator) -> Any:
+    """Return the state of a move. A search with one permutes no nodes and fires no timers."""
+    if not engine.context.epoch:
+        return None
+    abort, successor = mover.abort, mover._successor
+    request = None if abort.request is None else (walk.batch(abort.request.number), _plain(abort.request)[1:7])
+    return (
+        (engine.cluster_map.encode(), engine.maps.durable.epoch, tuple(sorted(mover._epochs.items()))),
+        (mover._is_busy, successor and successor.encode(), tuple(sorted(mover._sent_at))),
+        (request, abort._round, abort._may_retry, tuple(sorted(abort.replies.items()))),
+        tuple([(sender, _plain(held)) for sender, held in engine.fence._held]),
+    )
+
+
 _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (Rounds, "batches"): _batches,
     (ForwardSender, "_pending"): _batches,
@@ -436,6 +454,7 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (Record, "prior"): lambda walk, owner, value: walk.prior(value),
     (Durability, "_held"): lambda walk, owner, value: walk.held(value),
     (PaxosEngine, "node"): _node,
+    (PaxosEngine, "mover"): _move,
     (PaxosEngine, "_incarnations"): _by_node,
     (Context, "node"): _node,
     (FailureDetector, "last_heard"): _by_node,

@@ -3,8 +3,6 @@
 from collections.abc import Collection, Iterator
 from typing import Any, ClassVar, Final
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos import describe
@@ -32,11 +30,10 @@ class PaxosWorld(World):
                 self.drain()
 
     def build(self, number: int) -> PaxosEngine:
-        placement = Placement(ClusterMap.of(tuple(self.nodes)))
         engine = PaxosEngine(
             number,
             self.nodes[number].incarnation,
-            placement.map,
+            self.map_at_start(number),
             FIRST,
             timing=Timing(forget_s=0.0),
             capacity=Capacity(tombstones=1),

@@ -203,7 +203,8 @@ def find_form(world: "RaftWorld", number: int, names: Naming | None = None) -> b
     form = node.form.get((world.now, names))
     if form is None:
         engine = node.peek()
-        form = node.form[world.now, names] = digest(_Walk(engine, world.now, names).of(engine))
+        move = (engine.cluster_map.epoch, engine.membership._proposal is None)
+        form = node.form[world.now, names] = digest((_Walk(engine, world.now, names).of(engine), move))
     assert type(form) is bytes
     return form
 
@@ -263,7 +264,7 @@ def _named(world: "RaftWorld", names: Naming) -> bytes:
         )
     frames = sorted([(names[source], names[target], _said(frame)) for source, target, frame in world.frames])
     rest = (world.losses, world.duplicates, world.crashes, world.ticks, world.timeouts, sorted(world.next.items()))
-    return digest((rest, history(world.events), nodes, frames, _known(world.past(), names)))
+    return digest((rest, world.operators(), history(world.events), nodes, frames, _known(world.past(), names)))
 
 
 @lru_cache(maxsize=10_000)

@@ -8,7 +8,6 @@ import pickle
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, ClassVar, Final
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
 from paxoskv.raft import describe
 from paxoskv.raft.context import Flow, Timing
@@ -67,9 +66,14 @@ class RaftWorld(World):
     # Transitions.
 
     def build(self, number: int) -> RaftEngine:
-        nodes = tuple(self.nodes)
         engine = RaftEngine(
-            number, self.nodes[number].incarnation, ClusterMap.of(nodes), FIRST, timing=_TIMING, flow=_FLOW, stored=0
+            number,
+            self.nodes[number].incarnation,
+            self.map_at_start(number),
+            FIRST,
+            timing=_TIMING,
+            flow=_FLOW,
+            stored=0,
         )
         engine._counters = Ignored()
         engine.follower.counters = Ignored()
@@ -141,11 +145,16 @@ class RaftWorld(World):
         engines = [self._engine(number) for number in self.nodes]
         leading = max(engines, key=lambda engine: (engine.leader is not None, engine.election.term))
         last = leading.log.last_index
-        return leading.leader is not None and all(
-            engine.election.term == leading.election.term
-            and engine.machine.applied == engine.log.last_index == last
-            and not engine.context.in_flight
-            for engine in engines
+        engines = [engine for engine in engines if engine.node in leading.cluster_map.ids]
+        return (
+            leading.leader is not None
+            and leading.context.is_member
+            and all(
+                engine.election.term == leading.election.term
+                and engine.machine.applied == engine.log.last_index == last
+                and not engine.context.in_flight
+                for engine in engines
+            )
         )
 
     def prune(self) -> None:

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Final, NamedTuple, cast
 
 import msgpack
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
@@ -56,6 +57,15 @@ class Bounds:
     """Symmetry reduction: merge states that differ only by a permutation of the nodes without clients."""
     begin: str = "elected"
     """Raft: the initial state, one of `sim.raft_world.BEGINNINGS`."""
+    move_to: tuple[int, ...] = ()
+    """Start near the end of a move to these members. The ids of those that join continue from `nodes`."""
+    aborts: int = 1
+    """With `move_to`: maximum number of requests to abort the move."""
+
+    @property
+    def size(self) -> int:
+        """The number of nodes, including those that join."""
+        return max((self.nodes, *self.move_to))
 
     @property
     def keys(self) -> list[bytes]:
@@ -173,6 +183,7 @@ class World(ABC):
     def __init__(self, bounds: Bounds) -> None:
         self.now = 1.0
         self.nodes = {number: Node() for number in range(1, bounds.nodes + 1)}
+        self.first_map = ClusterMap.of(self.nodes)
         self.frames: list[tuple[int, int, bytes]] = []
         self.next: dict[int, int] = {}
         """Number of operations submitted so far, by node."""
@@ -264,6 +275,21 @@ class World(ABC):
         """The checker of cluster-wide invariants, if any."""
         return None
 
+    def map_at_start(self, number: int) -> ClusterMap:
+        """Return the map with which a node first started."""
+        return self.first_map
+
+    def check(self) -> None:  # noqa: B027
+        """Assert the invariants that span nodes, after each step."""
+
+    def conclude(self) -> None:
+        """Bring a quiescent state to the point where the final reads begin."""
+        self.settle()
+
+    def operators(self) -> tuple[Any, ...]:
+        """Return the part of the state that concerns a move, for `identity`."""
+        return ()
+
     def past(self) -> bytes:
         """Serialize the invariant checker's state."""
         return b""
@@ -349,13 +375,15 @@ class World(ABC):
                 reply = operation.reply
                 assert isinstance(reply, int)
                 self.events.append((reply, result))
-            if not effects.journal:
+            if effects.journal:
+                row: bytes = msgpack.packb([self.codec.encode(message) for message in effects.journal])
+                node.queued = (*node.queued, (effects.sequence, row))
+            for scan in effects.scans:
+                engine.scanned(scan.number, (), None, self.now)  # Without checkpoints, storage has no records.
+            if effects.journal and not self.slow_disks:
+                self.commit_row(number)
+            elif not effects.scans:
                 return
-            row: bytes = msgpack.packb([self.codec.encode(message) for message in effects.journal])
-            node.queued = (*node.queued, (effects.sequence, row))
-            if self.slow_disks:
-                return
-            self.commit_row(number)
 
     def commit_row(self, number: int) -> None:
         """Make the node's oldest queued row durable."""

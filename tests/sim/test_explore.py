@@ -5,11 +5,13 @@ import pickle
 import random
 import re
 from collections.abc import Callable
+from typing import Any
 
 import pytest
-from harness.mutants import PAXOS, planted
+from harness.mutants import PAXOS, MethodMutant, planted
 from harness.raft_mutants import RAFT, RAFT_RARE
 
+from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
 from paxoskv.core.results import Result
 from paxoskv.sim.canonical import Naming
@@ -407,3 +409,38 @@ def test_all_nodes_follow_the_leader_in_the_initial_state(slow_disks: bool) -> N
     """With slow disks, the leader's first messages must still be delivered."""
     world = begin(Bounds((), mode="raft", slow_disks=slow_disks))
     assert {(node.peek().election.leader, node.peek().log.last_index) for node in world.nodes.values()} == {(1, 1)}
+
+
+GROWING = Bounds((), nodes=1, move_to=(1, 2))
+_CHOOSE_VALUE = "paxoskv.paxos.move.abort:Abort._choose_value"
+
+
+@pytest.mark.parametrize(
+    "bounds",
+    [
+        pytest.param(GROWING, id="one node grows to two"),
+        pytest.param(dataclasses.replace(GROWING, mode="raft"), id="raft"),
+        pytest.param(Bounds((), nodes=1, move_to=(2,), aborts=2, losses=1), id="a loss", marks=pytest.mark.slow),
+    ],
+)
+def test_an_abort_that_races_with_a_finish_violates_nothing(bounds: Bounds) -> None:
+    found = explore(bounds)
+    assert found.violation == ""
+    assert found.complete
+    assert found.states > 20
+
+
+def test_search_catches_an_abort_that_overwrites_the_final_map() -> None:
+    def choose(self: Any, found: ClusterMap) -> ClusterMap:
+        return self._context.placement.map.abort_move()
+
+    with planted(MethodMutant("abort overwrites the final map", "M13", _CHOOSE_VALUE, choose)):
+        assert "(M1)" in explore(GROWING).violation
+
+
+def test_search_catches_old_replicas_that_choose_the_final_map_alone() -> None:
+    def choose(self: Any, found: ClusterMap) -> ClusterMap:
+        return found.abort_move() if found.move else found
+
+    with planted(MethodMutant("abort completes the final map", "M13", _CHOOSE_VALUE, choose)):
+        assert "(M13)" in explore(GROWING).violation
