@@ -171,7 +171,9 @@ class PaxosEngine:
         storage = (self.context, self.maps, self.acceptor, self.durability, self.pending_loads)
         self.sync = Sync(*storage, self._deliver_locally, self._propose_read)
         self.purge = Purge(*storage, self.pages)
-        self.mover = MoveCoordinator(self.context, self.maps, self.sync, self._submit_internal, self._install_map)
+        self.mover = MoveCoordinator(
+            self.context, self.maps, self.sync, self._submit_internal, self._install_map, self._vote
+        )
         self.fence = Fence(self.context, self.mover.exchange_maps)
         self.publisher = Publisher(self.context)
         self.subscriber = Subscriber(self.context, self.detector)
@@ -183,7 +185,7 @@ class PaxosEngine:
         self._handlers: dict[type, Callable[[int, Any], None]] = {
             Proposals: self.service.on_proposals,
             Accepted: self._on_accepted,
-            Promised: self.votes.on_promised,
+            Promised: self._on_promised,
             Refused: self.votes.on_refused,
             Reads: self.service.on_reads,
             Versions: self._on_versions,
@@ -411,6 +413,11 @@ class PaxosEngine:
     def _on_accepted(self, sender: int, message: Accepted) -> None:
         if not self.votes.on_accepted(sender, message):
             self.write_back.on_accepted(sender, message)
+            self.mover.abort.on_accepted(sender, message)
+
+    def _on_promised(self, sender: int, message: Promised) -> None:
+        self.votes.on_promised(sender, message)
+        self.mover.abort.on_promised(sender, message)
 
     def _on_versions(self, sender: int, message: Versions) -> None:
         if not message.versions:

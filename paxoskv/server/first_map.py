@@ -40,4 +40,6 @@ def _with_addresses(stored: ClusterMap, config: ClusterConfig) -> ClusterMap:
 
 def layout_digest(cluster_map: ClusterMap) -> str:
     """Hash the placement. Addresses are left out, because nodes may reach each other by different routes."""
-    return hashlib.sha256(msgspec.msgpack.encode((cluster_map.replicas, cluster_map.ranges))).hexdigest()
+    # The fields are listed so that the digest stays the same when a release adds one.
+    ranges = [(each.start, each.old, each.new, each.since) for each in cluster_map.ranges]
+    return hashlib.sha256(msgspec.msgpack.encode((cluster_map.replicas, ranges))).hexdigest()

@@ -140,7 +140,7 @@ class Members:
             return begun
 
     async def abort(self, epoch: int, dry_run: bool) -> None:
-        """End the move of this epoch, which may still finish first. Raises BadRequest and Unavailable."""
+        """End the move of this epoch, which may still finish first. Raises BadRequest, Busy and OutcomeUnknown."""
         current = self._context.cluster_map
         if current.epoch < epoch:
             raise Busy(f"node {self._context.id} has not learned of the move")
@@ -150,14 +150,7 @@ class Members:
             # `raise_version_floor` relies on this: an aborted move keeps the floor in the map without enforcing it.
             raise BadRequest("this move transfers no slots and cannot be aborted; it finishes by itself")
         if not dry_run:
-            try:
-                await self._propose(current.abort_move())
-            except OutcomeUnknown:
-                if self._peers.has_quorum():
-                    raise
-                raise Busy(
-                    "an abort needs a quorum of both the old and the new replicas; restart their nodes"
-                ) from None
+            await self._propose(current.abort_move())
 
     async def raise_version_floor(self, floor: int) -> None:
         """Return once all later writes get versions above `floor`. Raises Unavailable if a quorum is missing."""
