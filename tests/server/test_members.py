@@ -157,6 +157,24 @@ async def test_an_aborted_join_removes_the_new_node(tmp_path, mode):
 
 @MODES
 @pytest.mark.slow
+async def test_status_shows_a_new_node_as_joining_until_its_move_ends(tmp_path, mode):
+    with growable_cluster(tmp_path, 3, mode) as cluster:
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            await settled(kv, 1, 2, 3)
+            await admit_without_starting(kv, cluster, 4)
+        cluster.stop(2)
+        cluster.stop(3)
+        cluster.join(4)
+        async with paxoskv.connect(cluster.endpoints[3], discover=False) as kv:
+            await asyncio.to_thread(cluster.wait_ready, 4)
+            assert (await kv.status())[0]["joining"]
+            cluster.start(2)
+            await settled(kv, 1, 2, 4)
+            assert not (await kv.status())[0]["joining"]
+
+
+@MODES
+@pytest.mark.slow
 async def test_a_node_that_knows_no_current_member_catches_up(tmp_path, mode):
     with growable_cluster(tmp_path, 3, mode) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:
