@@ -80,7 +80,7 @@ class ScriptedCluster:
             for number in range(1, _NODES + 1)
         }
         for replica in self._replicas.values():
-            replica.set_membership(1, ClusterMap.of(self._replicas), self._replicas)
+            replica.set_membership(ClusterMap.of(self._replicas), self._replicas)
             replica.on_answer = self._answered
             replica.on_crash = self._crashed
         self._triggers: list[_Trigger] = []

@@ -27,8 +27,6 @@ DISK_FULL: Final = "disk-full"
 DISK_FAILURE: Final = "disk-failure"
 CLOCK_JUMP: Final = "clock-jump"
 TRANSFER: Final = "transfer"
-REPLACE: Final = "replace"
-"""The node's disk is considered lost, and a new node replaces it."""
 MOVE: Final = "move"
 """The node is asked to begin or abort an online change of members or replication factor."""
 
@@ -57,7 +55,7 @@ _RAFT_FAULT_WEIGHTS: Final = {**_FAULT_WEIGHTS, TRANSFER: 3}
 
 def fault_kinds(mode: str) -> tuple[str, ...]:
     """Return the fault kinds that apply to `mode`."""
-    return (*(_RAFT_FAULT_WEIGHTS if mode == "raft" else _FAULT_WEIGHTS), REPLACE)
+    return tuple(_RAFT_FAULT_WEIGHTS if mode == "raft" else _FAULT_WEIGHTS)
 
 
 # Cap on slow-disk latency: a cluster that makes no progress reveals no bugs.
@@ -303,7 +301,7 @@ def draw(
     if is_slow:
         configuration = _draw_slow_disks(slow, configuration)
     if faults:
-        found = _draw_faults(seed, configuration) + _draw_replacements(seed, configuration, 0.3 if is_slow else 0.1)
+        found = _draw_faults(seed, configuration)
         if is_slow:
             found += _draw_power_cuts(slow, configuration)
         configuration = replace(configuration, faults=found)
@@ -340,7 +338,7 @@ def draw_swarm(
     configuration = perhaps(backlog_bytes=_LITTLE_BACKLOG_BYTES[mode])
     configuration = perhaps(cache_bytes=rng.choice((1, 1500, 4000)), journal_bytes=rng.choice((100, 1000, 20_000)))
     configuration = _with_parking_slots(configuration)
-    found = _draw_faults(seed, configuration) + _draw_replacements(seed, configuration, _SWARM_SHARE)
+    found = _draw_faults(seed, configuration)
     if rng.random() < _SWARM_SHARE:
         found += _draw_power_cuts(rng, configuration)
     configuration = perhaps(wire=replace(configuration.wire, trickles=True))
@@ -349,7 +347,7 @@ def draw_swarm(
 
 
 def add_moves(configuration: Configuration, nodes: int | None = None, replicas: int = 0) -> Configuration:
-    """Replace the restart-based membership changes with online moves. `nodes` fixes the initial cluster size."""
+    """Draw the faults again, with moves among them. `nodes` fixes the initial cluster size."""
     seed = configuration.seed
     rng = random.Random(f"{seed} moves")
     if configuration.mode == "paxos" and rng.random() < 0.25:
@@ -597,30 +595,6 @@ def _draw_leader_failures(rng: random.Random, configuration: Configuration) -> t
     delays_s = (0.0, 0.0, soon_s / 2, soon_s, soon_s, 4 * configuration.election_s)
     found += [leader_fault(AT_ELECTION, rng.uniform(0, rng.choice(delays_s))) for _ in range(rng.choice((6, 12, 24)))]
     return tuple(found)
-
-
-def _draw_replacements(seed: int, configuration: Configuration, share: float) -> tuple[Fault, ...]:
-    """Generate node replacements in a fraction `share` of runs. A replacement node may itself be replaced."""
-    rng = random.Random(f"{seed} replacements")
-    if configuration.nodes < 3 or rng.random() >= share:
-        return ()
-    count = rng.choice((1, 2, 4, 8))
-    wire = configuration.wire
-    round_s = 2 * wire.delay_s_max + configuration.commit_s_max + configuration.election_s
-    return tuple(
-        [
-            Fault(
-                REPLACE,
-                operation=rng.randrange(max(1, configuration.operations)),
-                delay_s=0.0,
-                lasts_s=round_s * rng.choice((0.5, 2.0, 10.0)),
-                node=rng.randint(1, configuration.nodes),
-                peer=1,
-                amount=0.0,
-            )
-            for _ in range(count)
-        ]
-    )
 
 
 def _draw_restarts(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:

@@ -41,8 +41,6 @@ class Disk:
         stale data. With 0.0, every request has the commit latency and reads are current.
         """
         self.incarnation = 0
-        self.founding = True
-        self.joining = False
         self.records: dict[bytes, bytes] = {}
         self.journal_bytes = 0
         self.stalled = 0
@@ -189,15 +187,6 @@ class Disk:
             then()
 
         self._slowly(_SLOW_FLUSH_PROBABILITY, flushed)
-
-    def joined(self, then: Callable[[], None]) -> None:
-        """Durably record that the node has caught up."""
-
-        def noted() -> None:
-            self.joining = False
-            then()
-
-        self._later(noted)
 
     # Fault injection.
 

@@ -63,8 +63,7 @@ def _build(
         stored=len(disk.records),
         sweeps=configuration.sweeps,
         sweep_pace=configuration.sweep_pace,
-        founding=configuration.homes and disk.founding,
-        joining=disk.joining,
+        founding=configuration.homes,
     )
 
 
@@ -93,7 +92,6 @@ class _Watch:
 
     def started(self, node: int, engine: Engine[Any]) -> None:
         assert isinstance(engine, PaxosEngine)
-        self._joins.record_start(engine)
         self._syncs.record_start(node)
         for _, journal in self._queued.pop(node, []):
             self._syncs.record_commit(node, journal)  # A checkpoint may have saved these votes.

@@ -70,7 +70,6 @@ def _build(
         log_bytes=configuration.log_bytes,
         stored=len(disk.records),
         sweeps=configuration.sweeps,
-        joining=disk.joining,
     )
 
 

@@ -57,14 +57,12 @@ class Replica:
             configuration.slow_s_max,
         )
         self.engine: ClusterEngine[Any] | None = None
-        self.epoch = 1
-        """The epoch of the node's cluster.toml."""
         self.on_hints: Callable[[Sequence[Interest]], None] = lambda hints: None
         self.on_map: Callable[[ClusterMap], None] = lambda installed: None
         self.peers: dict[int, Replica] = {}
         self.crashes = 0
         self._coverage = Counter(
-            dict.fromkeys(("crashes", "stale_frames", "checkpoints", "torn_rows", "failed_commits", "nodes joined"), 0)
+            dict.fromkeys(("crashes", "stale_frames", "checkpoints", "torn_rows", "failed_commits"), 0)
         )
         self.die_after: int | None = None
         """If set, crash after this many effects of the next engine iteration that writes to the journal."""
@@ -108,7 +106,6 @@ class Replica:
         self._timer_at = float("inf")
         self._checkpointing = False
         self._leading = False
-        self._joining = self.disk.joining
         self._generation = self.crashes
 
     def marks(self) -> Counter[str]:
@@ -142,13 +139,11 @@ class Replica:
         self._offset += seconds
         self._set_timer()
 
-    def set_membership(self, epoch: int, first_map: ClusterMap, members: "Mapping[int, Replica]") -> None:
+    def set_membership(self, first_map: ClusterMap, members: "Mapping[int, Replica]") -> None:
         """Set the configuration that the node starts with, and the nodes it can reach. The node must be down."""
         assert self.engine is None
-        self.epoch = epoch
         self.cluster_map = self._first_map = first_map
         self.peers = {number: other for number, other in members.items() if other is not self}
-        self.disk.founding = epoch == 1
 
     def propose_map(self, successor: ClusterMap) -> None:
         """Ask the engine to get a map chosen."""
@@ -246,8 +241,8 @@ class Replica:
     # Peers.
 
     def connected(self, other: "Replica") -> None:
-        """Report a connection to the peer's current incarnation. Nodes in different epochs do not connect."""
-        if self.engine is not None and other.engine is not None and self.epoch == other.epoch:
+        """Report a connection to the peer's current incarnation."""
+        if self.engine is not None and other.engine is not None:
             if self._configuration.moves and other.number not in self.cluster_map.ids:
                 self.engine.offer_map(other.cluster_map, self.clock())  # As the handshake does.
             self._record_incarnation(other.number, other.disk.incarnation)
@@ -269,15 +264,13 @@ class Replica:
             self.engine.peer_up(sender, incarnation, self.clock())
 
     def deliver(self, source: int, frame: bytes) -> bool:
-        """Queue a peer's frame. Returns False if the node is down or the frame has the wrong epoch or incarnation."""
+        """Queue a peer's frame. Returns False if the node is down or the frame has the wrong incarnation."""
         if self.engine is None:
             return False
         header, encoded = peer.open_frame(frame)
         assert header.sender == source
-        if (
-            header.epoch != self.epoch
-            or header.recipient_incarnation != self.disk.incarnation
-            or (self._incarnations.get(source, 0) > header.incarnation)
+        if header.recipient_incarnation != self.disk.incarnation or (
+            self._incarnations.get(source, 0) > header.incarnation
         ):
             self._coverage["stale_frames"] += 1
             return False
@@ -384,9 +377,6 @@ class Replica:
         for operation, result in effects.answers:
             self.on_answer(operation.reply, result)
         assert self.engine is not None
-        if self._joining and self.engine.caught_up:
-            self._joining = False
-            self.disk.joined(self._joined)
         if effects.hints:
             self.on_hints(effects.hints)
         if effects.loads:
@@ -398,12 +388,6 @@ class Replica:
         self._set_timer()
         if self.engine.wants_checkpoint:
             self._checkpoint()
-
-    def _joined(self) -> None:
-        assert self.engine is not None
-        self.engine.joined(False, self.clock())
-        self._coverage["nodes joined"] += 1
-        self._schedule()
 
     def _crash_during_effects(self, effects: Effects[Any]) -> None:
         """Execute a random subset of the effects, then crash."""
@@ -424,7 +408,7 @@ class Replica:
         self._timeline.after(self._rng.choice((0.0005, 0.005, 0.05)), self.let_up)
 
     def _send(self, target: int, messages: list[Any]) -> None:
-        header = peer.Header(CLUSTER, self.epoch, self.number, self.disk.incarnation, self._incarnations.get(target, 0))
+        header = peer.Header(CLUSTER, 1, self.number, self.disk.incarnation, self._incarnations.get(target, 0))
         encode = self._encode
         for frame in peer.pack_frames(header, [encode(message) for message in messages], _FRAME_BYTES_MAX):
             self._network.send(self.number, target, frame)

@@ -108,8 +108,6 @@ class _Injection:
     fault: Fault
     peers: list[Replica]
     """The node's peers at the time of injection."""
-    end: Callable[[], None] | None = None
-    """Ends a fault that cannot simply be reversed."""
     over: bool = False
     cut: bool = False
     """Whether a flapping link is currently cut."""
@@ -132,7 +130,7 @@ class Simulation:
             trace.begin(self.timeline, configuration, self._mode)
         self._network = Network(self.timeline, self._rng("network"), configuration.wire, self._deliver, trace)
         self._network.on_part = self._deliver_part
-        self._members = Members(self.timeline, configuration, self._build)
+        self._members = Members(configuration, self._build)
         self._moves = Moves(self.timeline, self._members, configuration)
         self._retries = RetryingClients(self.timeline, self._members, configuration)
         self._replicas = self._members.present
@@ -486,11 +484,6 @@ class Simulation:
             replica.disk.fill() if begins else replica.disk.make_room()
         elif kind == configurations.DISK_FAILURE:
             replica.disk.fail_next = begins
-        elif kind == configurations.REPLACE:
-            if begins:
-                injection.end = self._members.replace(fault.node, fault.lasts_s, self._rng(f"epoch after {fault.node}"))
-            elif injection.end is not None:
-                injection.end()
         elif kind == configurations.MOVE:
             if begins:
                 self._moves.request(fault.node)

@@ -15,7 +15,6 @@ from harness.mutants import (
     KEEPS_DROPPED_TOMBSTONE,
     LEAP,
     PAXOS,
-    PAXOS_JOINING,
     PAXOS_MEMORY,
     PAXOS_SCANS,
     PAXOS_SLOW_JOURNAL,
@@ -28,37 +27,38 @@ from harness.mutants import (
 from harness.raft_mutants import RAFT
 
 from paxoskv.sim import run
-from paxoskv.sim.configuration import Configuration, draw
+from paxoskv.sim.configuration import Configuration, add_moves, draw
 
 # By mode and mutant: a seed (default 0), or separate seeds for the configuration and the schedule.
 SEEDS = Path(__file__).with_name("mutant_seeds.json")
 SEEDS_MAX = 20
 SEEDS_MAX_TO_REWRITE = 2000
-# Caught by fixed schedules instead: tests/scenarios and tests/paxos/test_replacement.py.
+# Caught by fixed schedules instead: tests/scenarios and tests/raft/test_joining.py.
 TOO_RARE = {
-    "a joining node copies from one replica alone",
-    "copied promise blocks a chosen register",
+    "a joining node votes",
+    "a joining node votes as soon as it runs",
     "late forward results credited to a later ballot",
     "in-doubt operations resolved from promises",
     "duplicate gets its latest tentative result",
 }
+NEEDS_MOVES = {"sync page loads a record twice"}
 
 
 @pytest.mark.parametrize(
     "mutant",
     [
         mutant
-        for mutant in PAXOS + PAXOS_SCANS + PAXOS_STEPS + PAXOS_TOMBSTONE_GC + PAXOS_JOINING + PAXOS_MEMORY
+        for mutant in PAXOS + PAXOS_SCANS + PAXOS_STEPS + PAXOS_TOMBSTONE_GC + PAXOS_MEMORY
         if mutant.name not in TOO_RARE
     ],
     ids=str,
 )
 @pytest.mark.slow
 def test_the_simulator_catches_each_paxos_mutant(mutant: Mutant) -> None:
-    _find(mutant, "paxos", draw)
+    _find(mutant, "paxos", (lambda seed: add_moves(draw(seed))) if mutant.name in NEEDS_MOVES else draw)
 
 
-@pytest.mark.parametrize("mutant", RAFT, ids=str)
+@pytest.mark.parametrize("mutant", [mutant for mutant in RAFT if mutant.name not in TOO_RARE], ids=str)
 @pytest.mark.slow
 def test_the_simulator_catches_each_raft_mutant(mutant: Mutant) -> None:
     _find(mutant, "raft", lambda seed: draw(seed, "raft"))

@@ -56,7 +56,7 @@ def test_rounding_errors_do_not_stall_virtual_time() -> None:
     rng = random.Random("clock")
     network = Network(timeline, rng, configuration.wire, lambda *_: None)
     replica = Replica(1, configuration, mode, timeline, network, rng, None)
-    replica.set_membership(1, ClusterMap.of((1,)), {})
+    replica.set_membership(ClusterMap.of((1,)), {})
     replica.start()
     # A tick takes two steps, the timer and the iteration, or four if the timer fires early.
     timeline.run(float("inf"), lambda: engine.ticks >= _TICKS or timeline.steps > 4 * _TICKS)

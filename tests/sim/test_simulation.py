@@ -10,7 +10,7 @@ from harness.digests import digest
 from harness.mutants import Mutant, planted
 
 from paxoskv.sim import run
-from paxoskv.sim.configuration import CRASH, REPLACE, Fault, draw, fault_kinds
+from paxoskv.sim.configuration import Fault, draw, fault_kinds
 from paxoskv.sim.simulation import Simulation
 from paxoskv.sim.trace import Trace
 
@@ -175,14 +175,6 @@ def test_the_cluster_recovers_from_overlapping_faults() -> None:
         for kind in ("crash", "pause", "partition", "cut-one-way", "flap", "lossy-link", "disk-stall", "disk-full")
     ]
     assert run.simulate(replace(configuration, faults=tuple(faults))).failure is None
-
-
-def test_a_fault_does_not_start_a_new_node_that_has_no_configuration_yet() -> None:
-    """Otherwise it would run in the first epoch as a separate cluster."""
-    faults = (Fault(REPLACE, 0, 0.0, 100.0, 2, 1, 0.0), Fault(CRASH, 5, 0.0, 0.001, 2, 2, 0.0))
-    simulation = Simulation(replace(draw(2, "raft", 3, 60), faults=faults))
-    assert simulation.run().failure is None
-    assert simulation._members.everybody[4].disk.incarnation == 1
 
 
 def test_simulations_restore_the_garbage_collector_settings() -> None:
