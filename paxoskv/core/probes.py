@@ -3,8 +3,6 @@
 The counts are shared by all engines in a process, and no engine reads them.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from typing import Final
 
 
@@ -30,12 +28,3 @@ _PROBES: Final[list[Probe]] = []
 def probe_counts(mode: str) -> dict[str, int]:
     """Return the counts of the mode's probes since the process began. Its engine must have been imported."""
     return {probe.name: probe.count for probe in _PROBES if mode in probe.modes}
-
-
-@contextmanager
-def probes_paused() -> Iterator[None]:
-    """Leave out the branches that run inside the context."""
-    counts = [probe.count for probe in _PROBES]
-    yield
-    for probe, count in zip(_PROBES, counts, strict=False):
-        probe.count = count

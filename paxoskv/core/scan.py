@@ -35,7 +35,7 @@ _PAGES_WAITING_MAX: Final = 65_536
 
 _MERGES_RUNS: Final = Probe("scan merges sorted runs", "paxos", "raft")
 _CUT_AT_UNSAVED: Final = Probe("scan page full of unsaved keys", "paxos", "raft")
-_CUT_BY_SIZE: Final = Probe("scan page cut by size", "paxos", "raft")
+_CUT_BY_SIZE: Final = Probe("scan page cut by size", "paxos")
 _STOPS_AT_END: Final = Probe("scan stops at its end key", "paxos", "raft")
 
 

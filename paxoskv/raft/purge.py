@@ -20,7 +20,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
-from paxoskv.core.probes import Probe
 from paxoskv.core.scan import LocalPages
 from paxoskv.raft.context import Context
 from paxoskv.raft.machine import StateMachine
@@ -33,8 +32,6 @@ _PURGED_MAX: Final = 32_768
 # After a page with this many tombstones, request the next one without waiting for a tick.
 _BUSY_KEYS: Final = 32
 _BATCH_KEYS_MAX: Final = 16_384
-
-_BATCH_FULL: Final = Probe("batch of tombstones full", "raft")
 
 
 class Purge:
@@ -147,10 +144,7 @@ class Purge:
         self._made = 0
         keys: list[bytes] = []
         for key, index in self._remembered.items():
-            if index > self._watermark:
-                break
-            if len(keys) == most:
-                _BATCH_FULL.hit()
+            if index > self._watermark or len(keys) == most:
                 break
             keys.append(key)
         for key in keys:

@@ -9,10 +9,13 @@ from typing import Final
 
 from paxoskv.core import errors
 from paxoskv.core.operations import Operation
+from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result
 from paxoskv.core.scan import LocalPages, PageBuilder, ScanOperation
 from paxoskv.raft.context import Context
 from paxoskv.raft.records import Records, parse
+
+_CUT_BY_SIZE: Final = Probe("scan page cut by size", "raft")
 
 
 class Scanner:
@@ -54,6 +57,7 @@ class Scanner:
         page_bytes = self._context.capacity.page_bytes
         for key in keys:
             if size > page_bytes:
+                _CUT_BY_SIZE.hit()
                 following = key
                 break
             record = resident.get(key)

@@ -9,7 +9,6 @@ import msgpack
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.quorum import is_majority
-from paxoskv.core.probes import probes_paused
 from paxoskv.core.slots import key_slot
 from paxoskv.paxos.ballot import ballot_of, round_of, show_version
 from paxoskv.paxos.engine import PaxosEngine
@@ -51,8 +50,7 @@ class RecoveryCheck:
         self._seen = state
         self._changes += 1
         if self._deleted_at >= 0 or not self._changes % _SAMPLED_CHANGES:
-            with probes_paused():
-                self._compare(engine, self._recover(engine.node))
+            self._compare(engine, self._recover(engine.node))
             if self._deleted_at <= self._disk.trimmed:
                 self._deleted_at = -1
 

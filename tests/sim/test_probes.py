@@ -1,0 +1,44 @@
+"""Random seeds reach every rare branch that has a probe."""
+
+from collections.abc import Iterator
+from itertools import count, islice
+
+import pytest
+
+from paxoskv.core.probes import probe_counts
+from paxoskv.sim import run
+from paxoskv.sim.configuration import Configuration
+
+RUNS_MAX = 150
+
+
+def stalling_runs(mode: str) -> Iterator[Configuration]:
+    """Yield the swarm runs in which journals stall, since they reach the most. Every other seed has moves."""
+    for seed in count():
+        moves = seed % 2 == 1
+        simulations = run.Simulations(mode, None, 200, (), True, moves, 3 if moves and mode == "paxos" else 0)
+        configuration = simulations.configuration(seed)
+        if configuration.commit_stall_s:
+            yield configuration
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+@pytest.mark.slow
+def test_random_runs_reach_every_probe(mode: str) -> None:
+    unreached = set(probe_counts(mode))
+    assert "scan stops at its end key" in unreached
+    for configuration in islice(stalling_runs(mode), RUNS_MAX):
+        report = run.simulate(configuration)
+        assert report.failure is None, f"seed {report.seed}"
+        unreached = {name for name in unreached if not report.marks[name]}
+        if not unreached:
+            break
+    assert not unreached
+
+
+@pytest.mark.slow
+def test_a_report_counts_only_its_own_run() -> None:
+    configuration = run.Simulations("paxos", 3, 30, ("cache_bytes=1",)).configuration(0)
+    first, second = run.simulate(configuration), run.simulate(configuration)
+    assert first.marks["eviction waits for a commit"]
+    assert first.marks == second.marks
