@@ -171,7 +171,7 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
     """Rewrite cluster.toml to replace nodes whose data is lost. Returns a map from old to new ids.
 
     Raises ConfigurationError and changes nothing if a node is unknown or intact, the cluster is running, the remaining
-    nodes would reject the change, or the file cannot be edited automatically.
+    voters are no majority, or the file cannot be edited automatically.
     """
     path = folder / CONFIG_NAME
     found = config.load(path)
@@ -195,13 +195,8 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
         raise ConfigurationError(
             f"{named} cannot be replaced; put back the original directory (never a copy), or {_remedy(found, lost)}"
         )
-    for other in found.nodes.values():
-        if other.id not in new:
-            identity = Identity(found.cluster, other.id, found.mode, nodes, found.epoch + 1)
-            try:
-                datafile.check(other.data / datafile.FILE, identity)
-            except StorageError as error:
-                raise ConfigurationError(f"{named} cannot be replaced now: {error}") from None
+    if objection := _check_survivors(found, lost):
+        raise ConfigurationError(f"{named} cannot be replaced now: {objection}")
     text = path.read_text(encoding="utf-8-sig")
     text = re.sub(r"(?m)^(epoch *= *)\d+", rf"\g<1>{found.epoch + 1}", text)
     for number, successor in new.items():
@@ -224,6 +219,23 @@ def replace(folder: Path, numbers: Collection[int]) -> dict[int, int]:
     # The file must be durable before any node stores the new epoch and starts rejecting the old one.
     datafile.sync(folder)
     return new
+
+
+def _check_survivors(found: ClusterConfig, lost: Collection[int]) -> str:
+    """Return why the other nodes could not replace the lost ones, or "" if they can."""
+    survivors = [node for node in found.nodes.values() if node.id not in lost]
+    joining = []
+    for node in survivors:
+        identity = Identity(found.cluster, node.id, found.mode, tuple(sorted(found.nodes)), found.epoch + 1)
+        try:
+            if datafile.check(node.data / datafile.FILE, identity).joining:
+                joining.append(node.id)
+        except StorageError as error:
+            return str(error)
+    # If no survivor has voted, the cluster has not formed yet.
+    if len(joining) < len(survivors) and not _majority_stays(found, [*lost, *joining]):
+        return f"no majority is left without {_named(joining)}, which never finished joining"
+    return ""
 
 
 def _log_path(configuration: ClusterConfig, number: int) -> Path:

@@ -95,8 +95,8 @@ def _check_permissions(path: Path) -> None:
             continue  # Later checks report missing files and other errors.
 
 
-def check(path: Path, identity: Identity) -> None:
-    """Raise StorageError unless the stopped node `identity` has intact data at `path`. Changes no data."""
+def check(path: Path, identity: Identity) -> Membership:
+    """Verify the stopped node `identity` without changing its data, and return its membership. Raises StorageError."""
     check_sqlite_version()
     if not path.exists():
         raise refusal(path, "is missing")
@@ -104,6 +104,7 @@ def check(path: Path, identity: Identity) -> None:
     meta = integrity.check_content(path, path.stat().st_size, identity)
     if meta["incarnation"]:
         read_journal(path, meta)
+    return Membership.from_metadata(meta)
 
 
 def read_identity(path: Path) -> Identity:

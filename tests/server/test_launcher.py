@@ -19,6 +19,7 @@ from paxoskv.local import launcher
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.server import config
 from paxoskv.storage import datafile
+from paxoskv.storage.sqlite import SqliteStorage
 
 
 def refusal(folder: Path, nodes: int | None = None, base_port: int | None = None) -> str:
@@ -162,6 +163,24 @@ def test_a_power_cut_while_a_node_is_replaced_leaves_the_old_configuration_or_th
         found.append((tmp_path / "after" / path.name).read_text())
     assert set(found) == {before, after}
     assert found[-1] == after
+
+
+async def test_a_node_that_has_not_joined_does_not_count_towards_the_surviving_majority(tmp_path: Path) -> None:
+    found = with_data(tmp_path, 3, 1, 2)
+    before = found.path.read_text()
+
+    async def make_voter(number: int) -> None:
+        data = found.node(number).data
+        storage = await SqliteStorage.open(data, datafile.read_identity(data / datafile.FILE))
+        await storage.remember(lambda membership: membership.joined(founding=False))
+        await storage.close()
+
+    await make_voter(1)
+    with pytest.raises(ConfigurationError, match=r"node 3 cannot be replaced now: .* without node 2"):
+        launcher.replace(tmp_path, [3])
+    assert found.path.read_text() == before
+    await make_voter(2)
+    assert launcher.replace(tmp_path, [3]) == {3: 4}
 
 
 def test_an_impossible_replacement_changes_nothing(tmp_path: Path) -> None:
