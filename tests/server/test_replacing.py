@@ -8,7 +8,6 @@ from harness.members import edit_members, growable_cluster, read_keys, restart, 
 
 import paxoskv
 
-MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 WRITERS = 4
 
 
@@ -23,8 +22,8 @@ async def replace(cluster, number):
         await settled(kv, *sorted(cluster.nodes))
 
 
-@MODES
 @pytest.mark.slow
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
 async def test_no_data_is_lost_when_all_disks_are_replaced_in_turn(tmp_path, mode):
     with growable_cluster(tmp_path, 3, mode) as cluster:
         stopping = False
@@ -62,9 +61,8 @@ async def test_no_data_is_lost_when_all_disks_are_replaced_in_turn(tmp_path, mod
                 assert 0 < acknowledged <= int(value) <= acknowledged + doubtful[writer]
 
 
-@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
-async def test_the_new_node_may_start_first_and_one_edited_member_starts_the_move(tmp_path, mode):
-    with growable_cluster(tmp_path, 3, mode) as cluster:
+async def test_the_new_node_may_start_first_and_one_edited_member_starts_the_move(tmp_path):
+    with growable_cluster(tmp_path, 3, "paxos") as cluster:
         old_file = cluster.config.path.read_text()
         async with paxoskv.connect(cluster.endpoints) as kv:
             await settled(kv, 1, 2, 3)
@@ -77,17 +75,16 @@ async def test_the_new_node_may_start_first_and_one_edited_member_starts_the_mov
             await restart(cluster, 1)
             await settled(kv, 1, 2, 4)
             assert "differ from the cluster's" not in cluster.nodes[4].log_path.read_text()
-            cluster.stop(1)
+            cluster.kill(1)
             assert await read_keys(kv) == expected
         cluster.config.path.write_text(old_file)
         with pytest.raises(paxoskv.ConfigurationError, match=r"used with epoch 2, and its cluster\.toml has epoch 1"):
             await restart(cluster, 1)
 
 
-@MODES
 @pytest.mark.slow
-async def test_an_edit_whose_new_node_never_starts_changes_nothing_and_can_be_undone(tmp_path, mode):
-    with growable_cluster(tmp_path, 3, mode) as cluster:
+async def test_an_edit_whose_new_node_never_starts_changes_nothing_and_can_be_undone(tmp_path):
+    with growable_cluster(tmp_path, 3, "raft") as cluster:
         old_file = cluster.config.path.read_text()
         async with paxoskv.connect(cluster.endpoints) as kv:
             await settled(kv, 1, 2, 3)

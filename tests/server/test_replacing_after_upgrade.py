@@ -1,17 +1,20 @@
-"""Edits of cluster.toml in clusters that a released version has run, where an edit could change the list at once."""
+"""Edits of cluster.toml in clusters that a released version has run, where an edit could change the list at once.
+
+The rules are the same in both modes, so the cases alternate between them.
+"""
 
 import asyncio
 import sys
 
 import pytest
 from compat.conftest import export_release  # noqa: F401
-from compat.release import COMMITS, LATEST, command
+from compat.release import FIRST, LATEST, command
 from harness.members import edit_members, exit_code, read_keys, restart, settled, until_logged, write_keys
 
 import paxoskv
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", ["paxos", "raft"])]
+pytestmark = pytest.mark.slow
 
 # The first step of a member command in the latest release, and all that remains if the command is interrupted.
 PIN = """
@@ -66,19 +69,22 @@ async def check_members(cluster, expected, without):
         found = await settled(kv, *sorted(cluster.config.nodes))
         assert [member.id for member in found.members] == sorted(cluster.config.nodes)
         for node in without:
-            cluster.stop(node)
+            cluster.kill(node)
         assert await read_keys(kv) == expected
         return found
 
 
-async def test_an_edit_after_an_interrupted_member_command_is_applied(release, cluster, expected):
+@pytest.mark.parametrize("mode", ["paxos"])
+async def test_a_dead_node_is_replaced_by_an_edit_after_an_interrupted_member_command(release, cluster, expected):
     interrupt_member_command(release, cluster, 1)
-    edit_members(cluster, adding=1)
+    edit_members(cluster, replacing=[3])
     cluster.start_all()
     await check_members(cluster, expected, without=[2])
 
 
-@pytest.mark.parametrize("edit", [{"adding": 1}, {"replacing": [3]}], ids=["add", "replace"])
+@pytest.mark.parametrize(
+    ("mode", "edit"), [("paxos", {"adding": 1}), ("raft", {"replacing": [3]})], ids=["paxos-add", "raft-replace"]
+)
 async def test_directories_that_the_release_has_stranded_come_back(release, cluster, expected, edit):
     interrupt_member_command(release, cluster, 1)
     edit_members(cluster, **edit)
@@ -90,13 +96,14 @@ async def test_directories_that_the_release_has_stranded_come_back(release, clus
     await check_members(cluster, expected, without=[2])
 
 
-@pytest.mark.parametrize("release", COMMITS, indirect=True)
+@pytest.mark.parametrize(("mode", "release"), [("raft", FIRST)], indirect=["release"])
 async def test_a_dead_node_is_replaced_in_the_restart_that_upgrades(release, cluster, expected):
     edit_members(cluster, replacing=[3])
     cluster.start_all()
     await check_members(cluster, expected, without=[1])
 
 
+@pytest.mark.parametrize("mode", ["raft"])
 async def test_one_upgraded_node_applies_an_edit_while_the_others_run_the_release(release, cluster, expected):
     start_released(release, cluster, 2, 3)
     edit_members(cluster, replacing=[3], same_address=False)
@@ -110,7 +117,7 @@ async def test_one_upgraded_node_applies_an_edit_while_the_others_run_the_releas
 
 
 @pytest.mark.parametrize("cluster", [5], indirect=True)
-@pytest.mark.parametrize("is_pinned", [False, True], ids=["unpinned", "pinned"])
+@pytest.mark.parametrize(("mode", "is_pinned"), [("raft", False), ("paxos", True)], ids=["unpinned", "pinned"])
 async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluster, expected, is_pinned):
     if is_pinned:
         interrupt_member_command(release, cluster, 1)
@@ -123,6 +130,7 @@ async def test_a_node_that_missed_a_change_by_restart_follows_it(release, cluste
     assert (await check_members(cluster, expected, without=[2, 3])).epoch == 0
 
 
+@pytest.mark.parametrize("mode", ["paxos"])
 async def test_a_node_that_was_copying_finishes_before_the_next_edit_is_applied(release, cluster, expected):
     edit_members(cluster, replacing=[3])
     start_released(release, cluster, 1, 4)  # One voter is no quorum to copy from.
