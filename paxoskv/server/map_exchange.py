@@ -47,7 +47,7 @@ class MapExchange:
     def pin(self) -> None:
         """Start storing the first map (N2), unless this node is about to restart with another."""
         membership = self._storage.membership
-        if not (membership.pinned or membership.joining or self._is_pinning or self._context.exit.done()):
+        if not (membership.pinned or membership.joining or self._is_pinning or self._is_relisting()):
             self._is_pinning = True
             self._context.spawn(self._store_first_map())
 
@@ -65,6 +65,8 @@ class MapExchange:
         context = self._context
         if not context.cluster_map.epoch:
             self._compare_lists(hello)
+        if self._is_relisting():
+            raise ProtocolError(f"node {context.id} is restarting with another node list")
         if hello.map_epoch > context.cluster_map.epoch:
             self._learn(hello, _decode(hello.cluster_map))
         if hello.joining and not self._storage.membership.joining and hello.node > context.cluster_map.last_id:
@@ -90,6 +92,11 @@ class MapExchange:
             # The edit that gave this node its list may still have to be applied, as a move.
             first = ClusterMap.initial(members, config_epoch=max(membership.epoch - 1, 1))
             self._context.request_exit(Relisted(first, hello.node))
+
+    def _is_relisting(self) -> bool:
+        """Whether this node is leaving its list. It must then neither pin that list nor store a map of it (N6)."""
+        stopping = self._context.exit
+        return stopping.done() and isinstance(stopping.result(), Relisted)
 
     def _has_cluster_id(self, hello: peer.PeerHello) -> bool:
         return bool(self._cluster.id) and self._cluster.id == hello.cluster_id

@@ -1,6 +1,6 @@
 """Rules N6 and N7: reunites voters whose data directories hold different node lists (protocol.md section 7).
 
-Versions up to 0.1.0 replace the list of an unpinned directory when it is started with an edited cluster.toml, so an
+Earlier releases replace the list of an unpinned directory when it is started with an edited cluster.toml, so an
 upgraded cluster may be split between two lists. At most one of them can have made progress, and all voters end up with
 that one. A later list has a higher last id, and is no shorter.
 """

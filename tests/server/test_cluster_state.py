@@ -209,6 +209,22 @@ async def test_an_edit_after_an_interrupted_member_command_splits_only_the_mutan
     assert one.peers.has_quorum() != is_mutated
 
 
+async def test_a_node_that_is_about_to_take_another_list_learns_no_map_of_its_own_list(cluster):
+    for number in (1, 2):
+        await cluster.create_voter(number, cluster_id="ours")
+    two = (await cluster.start(2)).peers.hello()
+    await cluster.stop(2)
+    one = await cluster.start(1)
+    first = one.context.cluster_map
+    chosen = first.begin_move(first.members[:2], 0)
+    with pytest.raises(errors.ProtocolError):
+        one.peers.check_hello(replace(two, node=3, storage_uuid="three", nodes=(1, 2, 3, 4)))
+    assert one.context.exit.result().first_map.ids == (1, 2, 3, 4)
+    with pytest.raises(errors.ProtocolError, match="is restarting"):
+        one.peers.check_hello(replace(two, pinned=True, map_epoch=chosen.epoch, cluster_map=chosen.encode()))
+    assert one.driver.engine.cluster_map.epoch == 0
+
+
 async def test_the_map_of_a_copied_disk_is_not_installed(cluster):
     for number in (1, 2):
         await cluster.create_voter(number, cluster_id="ours")
@@ -219,6 +235,18 @@ async def test_the_map_of_a_copied_disk_is_not_installed(cluster):
     with pytest.raises(errors.ProtocolError, match="restored from a copy"):
         one.peers.check_hello(replace(two.peers.hello(), process_nonce=1, map_epoch=2, cluster_map=forked.encode()))
     assert one.driver.engine.cluster_map.epoch == 0
+
+
+async def test_a_change_of_placement_supersedes_a_waiting_edit(cluster):
+    for number in (1, 2, 3):
+        await cluster.create_voter(number, cluster_id="ours", features="cluster-map")
+    one = await cluster.start(1, "cluster-map")
+    edit_members(cluster, adding=1)
+    await cluster.start(2, "cluster-map")
+    await until(one.peers.has_quorum)
+    joint = one.members.preview(lambda current: move_plan.without_nodes(current, [3]))
+    assert move_plan.from_file(one.context.cluster_map, cluster.config, {4: "disk"}, (1, 2, 3))
+    assert move_plan.from_file(joint.finish_move(), cluster.config, {4: "disk"}, (1, 2, 3)) is None
 
 
 async def test_the_first_move_waits_for_a_listed_node_that_has_never_voted(cluster):

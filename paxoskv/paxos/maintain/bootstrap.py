@@ -1,7 +1,7 @@
 """Bootstrap: how a node with a new disk becomes a voter without a move (protocol.md section 7).
 
-It applies only to a node that is in the node list of a fully replicated cluster at map epoch 0: one that a version up
-to 0.1.0 added, or a founder that no peer vouches for. All other joins are moves.
+It applies only to a node that is in the node list of a fully replicated cluster at map epoch 0: one that an earlier
+release added, or a founder that no peer vouches for. All other joins are moves.
 
 The node may replace a lost disk whose votes others have counted. It pages through the key space on a quorum of voters
 and handles each page as follows:
