@@ -109,7 +109,18 @@ class MemberCalls:
         """Abort the move that adds `joiner`, and add the candidate in its place."""
         context = self._context
         aborted = context.cluster_map
-        await self._abort(aborted.epoch)
+        move_plan.check_abort_quorum(aborted, self._reachable())
+        try:
+            await self._abort(aborted.epoch)
+        except _Stuck:
+            raise
+        except (move_plan.Busy, OutcomeUnknown) as error:
+            # A repeat that found the joiner gone would report success.
+            raise _Stuck(
+                f"the join of node {joiner} may have been aborted, and no replacement was admitted: {error}; if "
+                f"node {joiner} is still a member, try again, and otherwise start the new node with "
+                "`paxoskv serve --join`"
+            ) from None
         # Only this call knows whom the joiner was replacing, so it waits for the members itself.
         deadline = context.now() + _SETTLE_S_MAX
         while True:

@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from harness.members import (
@@ -21,10 +22,11 @@ from paxoskv.client import members
 from paxoskv.client.calls import call
 from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.security.users import Rights
+from paxoskv.server import member_calls
 from paxoskv.server.calls import CallTable
 from paxoskv.server.member_calls import MemberCalls
 from paxoskv.wire import users
-from paxoskv.wire.members import CHANGE, Abort, ChangeRequest, Remove
+from paxoskv.wire.members import CHANGE, Abort, Candidate, ChangeRequest, Remove, Replace
 
 
 async def lose_joiner(kv, cluster, number):
@@ -121,15 +123,30 @@ async def test_only_an_admin_aborts_while_the_users_cannot_be_confirmed(tmp_path
             await settled(kv, 1)
 
 
-@pytest.mark.parametrize("change", [Abort(1), Remove((2,))])
-async def test_an_abort_that_comes_too_late_ends_the_command_with_the_remedy(change):
+async def change_with_undecided_abort(change, nodes, up):
+    """Request a change from a cluster that is adding a node, and whose aborts time out."""
+
     async def time_out(epoch, dry_run):
         raise paxoskv.OutcomeUnknown("undecided")
 
-    context = SimpleNamespace(cluster_map=ClusterMap.of([1]).begin_move(map(Member, (1, 2)), 0))
+    joint = ClusterMap.of(range(1, nodes + 1)).begin_move(map(Member, range(1, nodes + 2)), 0)
+    context = SimpleNamespace(cluster_map=joint)
     storage = SimpleNamespace(membership=SimpleNamespace(joining=False))
-    listed = SimpleNamespace(members=[SimpleNamespace(id=1, up=True), SimpleNamespace(id=2, up=False)])
+    listed = SimpleNamespace(members=[SimpleNamespace(id=node, up=node in up) for node in joint.ids])
     calls = CallTable()
     MemberCalls(context, storage, None, SimpleNamespace(abort=time_out, describe=lambda: listed)).register(calls)
+    return await calls.by_name[CHANGE].handler(None, ChangeRequest(change, False))
+
+
+@pytest.mark.parametrize("change", [Abort(1), Remove((2,))])
+async def test_an_abort_that_comes_too_late_ends_the_command_with_the_remedy(change):
     with pytest.raises(paxoskv.OutcomeUnknown, match=r"may already have finished on unreachable nodes \(2\).*salvage"):
-        await calls.by_name[CHANGE].handler(None, ChangeRequest(change, False))
+        await change_with_undecided_abort(change, 1, up=(1,))
+
+
+async def test_the_client_may_not_repeat_a_replacement_whose_abort_is_undecided(monkeypatch):
+    """If the abort took effect meanwhile, the repeat would find the node gone, and succeed without a replacement."""
+    monkeypatch.setattr(member_calls, "_find_standby", AsyncMock(return_value=Candidate("a:1", "a:2", "", "disk")))
+    with pytest.raises(paxoskv.OutcomeUnknown, match=r"no replacement was admitted.*serve --join"):
+        await change_with_undecided_abort(Replace(4, ""), 3, up=(1, 2, 3))
+    assert (await change_with_undecided_abort(Replace(4, ""), 3, up=(1,))).outcome == "busy"
