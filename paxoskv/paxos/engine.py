@@ -345,6 +345,9 @@ class PaxosEngine:
         self.context.advance(now)
         self.mover.offer(chosen)
 
+    def required_majorities(self) -> tuple[tuple[int, ...], ...]:
+        return self.cluster_map.replica_sets()
+
     def move_progress(self) -> MoveProgress:
         synced = self.cluster_map.move is None or self.sync.is_complete
         fraction = 1.0 if synced else min(self.sync.fraction, 0.99)

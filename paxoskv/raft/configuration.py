@@ -7,6 +7,7 @@ import msgspec
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.placement import ReplicaSet
+from paxoskv.cluster.quorum import majority
 
 POSITION_BITS: Final = 20
 """The low bits of a version are the operation's position in its entry."""
@@ -40,6 +41,12 @@ class Configuration:
     def _joint_votes(self, new_voters: int) -> int:
         """Return the fewest new voters that intersect each of their majorities (C2)."""
         return (new_voters + 1) // 2
+
+    def required_majorities(self) -> tuple[tuple[int, ...], ...]:
+        """Return the sets of voters whose majorities together make a quorum."""
+        voters = self.voters
+        leaving = len(set(voters.old).difference(voters.new))
+        return (voters.old,) if majority(voters.old) - leaving >= voters.new_votes else (voters.old, voters.new)
 
     def permits(self, proposal: ClusterMap) -> bool:
         """Whether a proposed map may come next. It may begin or abort a move, but never change the old voters (C2)."""

@@ -271,6 +271,9 @@ class RaftEngine:
         self.context.advance(now)
         self.membership.learn(chosen)
 
+    def required_majorities(self) -> tuple[tuple[int, ...], ...]:
+        return self.membership.required_majorities()
+
     def move_progress(self) -> MoveProgress:
         move = self.context.map.move
         is_joining = move is not None and self.node in move.joining

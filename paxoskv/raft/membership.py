@@ -81,6 +81,13 @@ class Membership:
         context.update_reachability()
         self._on_change()
 
+    def required_majorities(self) -> tuple[tuple[int, ...], ...]:
+        """See `ClusterEngine`. A log that is behind the chosen map does not show which step a move has reached."""
+        chosen = self._context.map
+        if self._log.configurations and self._active.map.epoch >= chosen.epoch:
+            return self._active.required_majorities()
+        return chosen.replica_sets()
+
     # Storing and announcing the chosen map.
 
     def restore(self, chosen: ClusterMap) -> None:

@@ -97,6 +97,23 @@ def test_newcomer_lost_after_the_joint_entry_blocks_neither_elections_nor_the_ab
         assert cluster.run(1, get()).value == b"w"
 
 
+@pytest.mark.parametrize(
+    ("nodes", "new", "joint"),
+    [(1, (1, 2), ((1,),)), (3, (1, 2, 3, 4), ((1, 2, 3),)), (3, (1, 2, 4), ((1, 2, 3), (1, 2, 4)))],
+)
+def test_the_required_majorities_follow_the_steps_of_a_move(nodes, new, joint):
+    cluster = purging(nodes)
+    begin(cluster, *new)
+    leader, old = cluster.engine(1), tuple(range(1, nodes + 1))
+    assert leader.required_majorities() == (old,)
+    assert cluster.engine(new[-1]).required_majorities() == (old, new)
+    assert step_until(cluster, lambda: leader.context.voters.is_joint)
+    assert leader.required_majorities() == joint
+    assert step_until(cluster, lambda: not leader.context.voters.is_joint)
+    assert leader.cluster_map.move is not None
+    assert leader.required_majorities() == (new,)
+
+
 def test_old_voters_cannot_act_if_the_new_ones_could_have_finished_without_them():
     cluster = purging()
     begin(cluster, 1, 2, 4)
