@@ -18,7 +18,7 @@ from paxoskv.core.operations import Argument
 from paxoskv.core.results import Result
 from paxoskv.core.text import shown
 from paxoskv.sim.history import outcome_of
-from paxoskv.sim.move_world import PaxosMoveWorld, RaftMoveWorld
+from paxoskv.sim.move_world import PaxosMoveWorld, RaftMoveWorld, RivalsWorld
 from paxoskv.sim.paxos_world import PaxosWorld
 from paxoskv.sim.raft_world import RaftWorld
 from paxoskv.sim.world import HELD, Bounds, Step, World
@@ -47,6 +47,8 @@ class Exploration:
 
 def begin(bounds: Bounds) -> World:
     """Return the initial state."""
+    if bounds.rivals:
+        return RivalsWorld(bounds)
     if bounds.move_to:
         return RaftMoveWorld(bounds) if bounds.mode == "raft" else PaxosMoveWorld(bounds)
     return RaftWorld(bounds) if bounds.mode == "raft" else PaxosWorld(bounds)

@@ -1,16 +1,20 @@
 """States of the exhaustive search in which a move is about to finish, and operators try to abort it."""
 
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Any
 
 from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.cluster.quorum import is_majority
 from paxoskv.core.system_keys import MAP_KEY
+from paxoskv.paxos.ballot import round_of
+from paxoskv.paxos.messages import MapStatus, Reads, Versions
 from paxoskv.paxos.register import user_view
 from paxoskv.sim.canonical import namings
 from paxoskv.sim.paxos_world import PaxosWorld
 from paxoskv.sim.raft_world import RaftWorld
 from paxoskv.sim.world import SETTLE_TICKS, Bounds, Node, Step, World
+from paxoskv.wire import peer
 
 
 class MoveWorld(World):
@@ -18,12 +22,14 @@ class MoveWorld(World):
 
     joint: ClusterMap
     aborts: int
+    aborters: tuple[int, ...]
     outcome: ClusterMap | None = None
     """The successor of the joint map, once any node has installed one."""
 
     def begin_move(self, bounds: Bounds) -> None:
         """Get the joint map chosen, and start the nodes that join."""
         self.aborts = bounds.aborts
+        self.aborters = self.first_map.ids
         self.joint = self.first_map.begin_move(map(Member, bounds.move_to), 0)
         self.namings = namings(bounds.size, range(1, bounds.size + 1))
         self.order = self.namings[0]
@@ -51,7 +57,7 @@ class MoveWorld(World):
         self.end_iteration(number)
 
     def passing(self) -> Iterator[Step]:
-        for number in self.first_map.ids:
+        for number in self.aborters:
             if self.aborts and self.map_of(number) == self.joint:
 
                 def abort(after: World, number: int = number) -> None:
@@ -137,6 +143,35 @@ class PaxosMoveWorld(MoveWorld, PaxosWorld):
 
     def operators(self) -> tuple[Any, ...]:
         return *super().operators(), self.may_finish
+
+
+class RivalsWorld(PaxosMoveWorld):
+    """A smaller search, which finishes with three old replicas.
+
+    The first rival has read the joint map and begun to swap it. Only the second may abort, and its first ballot is
+    already the highest. Nodes learn of a map from each other only once the search is quiescent.
+    """
+
+    def __init__(self, bounds: Bounds) -> None:
+        super().__init__(bounds)
+        assert bounds.rivals is not None
+        finisher, aborter = bounds.rivals
+        self.may_finish, self.aborters = False, (aborter,)
+        self.propose(finisher, self.joint.finish_move())
+        while reads := [each for each in self.frames if _has_only(each[2], (Reads, Versions))]:
+            self.frames.remove(reads[0])
+            self.deliver(*reads[0])
+        promised = max(node.peek().records.resident[MAP_KEY].promised for node in self.nodes.values())
+        self.nodes[aborter].engine.mover.abort._round = round_of(promised)
+
+    def prune(self) -> None:
+        self.frames = [each for each in self.frames if not _has_only(each[2], (MapStatus,))]
+        super().prune()
+
+
+@lru_cache(maxsize=100_000)
+def _has_only(frame: bytes, kinds: tuple[type, ...]) -> bool:
+    return all(isinstance(PaxosWorld.codec.decode(message), kinds) for message in peer.open_frame(frame)[1])
 
 
 class RaftMoveWorld(MoveWorld, RaftWorld):

@@ -61,6 +61,8 @@ class Bounds:
     """Start near the end of a move to these members. The ids of those that join continue from `nodes`."""
     aborts: int = 1
     """With `move_to`: maximum number of requests to abort the move."""
+    rivals: tuple[int, int] | None = None
+    """Paxos, with `move_to`: search only the race of these two nodes' ballots. See `move_world.RivalsWorld`."""
 
     @property
     def size(self) -> int:

@@ -412,6 +412,7 @@ def test_all_nodes_follow_the_leader_in_the_initial_state(slow_disks: bool) -> N
 
 
 GROWING = Bounds((), nodes=1, move_to=(1, 2))
+REPLACING = Bounds((), move_to=(1, 2, 4), rivals=(1, 3))
 _CHOOSE_VALUE = "paxoskv.paxos.move.abort:Abort._choose_value"
 
 
@@ -421,6 +422,8 @@ _CHOOSE_VALUE = "paxoskv.paxos.move.abort:Abort._choose_value"
         pytest.param(GROWING, id="one node grows to two"),
         pytest.param(dataclasses.replace(GROWING, mode="raft"), id="raft"),
         pytest.param(Bounds((), nodes=1, move_to=(2,), aborts=2, losses=1), id="a loss", marks=pytest.mark.slow),
+        pytest.param(REPLACING, id="one of three is replaced", marks=pytest.mark.slow),
+        pytest.param(Bounds((), move_to=(1, 2, 3, 4), rivals=(1, 2)), id="three grow to four", marks=pytest.mark.slow),
     ],
 )
 def test_an_abort_that_races_with_a_finish_violates_nothing(bounds: Bounds) -> None:
@@ -430,12 +433,13 @@ def test_an_abort_that_races_with_a_finish_violates_nothing(bounds: Bounds) -> N
     assert found.states > 20
 
 
-def test_search_catches_an_abort_that_overwrites_the_final_map() -> None:
+@pytest.mark.parametrize(("bounds", "rule"), [(GROWING, "M1"), pytest.param(REPLACING, "M13", marks=pytest.mark.slow)])
+def test_search_catches_an_abort_that_overwrites_the_final_map(bounds: Bounds, rule: str) -> None:
     def choose(self: Any, found: ClusterMap) -> ClusterMap:
         return self._context.placement.map.abort_move()
 
     with planted(MethodMutant("abort overwrites the final map", "M13", _CHOOSE_VALUE, choose)):
-        assert "(M1)" in explore(GROWING).violation
+        assert f"({rule})" in explore(bounds).violation
 
 
 def test_search_catches_old_replicas_that_choose_the_final_map_alone() -> None:
