@@ -167,9 +167,14 @@ class NativeWorkload:
         """Write the cold keys, and make about `count` calls."""
         cold = {COLD_PREFIX + b"%02d" % number: b"cold value %d" % number for number in range(cold_keys)}
         try:
-            await asyncio.gather(self._client.put_many(cold), run_in_bursts(self._world, self._rng, count, self._call))
+            await asyncio.gather(self._start_up(cold), run_in_bursts(self._world, self._rng, count, self._call))
         finally:
             await self._kv.close()
+
+    async def _start_up(self, cold: dict[bytes, bytes]) -> None:
+        # All clients begin with the same call at the same moment, as the workers of one application do.
+        await self._client.execute((operations.APPEND, LEDGERS[0], self._world.history.new_token(), None), 5.0)
+        await self._client.put_many(cold)
 
     async def _call(self) -> None:
         await self._draw_call(self._rng.choice(_TIMEOUTS_S))

@@ -72,6 +72,8 @@ class Scenario:
     cold_keys: int
     """Keys that are written once, so that scans and moves have several pages."""
     clients: int
+    forked: bool
+    """Whether the clients are copies of one unused client, as forked workers are."""
     redis_clients: int
     watchers: int
     lockers: int
@@ -123,6 +125,7 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
         latency_s=rng.choice((0.0001, 0.0005, 0.003)),
         disk_s=rng.choice((0.0002, 0.001, 0.005)),
         batch_s=rng.choice((0.00002, 0.0002, 0.001)),
+        forked=rng.random() < 0.5,
     )
 
 

@@ -126,10 +126,9 @@ class _Simulation:
         share = scenario.operations // (scenario.clients + scenario.redis_clients)
         workload = Workload(scenario.workload, scenario.keys, 0.3, 0.3, world.new_rng("workload"), DATA_PREFIX)
         redis_workload = redis_client.new_workload(self._cluster)
-        # A deep copy of an unused client is what a forked worker has.
-        preloaded = draw_client(rng, endpoints) if rng.random() < 0.5 else None
+        preloaded = draw_client(rng, endpoints)
         for number in range(1, scenario.clients + 1):
-            kv = copy.deepcopy(preloaded) if preloaded else draw_client(rng, endpoints)
+            kv = copy.deepcopy(preloaded) if scenario.forked else draw_client(rng, endpoints)
             native = NativeWorkload(world, f"client-{number}", kv, workload)
             self._start_client(f"client-{number}", partial(native.run, share, scenario.cold_keys * (number == 1)))
         for number in range(1, scenario.redis_clients + 1):

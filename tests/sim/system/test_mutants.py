@@ -1,0 +1,174 @@
+"""Random seeds catch each mutant of the server and the client, so no check of the system simulator is vacuous.
+
+Seeds are tried in order. Only those whose scenario lacks the fault or the workload that a mutant needs are skipped.
+"""
+
+import asyncio
+import contextlib
+import itertools
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+import pytest
+from harness.mutants import MethodMutant, planted
+
+from paxoskv.client.routing import Router
+from paxoskv.cluster.quorum import is_majority
+from paxoskv.core import errors, operations
+from paxoskv.core.operations import Operation
+from paxoskv.core.retry import WriteIds
+from paxoskv.core.system_keys import MAP_KEY
+from paxoskv.server.checkpointer import Checkpointer
+from paxoskv.sim.system.scenario import Scenario, draw
+from paxoskv.sim.system.seeds import SystemSimulations, change
+from paxoskv.sim.system.simulation import simulate
+from paxoskv.watch.view import View
+
+pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+RUNS_MAX = 40
+SAFETY = ("illegal", "lost", "duplicate", "indefinite", "assertion")
+create_router, checkpoint, apply_batch = Router.__init__, Checkpointer._checkpoint, View.apply
+serials = itertools.count(0, 1 << 40)
+
+
+@dataclass(frozen=True)
+class Case:
+    name: str
+    replacements: dict[str, Callable]
+    kinds: tuple[str, ...]
+    """The failures that count as catching it."""
+    needs: Callable[[Scenario], object]
+    mode: str = "paxos"
+
+    def __str__(self):
+        return f"{self.name}, {self.mode}"
+
+    @contextlib.contextmanager
+    def planted(self):
+        with contextlib.ExitStack() as stack:
+            for where, function in self.replacements.items():
+                stack.enter_context(planted(MethodMutant(self.name, "", f"paxoskv.{where}", function)))
+            yield
+
+
+def has(scenario, *kinds):
+    return any(fault.kind in kinds for fault in scenario.faults)
+
+
+def draw_ids_at_creation(self, *arguments):
+    create_router(self, *arguments)
+    self.early_ids = WriteIds(next(serials))
+
+
+def needs_both_majorities(self):
+    context = self._context
+    is_new_up = is_majority(context.placement.replicas(MAP_KEY).new, {context.node, *context.up})
+    return is_new_up and is_majority(self._voters(), self.replies)
+
+
+async def trim_first(self):
+    await self._storage.trim(self._storage.boundary())
+    await asyncio.sleep(0.5)
+    await checkpoint(self)
+
+
+def write_unconditionally(self, state, read):
+    kind = operations.DELETE if state.value is None else operations.PUT
+    return Operation(kind, self._key, state.value)
+
+
+OWN_CLOCK = Case(
+    "a node expires keys by its own clock",
+    {"server.clocks:Clocks.time_ms": lambda self: self._machine.wall_ms()},
+    ("expiry", "lock"),
+    lambda scenario: has(scenario, "wrong-clock") and scenario.expirers and scenario.nodes > 2,
+)
+LIST_FROM_FILE = Case(
+    "a voter takes its node list from cluster.toml",
+    {"cluster.membership:Membership.with_file": lambda self, file: replace(self, epoch=file.epoch, nodes=file.nodes)},
+    ("liveness",),
+    lambda scenario: has(scenario, "edit-file"),
+)
+CASES = [
+    OWN_CLOCK,
+    replace(OWN_CLOCK, mode="raft"),
+    LIST_FROM_FILE,
+    replace(LIST_FROM_FILE, mode="raft"),
+    Case(
+        "forked clients share operation ids",
+        {
+            "client.routing:Router.__init__": draw_ids_at_creation,
+            "client.routing:Router._new_write_ids": lambda self: self.early_ids,
+        },
+        SAFETY,
+        lambda scenario: scenario.forked and scenario.clients > 1,
+    ),
+    Case(
+        "an abort needs the new replicas",
+        {"paxos.move.abort:Abort._is_decisive": needs_both_majorities},
+        ("liveness",),
+        lambda scenario: has(scenario, "lose-joiner") and scenario.nodes == 1,
+    ),
+    Case(
+        "a checkpoint trims the journal first",
+        {"server.checkpointer:Checkpointer._checkpoint": trim_first},
+        SAFETY,
+        lambda scenario: has(scenario, "kill-all") and scenario.journal_bytes < 1000,
+    ),
+    Case(
+        "a resend has no operation id",
+        {"core.retry:WriteCopies.resend": lambda self: b""},
+        ("duplicate",),
+        lambda scenario: has(scenario, "pause", "slow-link") and scenario.nodes > 1,
+    ),
+    Case(
+        "a lost reply is a definite error",
+        {"client.answers:unknown_outcome": lambda kind, address, reason: errors.Unavailable(reason)},
+        ("indefinite",),
+        lambda scenario: has(scenario, "pause", "disk-hang") and scenario.nodes < 3,
+    ),
+    Case(
+        "a transaction writes unconditionally",
+        {"redis.atomic.executor:_Batch._write": write_unconditionally},
+        SAFETY,
+        lambda scenario: scenario.redis_clients,
+    ),
+    Case(
+        "a lock's holder ignores the time",
+        {"client.coordination.lock:Lock.held": lambda self: self._valid_until > 0},
+        ("lock",),
+        lambda scenario: scenario.lockers and has(scenario, "pause-client") and scenario.duration_s > 4,
+    ),
+    Case(
+        "a watcher misses deletions",
+        {"watch.view:View.apply": lambda self, batch: [item for item in apply_batch(self, batch) if item.version]},
+        ("watch",),
+        lambda scenario: scenario.watchers and scenario.workload == "churn",
+    ),
+]
+
+
+def find(case):
+    """Return the first scenario that catches the mutant, and its failure."""
+    scenarios = filter(case.needs, (draw(seed, case.mode) for seed in itertools.count()))
+    with case.planted():
+        for scenario in itertools.islice(scenarios, RUNS_MAX):
+            failure = simulate(scenario).failure
+            if failure is not None and failure.kind in case.kinds:
+                return scenario, failure
+    pytest.fail(f"{RUNS_MAX} seeds miss this mutant")
+
+
+@pytest.mark.parametrize("case", CASES, ids=str)
+def test_a_random_seed_catches_the_mutant_and_passes_without_it(case):
+    scenario, _ = find(case)
+    assert simulate(scenario).failure is None
+
+
+def test_a_shrunk_run_is_smaller_and_still_fails():
+    scenario, failure = find(OWN_CLOCK)
+    with OWN_CLOCK.planted():
+        smaller = change(scenario, SystemSimulations("paxos").shrink(scenario.seed, failure.kind, lambda count: None))
+        assert simulate(smaller).failure.kind == failure.kind
+    assert has(smaller, "wrong-clock")
+    assert len(smaller.faults) < len(scenario.faults)
