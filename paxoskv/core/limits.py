@@ -36,6 +36,20 @@ class Retention:
 
 
 @dataclass(frozen=True, slots=True)
+class Flow:
+    """Raft's flow control: message sizes and send windows."""
+
+    append_bytes: int = 512 * 1024
+    """Maximum entry bytes per Append. A larger entry is sent by itself."""
+    window_bytes: int = 2 * 1024 * 1024
+    """Maximum entry bytes in flight to one follower."""
+    window_messages: int = 128
+    chunk_bytes: int = 256 * 1024
+    """Target size of a snapshot chunk. A chunk holds at least one record."""
+    window_chunks: int = 2
+
+
+@dataclass(frozen=True, slots=True)
 class Capacity:
     """Resource limits of one engine. At a limit, the engine rejects, drops or splits work.
 
@@ -92,5 +106,8 @@ class Capacity:
     """Records and bytes that a checkpoint writes between two commits. This costs about as much as a commit."""
     large_checkpoint_slice: tuple[int, int] = (1024, 16 * 1024 * 1024)
     """The same while checkpoints are behind. It doubles their throughput, but makes commits 2 to 3 times slower."""
+    log_bytes: int = 32 * 1024 * 1024
+    """Raft: applied log kept in memory. A follower that is further behind gets a snapshot."""
+    flow: Flow = field(default_factory=Flow)
     retention: Retention = field(default_factory=Retention)
     """Stored results of retryable writes. Raft replicas must apply the same limits."""

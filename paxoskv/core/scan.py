@@ -192,9 +192,9 @@ class _PageRequest(NamedTuple):
 class LocalPages:
     """Pages of this node's own keys."""
 
-    def __init__(self, records: ScannableCache, ask: Callable[[Scan], None]) -> None:
+    def __init__(self, records: ScannableCache, ask: Callable[[Scan], None], capacity: Capacity | None = None) -> None:
         """`ask` sends a range request to storage, whose result must be passed to `scanned`."""
-        self.capacity = Capacity()
+        self._capacity = capacity or Capacity()
         self._records = records
         self._ask = ask
         self._number = 0
@@ -261,7 +261,7 @@ class LocalPages:
             if self._asked or self.ready:
                 return
             # Built before the request, so that it covers keys saved while storage answers.
-            order = records.order = KeyOrder(records.unsaved(), self.capacity.run_keys)
+            order = records.order = KeyOrder(records.unsaved(), self._capacity.run_keys)
         while self._waiting and len(self._asked) < _PAGES_MAX:
             wanted = self._waiting.popleft()
             self._number += 1
@@ -271,7 +271,7 @@ class LocalPages:
 
     def _is_bloated(self, order: KeyOrder) -> bool:
         """Whether most keys in the index have been saved."""
-        return order.size > 2 * self.capacity.run_keys + 2 * self._records.unsaved_count
+        return order.size > 2 * self._capacity.run_keys + 2 * self._records.unsaved_count
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], beyond: bytes | None) -> None:
         """Accept the result of a range request."""
@@ -294,7 +294,7 @@ class LocalPages:
             start, end, limit, found, _, hopeful = wanted
             blobs = dict(records)
             until = end if beyond is None else after(beyond)
-            most = self.capacity.page_keys if limit is None else min(limit, self.capacity.page_keys)
+            most = self._capacity.page_keys if limit is None else min(limit, self._capacity.page_keys)
             memory = order.first(start, until, most)
             unsaved: list[bytes] = []
             for key in memory:

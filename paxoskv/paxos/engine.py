@@ -128,7 +128,7 @@ class PaxosEngine:
         self.handoff = HintedHandoff(self.context, self.acceptor, self.write_back, self._load, self._renew)
         self.proposer = Proposer(self.context, self.detector, self.records, self._vote, self._read, self.handoff.add)
         self.votes = VoteCounter(self.context, self.records, self.proposer)
-        self.pages = LocalPages(self.records, self._ask)
+        self.pages = LocalPages(self.records, self._ask, capacity)
         self.scanner = Scanner(self.context, self.acceptor, self.pages, self._get)
         self.tombstone_gc = TombstoneCollector(self.context, self.acceptor, self._deliver_locally, self._renew)
         self.bootstrap = Bootstrap(

@@ -9,7 +9,7 @@ from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.cluster.quorum import is_quorum, majority
 from paxoskv.core.context import EngineContext
 from paxoskv.core.engine import Event
-from paxoskv.core.limits import Capacity
+from paxoskv.core.limits import Capacity, Flow
 from paxoskv.raft.messages import Message
 
 _BACKOFF_MAX: Final = 4
@@ -37,20 +37,6 @@ class Timing:
     """Interval between checkpoint reports to peers, and the maximum time a tombstone waits for a checkpoint."""
     clock_drift: float = 0.1
     """Maximum relative difference between clock rates. Used only for leases (6.4.1)."""
-
-
-@dataclass(frozen=True, slots=True)
-class Flow:
-    """Flow control: message sizes and send windows."""
-
-    append_bytes: int = 512 * 1024
-    """Maximum entry bytes per Append. A larger entry is sent by itself."""
-    window_bytes: int = 2 * 1024 * 1024
-    """Maximum entry bytes in flight to one follower."""
-    window_messages: int = 128
-    chunk_bytes: int = 256 * 1024
-    """Target size of a snapshot chunk. A chunk holds at least one record."""
-    window_chunks: int = 2
 
 
 class ResendTimer:

@@ -13,14 +13,14 @@ from paxoskv.cluster.map import ClusterMap
 from paxoskv.cluster.reconfiguration import MoveProgress
 from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.interests import Interest
-from paxoskv.core.limits import SLICE_BYTES, Capacity
+from paxoskv.core.limits import SLICE_BYTES, Capacity, Flow
 from paxoskv.core.operations import Operation
 from paxoskv.core.scan import LocalPages, ScanOperation
 from paxoskv.raft import messages
 from paxoskv.raft.applier import Applier
 from paxoskv.raft.checkpoint import BASE_KEY, Checkpointer
 from paxoskv.raft.cleanup import Cleanup
-from paxoskv.raft.context import Context, Flow, Timing
+from paxoskv.raft.context import Context, Timing
 from paxoskv.raft.election import LEADER, Election
 from paxoskv.raft.follower import Follower
 from paxoskv.raft.journal import Journal
@@ -38,8 +38,6 @@ from paxoskv.raft.scanner import Scanner
 from paxoskv.raft.snapshot import Sender
 from paxoskv.records.cache import NEGATIVE_MAX
 
-# Applied entries are retained for lagging followers. A follower further behind gets an incremental snapshot.
-LOG_BYTES_MAX: Final = 32 * 1024 * 1024
 # Factor by which the retained log may grow while a follower catches up from a snapshot.
 LOG_HELD: Final = 4
 # Terms grow by one, so a single peer this far ahead is faulty. Adopting its term could exhaust the term space.
@@ -71,7 +69,7 @@ class RaftEngine:
         value_bytes_max: int = 1024 * 1024,
         capacity: Capacity | None = None,
         lease_reads: bool = False,
-        log_bytes: int = LOG_BYTES_MAX,
+        log_bytes: int | None = None,
         stored: int | None = None,
         sweeps: bool = False,
         joining: bool = False,
@@ -80,12 +78,13 @@ class RaftEngine:
 
         Options:
         - `stored`: number of records in storage. With 0, nothing needs to be loaded.
-        - `log_bytes`: size of the applied log to retain in memory.
+        - `flow`, `log_bytes`: override those of `capacity`.
         - `sweeps`: delete expired keys and purge tombstones in the background.
         - `joining`: no incarnation of this node has called `joined` yet.
         """
         self.node = node
-        self.context = Context(node, first_map, rng, timing or Timing(), flow or Flow(), capacity or Capacity())
+        capacity = capacity or Capacity()
+        self.context = Context(node, first_map, rng, timing or Timing(), flow or capacity.flow, capacity)
         self.log = Log()
         self.records = Records(cache_bytes, stored)
         self.machine = StateMachine(node, incarnation, self.records, self.context.capacity.retention)
@@ -99,7 +98,7 @@ class RaftEngine:
             self.context, self.log, self.machine, self.election, self.journal, self.loads, self.origin
         )
         self.leader: Leader | None = None
-        self.pages = LocalPages(self.records, self._request_scan)
+        self.pages = LocalPages(self.records, self._request_scan, capacity)
         self.scanner = Scanner(self.context, self.records, self.pages, self._get)
         self.purge = Purge(self.context, self.machine, self.pages, self.loads.load)
         self.cleanup = Cleanup(self.context, self.machine, self.election, self.purge, self.pages, self._get, sweeps)
@@ -121,7 +120,7 @@ class RaftEngine:
         """Last known incarnation of each peer."""
         self._value_bytes_max = value_bytes_max
         self._lease_reads = lease_reads
-        self._log_bytes = log_bytes
+        self._log_bytes = capacity.log_bytes if log_bytes is None else log_bytes
         self._effects: Effects[Message] = Effects()
         self._scanning: Sender | None = None
         self._scan_out = False

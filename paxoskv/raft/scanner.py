@@ -26,7 +26,6 @@ class Scanner:
         self._context = context
         self._records = records
         self._pages = pages
-        pages.capacity = context.capacity
         self._get = get
         self._waiting: list[ScanOperation] = []
         self.counters = dict.fromkeys(("scan_pages", "scan_reads", "scan_keys"), 0)

@@ -3,7 +3,7 @@
 import random
 from typing import Final, TypeVar
 
-from paxoskv.core.limits import Capacity, Retention
+from paxoskv.core.limits import Capacity, Flow, Retention
 
 ValueT = TypeVar("ValueT")
 
@@ -39,4 +39,6 @@ def draw_capacity(rng: random.Random) -> Capacity:
             entries=draw(usual.retention.entries, 1, 3, 8),
             table_bytes=draw(usual.retention.table_bytes, 200),
         ),
+        log_bytes=draw(usual.log_bytes, 50, 300, 2000),
+        flow=draw(usual.flow, Flow(append_bytes=1, chunk_bytes=1), Flow(200, window_messages=3, chunk_bytes=200)),
     )

@@ -5,8 +5,9 @@ from typing import Any
 
 from paxoskv.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
+from paxoskv.core.limits import Flow
 from paxoskv.raft import describe, records
-from paxoskv.raft.context import Flow, Timing
+from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.disk import Disk

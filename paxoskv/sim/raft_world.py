@@ -9,8 +9,9 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any, ClassVar, Final
 
 from paxoskv.core import operations
+from paxoskv.core.limits import Flow
 from paxoskv.raft import describe
-from paxoskv.raft.context import Flow, Timing
+from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.sim import raft_canonical
 from paxoskv.sim.properties import Properties

@@ -3,9 +3,9 @@
 from harness.raft import Cluster
 
 from paxoskv.core import operations
+from paxoskv.core.limits import Flow
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
-from paxoskv.raft.context import Flow
 from paxoskv.raft.leader import Leader
 from paxoskv.raft.messages import Append, Appended
 

@@ -7,9 +7,10 @@ import pytest
 from harness.raft import Cluster, Packet
 
 from paxoskv.core import operations
+from paxoskv.core.limits import Flow
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
-from paxoskv.raft.context import Flow, Timing
+from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
 
 SIZE = 100_000

@@ -4,10 +4,10 @@ import pytest
 from harness.raft import Cluster, Packet
 
 from paxoskv.core import operations
+from paxoskv.core.limits import Capacity, Flow
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages
 from paxoskv.raft.configuration import POSITION_BITS
-from paxoskv.raft.context import Flow
 from paxoskv.raft.machine import Base
 from paxoskv.raft.records import Record
 from paxoskv.raft.snapshot import Sender
@@ -42,7 +42,7 @@ def same(cluster: Cluster) -> bool:
 
 @pytest.fixture
 def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("paxoskv.raft.engine.Flow", lambda: Flow(chunk_bytes=40))
+    monkeypatch.setattr("paxoskv.raft.engine.Capacity", lambda: Capacity(flow=Flow(chunk_bytes=40)))
 
 
 def chunks(packets: list[Packet]) -> list[int]:

@@ -53,7 +53,6 @@ class Scanner:
         self._context = context
         self._acceptor = acceptor
         self._pages = pages
-        pages.capacity = context.capacity
         self._get = get
         self._scans: dict[int, _Scan] = {}
         self._restarts: dict[int, int] = {}
