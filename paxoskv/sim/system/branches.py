@@ -19,11 +19,13 @@ _BOTH_MODES: Final = (
     "forgotten_tombstones",
     # Connections.
     "write buffer full",
+    "connection timed out",
     "peer silent",
     "peer refused",
     "no majority",
     # Membership.
     "admitted",
+    "killed before a file change",
     "waiting to join",
     "removed",
     "rejoining",

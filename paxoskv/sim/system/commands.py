@@ -86,14 +86,21 @@ class Operator:
             self._cluster.add_joiner()
 
     async def lose_joiner(self, rng: random.Random, seconds: float) -> None:
-        """Add a node, and lose it for good just after it was admitted."""
+        """Add a node, and lose it for good just after it was admitted.
+
+        One that has copied its share is spared, since the final map may already depend on it.
+        """
         cluster = self._cluster
         if not self._has_spare_machine():
             return
         server = cluster.add_joiner()
         await self._world.wait_until(lambda: server.client_address in cluster.endpoints(), 60, poll_s=0.002)
         await asyncio.sleep(rng.choice((0, 0, 0.02)) * rng.random())
-        if (move := cluster.map.move) and server.client_address in cluster.endpoints():
+        database = server.drive.database
+        has_copied = bool(database.trimmed or database.journal)
+        if server.node is not None:
+            has_copied = server.node.driver.engine.move_progress().synced
+        if (move := cluster.map.move) and server in cluster.surviving() and not has_copied:
             self._world.marks["joiner lost"] += 1
             self._world.log("operator", f"loses {server.host.name}, in a move that adds {move.joining}")
             cluster.lose(server, cuts_power=rng.random() < 0.5)

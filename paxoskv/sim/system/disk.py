@@ -6,9 +6,11 @@ As in the real storage, the journal, database writes and reads make progress ind
 
 import asyncio
 import contextlib
+import errno
+import os
 import random
 import uuid
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final, cast
 
@@ -19,6 +21,7 @@ from paxoskv.server.data_directory import DataDirectory, FileT
 from paxoskv.sim.system.loop import ProcessLoop, Scheduler
 from paxoskv.storage import datafile
 from paxoskv.storage.contract import Saved, Storage
+from paxoskv.storage.errors import refusal_of_error
 from paxoskv.storage.memory import MemoryDisk, MemoryStorage
 
 JOURNAL: Final = "journal"
@@ -67,10 +70,14 @@ class Drive:
 
 
 class SimulatedDirectory(DataDirectory):
-    """One process's view of a drive. Once the process has been killed, it changes nothing."""
+    """One process's view of a drive. Once the process has been killed, it changes nothing.
 
-    def __init__(self, drive: Drive, loop: ProcessLoop, path: Path) -> None:
+    `before_change` is called before each change of a small file, and may end the process there.
+    """
+
+    def __init__(self, drive: Drive, loop: ProcessLoop, before_change: Callable[[], None], path: Path) -> None:
         super().__init__(path)
+        self._before_change = before_change
         self._drive = drive
         self._loop = loop
 
@@ -83,11 +90,15 @@ class SimulatedDirectory(DataDirectory):
         return cast("FileT | None", self._drive.files.get(name))
 
     def write(self, name: str, contents: Struct) -> None:
-        if self._loop.is_alive:
+        if self._loop.is_alive and self._drive.files.get(name) != contents:
+            if self._drive.is_full:
+                raise refusal_of_error(self.path / name, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
+            self._before_change()
             self._drive.files[name] = contents
 
     def delete(self, name: str) -> None:
         if self._loop.is_alive:
+            self._before_change()
             self._drive.files.pop(name, None)
 
     def sync_parent(self) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from paxoskv.sim.system.disk import CHANNELS
+from paxoskv.sim.system.loop import ProcessExit, ProcessLoop
 from paxoskv.sim.system.network import Route
 from paxoskv.sim.system.nodes import Cluster, Server
 
@@ -27,7 +28,7 @@ class Nemesis:
         self._network = cluster.world.network
         self._rng = cluster.world.new_rng("ambush")
         self._wrong_clock: Server | None = None
-        cluster.on_event = self._ambush
+        cluster.on_event, cluster.on_file_change = self._ambush, self._kill_before_file_change
 
     def _pick(self, rng: random.Random) -> Server:
         """Return a running server if there is one. A Raft leader is the likeliest."""
@@ -52,12 +53,24 @@ class Nemesis:
             world.marks["fault ambush"] += 1
             world.log("nemesis", f"{'kills' if kills else 'pauses'} {server.host.name} for {seconds} s")
             if kills:
-                server.kill()
-                world.scheduler.at(world.scheduler.now + seconds, lambda: None if world.is_calm else server.start())
+                self._kill_and_restart(server, seconds)
             else:
                 loop.pause(seconds)
 
         loop.after_batches(rng.randint(1, _AMBUSH_BATCHES_MAX), strike)
+
+    def _kill_before_file_change(self, server: Server) -> None:
+        world = self._world
+        if not world.is_calm and self._rng.random() < world.scenario.ambush / 2:
+            world.marks["killed before a file change"] += 1
+            world.log("nemesis", f"kills {server.host.name} before it changes a file")
+            self._kill_and_restart(server, 0.1)
+            raise ProcessExit
+
+    def _kill_and_restart(self, server: Server, seconds: float) -> None:
+        world = self._world
+        server.kill()
+        world.scheduler.at(world.scheduler.now + seconds, lambda: None if world.is_calm else server.start())
 
     def heal(self) -> None:
         """End the faults that outlast their methods, and start every node that has its data. A clock stays wrong."""
@@ -108,7 +121,17 @@ class Nemesis:
 
     async def pause_client(self, rng: random.Random, seconds: float) -> None:
         """Suspend a client, which then reads no replies and renews no lock."""
-        rng.choice(self._world.client_processes).pause(seconds)
+        self._pick_client(rng).pause(seconds)
+
+    async def kill_client(self, rng: random.Random, seconds: float) -> None:
+        """Kill a client, in the middle of its calls or while it holds the lock."""
+        self._pick_client(rng).kill()
+
+    def _pick_client(self, rng: random.Random) -> ProcessLoop:
+        world = self._world
+        loop = world.lock_holder if world.lock_holder and rng.random() < 0.7 else rng.choice(world.client_processes)
+        world.log("nemesis", f"picks {loop.machine.name}")
+        return loop
 
     # The network.
 

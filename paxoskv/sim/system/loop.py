@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from paxoskv.sim.system.network import Network
 
 _EPOCH_MS: Final = 1_800_000_000_000
+_DRIFT_MAX: Final = 1e-4
+_RETRIEVAL_S: Final = 0.1
 _THREAD_S_MAX: Final = 0.002
 # Batches in which a killed process's tasks are cancelled, in case some catch the cancellation.
 _UNWIND_BATCHES_MAX: Final = 100
@@ -46,19 +48,26 @@ class Scheduler:
 
 
 class Host(Machine):
-    """A simulated machine. Its clocks have their own origins, and its wall clock may be wrong."""
+    """A simulated machine. Its monotonic clock drifts and restarts at each boot, and its wall clock may be wrong."""
 
     def __init__(self, scheduler: Scheduler, name: str, address: str, rng: random.Random) -> None:
         self.scheduler = scheduler
         self.name = name
         self.address = address
         self.rng = rng
-        self.has_power = True
+        self.has_power = False
         self.wall_error_s = 0.0
-        self.boot_offset_s = rng.uniform(1, 10_000)
+        self._rate = 1 + rng.uniform(-_DRIFT_MAX, _DRIFT_MAX)
+        self._booted_at = 0.0
+        self.power_on()
+
+    def power_on(self) -> None:
+        """Boot the machine, unless it is running."""
+        if not self.has_power:
+            self.has_power, self._booted_at = True, self.scheduler.now - self.rng.uniform(1, 10_000)
 
     def monotonic(self) -> float:
-        return self.scheduler.now + self.boot_offset_s
+        return (self.scheduler.now - self._booted_at) * self._rate
 
     def wall_ms(self) -> int:
         return _EPOCH_MS + int(1000 * (self.scheduler.now + self.wall_error_s))
@@ -115,12 +124,20 @@ class ProcessLoop:
         self.on_exit: list[Callable[[], None]] = []
         """Releases the process's sockets and files."""
         self._scheduler = machine.scheduler
+        self._origin_s = machine.rng.uniform(1, 10_000)
+        """As in uvloop, the loop's clock is not the machine's monotonic clock."""
         self._network = network
         self._batch_s = batch_s
         self._on_error = on_error
         self._handler: Callable[[Any, dict[str, Any]], object] | None = None
         self._ready: list[_Handle] = []
+        self._input: list[_Handle] = []
+        """Timers and I/O that have come due since the last batch."""
+        self._polls_first = machine.rng.random() < 0.7
+        """uvloop handles input before the callbacks that were already waiting, and asyncio's own loop after them."""
+        self._is_running = False
         self._tasks: dict[asyncio.Task[Any], None] = {}
+        self._failed_tasks: list[tuple[float, asyncio.Task[Any]]] = []
         self._is_scheduled = False
         self._resumes_at = 0.0
         self._batches = 0
@@ -141,6 +158,7 @@ class ProcessLoop:
     def kill(self) -> None:
         """End the process. Its tasks unwind soon, cut off from the world, instead of at some garbage collection."""
         if self.is_alive:
+            self._report_ignored_failures()
             self.is_alive, self._resumes_at, self._batches, self._interruptions = False, 0.0, 0, {}
             for release in self.on_exit:
                 release()
@@ -151,8 +169,15 @@ class ProcessLoop:
         self.kill()
         raise ProcessExit
 
+    def _report_ignored_failures(self) -> None:
+        """Report exceptions that no one has retrieved. asyncio does so only when the task is garbage collected."""
+        for failed_at, task in self._failed_tasks:
+            is_overdue = max(failed_at, self._resumes_at) + _RETRIEVAL_S < self._scheduler.now
+            if is_overdue and task._log_traceback and (error := task.exception()) is not None:
+                self._on_error(error)
+
     def _unwind(self) -> None:
-        while (self._tasks or self._ready) and self._batches < _UNWIND_BATCHES_MAX:
+        while (self._tasks or self._ready or self._input) and self._batches < _UNWIND_BATCHES_MAX:
             for task in list(self._tasks):
                 task.cancel()
             self._run_ready()
@@ -161,7 +186,7 @@ class ProcessLoop:
 
     def enqueue(self, handle: _Handle) -> None:
         """Add a callback to the next batch."""
-        self._ready.append(handle)
+        (self._ready if self._is_running or not self._polls_first else self._input).append(handle)
         if not self._is_scheduled:
             self._is_scheduled = True
             self._scheduler.at(self._scheduler.now + self._batch_s * self.machine.rng.random(), self._run_batch)
@@ -170,35 +195,43 @@ class ProcessLoop:
         if self._resumes_at > self._scheduler.now:
             self._scheduler.at(self._resumes_at, self._run_batch)
         elif self.is_alive:
-            self._is_scheduled = False
             self._run_ready()
             if self._interruptions and (action := self._interruptions.pop(self._batches, None)):
                 action()
 
     def _run_ready(self) -> None:
-        ready, self._ready = self._ready, []
         self._batches += 1
+        self._is_running = True
         asyncio._set_running_loop(self)  # type: ignore[arg-type]
         try:
-            for handle in ready:
-                if handle.callback is None:
-                    continue
-                try:
-                    if handle.context is None:
-                        handle.callback(*handle.arguments)
-                    else:
-                        handle.context.run(handle.callback, *handle.arguments)
-                except ProcessExit:
-                    pass
-                except (Exception, asyncio.CancelledError) as error:
-                    self.call_exception_handler({"message": "a callback failed", "exception": error})
+            if self._input:
+                due, self._input = self._input, []
+                self._run_each(due)
+            self._is_scheduled = False
+            ready, self._ready = self._ready, []
+            self._run_each(ready)
         finally:
+            self._is_running = False
             asyncio._set_running_loop(None)
+
+    def _run_each(self, handles: list[_Handle]) -> None:
+        for handle in handles:
+            if handle.callback is None:
+                continue
+            try:
+                if handle.context is None:
+                    handle.callback(*handle.arguments)
+                else:
+                    handle.context.run(handle.callback, *handle.arguments)
+            except ProcessExit:
+                pass
+            except (Exception, asyncio.CancelledError) as error:
+                self.call_exception_handler({"message": "a callback failed", "exception": error})
 
     # The asyncio interface.
 
     def time(self) -> float:
-        return self._scheduler.now + self.machine.boot_offset_s
+        return self._scheduler.now + self._origin_s
 
     def call_soon(
         self, callback: Callable[..., object], *arguments: Any, context: contextvars.Context | None = None
@@ -214,7 +247,7 @@ class ProcessLoop:
     ) -> _Handle:
         handle = _Handle(self, when, callback, arguments, context)
         # The extra nanosecond outweighs rounding, which could otherwise fire a timer before its time.
-        self._scheduler.at(when - self.machine.boot_offset_s + 1e-9, handle.expire)
+        self._scheduler.at(when - self._origin_s + 1e-9, handle.expire)
         return handle
 
     def call_later(
@@ -229,17 +262,27 @@ class ProcessLoop:
         options.pop("eager_start", None)
         task = asyncio.Task(coroutine, loop=self, **options)  # type: ignore[arg-type]
         self._tasks[task] = None
-        task.add_done_callback(self._tasks.pop)
+        task.add_done_callback(self._on_task_done)
         return task
+
+    def _on_task_done(self, task: "asyncio.Task[Any]") -> None:
+        del self._tasks[task]
+        if task._log_traceback:
+            self._failed_tasks.append((self._scheduler.now, task))
 
     def run_in_executor(self, executor: None, function: Callable[..., Any], *arguments: Any) -> "asyncio.Future[Any]":
         """Run the function a little later. Like a thread, it runs even if its caller is cancelled."""
         future = self.create_future()
 
         def run() -> None:
-            result = function(*arguments)
-            if not future.done():
-                future.set_result(result)
+            try:
+                result = function(*arguments)
+            except Exception as error:
+                if not future.done():
+                    future.set_exception(error)
+            else:
+                if not future.done():
+                    future.set_result(result)
 
         self.call_later(_THREAD_S_MAX * self.machine.rng.random(), run)
         return future

@@ -226,6 +226,8 @@ class Transport(asyncio.Transport):
 
     def _send(self, segment: bytes | _Control) -> None:
         network, wire = self._network, self._wire
+        if isinstance(self._input_end, OSError) and segment is not _Control.RESET:
+            return  # The kernel has given up on the connection, and the process has yet to learn of it.
         network.segments += 1
         arrival = max(self._scheduler.now + network.delay_s(self.route), wire[-1][0] if wire else 0.0)
         wire.append((arrival, segment))

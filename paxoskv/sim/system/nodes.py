@@ -58,9 +58,10 @@ class Server:
 
     def start(self) -> None:
         """Power the machine on and start a process, unless one is running."""
-        if self.is_running or self.is_lost:
+        if self.is_running or self.is_lost or self._cluster.world.is_over:
             return
-        self.host.has_power, self.exit_reason = True, ""
+        self.host.power_on()
+        self.exit_reason = ""
         self._cluster.world.network.retransmit()
         self.process = NodeProcess(self._cluster, self)
 
@@ -83,15 +84,15 @@ class NodeProcess:
     def __init__(self, cluster: "Cluster", server: Server) -> None:
         self.stop_wanted = asyncio.Event()
         self.node: Node | None = None
-        self.storage: Storage | None = None
         self._cluster = cluster
         self._server = server
         self.loop = cluster.world.start_process(server.host, self._serve)
-        self.loop.on_exit += [server.drive.crash, self._count_branches]
+        self.loop.on_exit += [server.drive.crash, self._count_branches, self._restart_if_calm]
 
     async def _serve(self, loop: ProcessLoop) -> None:
         server, scenario = self._server, self._cluster.world.scenario
-        startup = replace(server.startup, directory_at=partial(SimulatedDirectory, server.drive, loop))
+        before_change = partial(self._cluster.on_file_change, server)
+        startup = replace(server.startup, directory_at=partial(SimulatedDirectory, server.drive, loop, before_change))
         options = config.Options(
             scenario.cache_bytes,
             scenario.journal_bytes,
@@ -104,13 +105,24 @@ class NodeProcess:
             await run.serve(startup, options, partial(ask_to_join, connect=new_client), self)
         except PaxosKVError as error:
             if loop.is_alive:
-                server.exit_reason = str(error)
-                self._cluster.world.log(server.host.name, f"exits: {error}")
+                self._record_exit(str(error))
         else:
             if not self.stop_wanted.is_set():
-                server.exit_reason = "it was removed"
-            elif self._cluster.world.is_calm:  # The fault that would have restarted it has been cancelled.
-                loop.on_exit.append(server.start)
+                self._record_exit("it was removed")
+
+    def _record_exit(self, reason: str) -> None:
+        """Fail the run if a member has given up. A node that is still joining may run out of disk space."""
+        cluster, server = self._cluster, self._server
+        server.exit_reason = reason
+        cluster.world.log(server.host.name, f"exits: {reason}")
+        is_excused = server.drive.is_full and node_files.TICKET in server.drive.files
+        if server in cluster.surviving() and not is_excused:
+            cluster.world.fail("exit", f"{server.host.name} is a member, but has exited: {reason}")
+
+    def _restart_if_calm(self) -> None:
+        """Complete a graceful restart whose fault has been cancelled."""
+        if self.stop_wanted.is_set() and self._cluster.world.is_calm:
+            self._server.start()
 
     def _count_branches(self) -> None:
         if self.node is not None:
@@ -126,7 +138,7 @@ class NodeProcess:
 
     async def attach(self, node: Node, storage: Storage) -> None:
         self._count_branches()
-        self.node, self.storage = node, storage
+        self.node = node
         self._cluster.record_map(node.context.cluster_map)
 
 
@@ -153,8 +165,8 @@ class _NodeLog(Log):
         world.marks[event] += 1
         if world.is_logging:
             world.log(name, format_fields({"event": event, **fields}))
-        if event == "call failed":
-            world.fail("exception", f"{name}: {fields['traceback']}")
+        if event in ("call failed", "storage failed, the process ends"):
+            world.fail("exception", f"{name}: {event}: {fields.get('traceback') or fields['error']}")
         if event == "cluster map" and (node := self._server.node) is not None:
             self._cluster.record_map(node.context.cluster_map)
         self._cluster.on_event(self._server, event)
@@ -187,6 +199,7 @@ class Cluster:
         self.world = world
         self.servers: list[Server] = []
         self.on_event: Callable[[Server, str], None] = lambda server, event: None
+        self.on_file_change: Callable[[Server], None] = lambda server: None
         self._maps: dict[int, ClusterMap] = {}
         self._lost_ids: set[int] = set()
         self._lost_disks: set[str] = set()
@@ -242,9 +255,10 @@ class Cluster:
     def check_clock_majority(self) -> None:
         """Stop trusting the clocks if the wrong ones are not a minority of the members, before and after a move."""
         move = self.map.move
-        size = len(self.map.members) - (max(len(move.joining), len(move.leaving)) if move else 0)
-        if 2 * len({each.host.address for each in self.servers if abs(each.host.wall_error_s) > 1}) >= size:
-            self.world.trusts_clocks = False
+        for absent in (move.joining, move.leaving) if move else ((),):
+            hosts = [self.server_of(member).host for member in self.map.members if member.id not in absent]
+            if 2 * sum([abs(host.wall_error_s) > 1 for host in hosts]) >= len(hosts):
+                self.world.trusts_clocks = False
 
     def lose(self, server: Server, cuts_power: bool) -> None:
         """Destroy a server's data directory."""

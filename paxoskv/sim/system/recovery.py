@@ -1,4 +1,7 @@
-"""The end of a run: once faults stop, service must return, by itself or through a documented command."""
+"""The end of a run: once faults stop, service must return, by itself or through a documented command.
+
+Faults destroy a disk only if every replica set keeps a majority, so there is no excuse for a cluster that stays down.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -36,18 +39,12 @@ class Recovery:
         self._operator = operator
         self._final: dict[bytes, tuple[bytes | None, int]] = {}
 
-    def has_majority(self) -> bool:
-        """Whether every key has a majority of its replicas. During a move, those from before it count."""
-        current = self._cluster.map
-        present = set(current.ids).difference(self._cluster.lost_members())
-        return all([is_majority(each.old, present) for each in current.ranges])
-
     async def repair_membership(self) -> None:
         """Wait for moves to end, abort one that needs a lost node, and replace lost members. Raises Stalled."""
         cluster, world = self._cluster, self._world
         for _ in range(_CHANGES_MAX):
             current, lost = cluster.map, cluster.lost_members()
-            if not self.has_majority() or not (current.move or lost):
+            if not (current.move or lost):
                 return
             if current.move is None:
                 world.marks["recovered by replacement"] += 1
@@ -91,8 +88,9 @@ class Recovery:
         world = self._world
 
         async def take_lock(kv: Client) -> None:
+            earlier_token = lockers.last_token
             async with kv.lock(LOCK_KEY, timeout=2 * LOCK_TTL_S_MAX) as lock:
-                lockers.record_acquisition("director", lock)
+                lockers.record_acquisition("director", lock, earlier_token)
 
         if not await world.wait_until(lambda: self._is_time_known() or not world.trusts_clocks, _SERVICE_S):
             raise Stalled("a member does not learn the time, although a majority of the clocks is right")
@@ -148,6 +146,4 @@ class Recovery:
             await asyncio.sleep(0.2)
             if cluster.map.epoch != epoch:  # A change that was still pending has begun.
                 await self.repair_membership()
-                if not self.has_majority():
-                    return
                 deadline = world.scheduler.now + _SERVICE_S

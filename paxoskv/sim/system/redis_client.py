@@ -118,6 +118,7 @@ class RedisWorkload:
             self._send([[b"UNWATCH"]])
             await self._read_reply()
             return
+        await asyncio.sleep(0.2 * self._rng.random() ** 2)  # Leave time for a conflict.
         number = self._history.begin(self._name, "cas", key, value, before[0])
         self._send([[b"MULTI"], [b"SET", key, value], [b"EXEC"]])
         reply = [await self._read_reply() for _ in range(3)][-1]

@@ -2,7 +2,7 @@
 
 import random
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from paxoskv.core.limits import Capacity
 from paxoskv.sim.limits import draw_capacity
@@ -15,7 +15,8 @@ FAULTS: Final = {
     "kill-all": 1,
     "restart": 2,
     "pause": 4,
-    "pause-client": 1,
+    "pause-client": 2,
+    "kill-client": 1,
     "isolate": 2,
     "split": 2,
     "cut-link": 2,
@@ -40,6 +41,9 @@ COMMANDS: Final = {
     "edit-file": 2,
     "transfer-leader": 1,
 }
+# Long runs cost more, but only in them do faults outlast the timeouts of connections and moves.
+_DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
+_FAULT_S_MIN: Final = 0.02
 OPERATIONS: Final = 60
 
 
@@ -65,7 +69,7 @@ class Scenario:
     """The length of the phase with faults, over which the operations are spread."""
     faults: tuple[Fault, ...]
     ambush: float
-    """The probability that a node is killed or paused just after a rare event, such as a change of the map."""
+    """The probability that a process is killed or paused just after a change of the map, taking a lock, or the like."""
     operations: int
     workload: str
     keys: int
@@ -96,7 +100,7 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
     rng = random.Random(f"{seed} scenario")
     drawn_nodes = rng.choice((1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5))
     is_sharded = rng.random() < 0.6 and mode == "paxos" and (nodes or drawn_nodes) > 3
-    duration_s = rng.choice((2.0, 4.0, 10.0))
+    duration_s = rng.choices(list(_DURATIONS_S), list(_DURATIONS_S.values()))[0]
     capacity = draw_capacity(rng)
     return Scenario(
         seed=seed,
@@ -119,7 +123,7 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
         cache_bytes=rng.choice((1, 2000, 20_000, 1 << 20)),
         journal_bytes=rng.choice((1, 500, 5000, 1 << 20)),
         operations_max=rng.choice((4, 65_536, 65_536, 65_536)),
-        capacity=replace(capacity, lag=rng.choice((4, capacity.lag))),
+        capacity=_shrink_queues(capacity, rng),
         page_rows=rng.choice((1, 3, 64, 64)),
         window_bytes=rng.choice((600, 1 << 20, 1 << 20)),
         latency_s=rng.choice((0.0001, 0.0005, 0.003)),
@@ -129,13 +133,26 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
     )
 
 
+def _shrink_queues(capacity: Capacity, rng: random.Random) -> Capacity:
+    """Sometimes shrink the limits at which a node stalls, drops hints or rejects clients."""
+    tiny = {"lag": 4, "repairs": 1, "unapplied_bytes": 100, "backlog_bytes": 3000, "excess_bytes": 200}
+    drawn: dict[str, Any] = {name: value for name, value in tiny.items() if rng.random() < 0.2}
+    return replace(capacity, **drawn)
+
+
+def _draw_duration(rng: random.Random, run_s: float) -> float:
+    """Half of the faults have any order of magnitude, and the others last for a good part of the run."""
+    share = rng.random()
+    return float(_FAULT_S_MIN * (run_s / _FAULT_S_MIN) ** share) if rng.random() < 0.5 else run_s * share
+
+
 def _draw_schedule(rng: random.Random, duration_s: float) -> tuple[Fault, ...]:
     """Each run has only some kinds of faults, so that a rare kind is frequent in some runs."""
     schedule: list[Fault] = []
     for table, count in ((FAULTS, rng.choice((0, 2, 4, 8))), (COMMANDS, rng.choice((0, 0, 1, 2, 4)))):
         kinds = rng.sample(list(table), k=len(table) // 2)
         schedule += [
-            Fault(kind, duration_s * rng.random(), 0.02 * 400 ** rng.random(), rng.getrandbits(32))
+            Fault(kind, duration_s * rng.random() ** 1.5, _draw_duration(rng, duration_s), rng.getrandbits(32))
             for kind in rng.choices(kinds, [table[kind] for kind in kinds], k=count)
         ]
     return tuple(sorted(schedule, key=lambda fault: fault.start_s))

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from paxoskv.client.client import Client
+from paxoskv.core.probes import probe_counts
 from paxoskv.sim.run import Report
 from paxoskv.sim.system import redis_client
 from paxoskv.sim.system.branches import RARE_BRANCHES
@@ -48,7 +49,7 @@ class _Simulation:
         self._operator = Operator(self._cluster)
         self._lockers = Lockers(world)
         self._expirers: list[Expirer] = []
-        self._watchers: list[Watcher] = []
+        self._watchers: dict[Watcher, ProcessLoop] = {}
         self._writers: list[ProcessLoop] = []
         """The client processes that end with the faults."""
 
@@ -56,16 +57,19 @@ class _Simulation:
         world, scheduler = self._world, self._world.scheduler
         world.log("director", repr(world.scenario))
         world.marks.update(dict.fromkeys(RARE_BRANCHES[world.scenario.mode], 0))
+        probes_before = probe_counts(world.scenario.mode)
         # The simulator's own loops must not be confused with one that the caller is running.
         outer = asyncio._get_running_loop()
         try:
             world.start_process(world.add_host("director"), self._direct)
             scheduler.run()
-            seconds, failure = scheduler.now, world.failure
+            seconds = scheduler.now
         finally:
             world.shut_down()
             asyncio._set_running_loop(outer)
-        undecided = 0
+        probes = probe_counts(world.scenario.mode)
+        world.marks.update({name: count - probes_before[name] for name, count in probes.items()})
+        failure, undecided = world.failure, 0
         if failure is None:
             failure, undecided = world.history.judge()
         crashes = world.marks.pop("crashes", 0)
@@ -111,14 +115,15 @@ class _Simulation:
         if not await world.wait_until(lambda: not any([loop.is_alive for loop in self._writers]), _CLIENTS_END_S_MAX):
             raise Stalled("a client's call has outlasted its timeout")
         await recovery.repair_membership()
-        if recovery.has_majority():
-            await recovery.check_service()
-        if recovery.has_majority():
+        await recovery.check_service()
+        watchers = [watcher for watcher, loop in self._watchers.items() if loop.is_alive]
+        if watchers and not set(self._endpoints).intersection(self._cluster.endpoints()):
             # A watcher whose endpoints have all left may not have learned of the other members.
-            has_endpoint = set(self._endpoints).intersection(self._cluster.endpoints())
-            await recovery.check_coordination(self._lockers, self._expirers, self._watchers if has_endpoint else ())
-        else:
-            world.marks["majority lost"] += 1
+            world.marks["watchers not checked"] += 1
+            watchers = []
+        if not world.trusts_clocks:
+            world.marks["locks and TTLs not checked"] += 1
+        await recovery.check_coordination(self._lockers, self._expirers, watchers)
 
     def _start_clients(self, rng: random.Random) -> None:
         world, scenario = self._world, self._world.scenario
@@ -142,8 +147,9 @@ class _Simulation:
         self._writers = list(world.client_processes)
         for number in range(1, scenario.watchers + 1):
             key = rng.choice((DATA_PREFIX, rng.choice(workload.keys)))
-            self._watchers.append(Watcher(world, f"watcher-{number}", key, is_prefix=key == DATA_PREFIX))
-            self._start_native(f"watcher-{number}", self._watchers[-1].run)
+            watcher = Watcher(world, f"watcher-{number}", key, is_prefix=key == DATA_PREFIX)
+            self._start_native(watcher.name, watcher.run)
+            self._watchers[watcher] = world.client_processes[-1]
 
     def _start_native(self, name: str, main: Callable[[Client, random.Random], Coroutine[Any, Any, None]]) -> None:
         rng = self._world.new_rng(f"{name} calls")

@@ -31,8 +31,11 @@ class World:
         self.failure: Failure | None = None
         self.is_calm = False
         """Whether the phase with faults is over."""
+        self.is_over = False
         self.trusts_clocks = True
         """False once wrong clocks may have been half of the members' clocks. TTLs and locks promise nothing then."""
+        self.lock_holder: ProcessLoop | None = None
+        """The client process that has last acquired the lock."""
         self.client_processes: list[ProcessLoop] = []
         self.is_logging = write_log is not None
         self._write_log = write_log
@@ -91,9 +94,10 @@ class World:
 
     def shut_down(self) -> None:
         """Kill all processes and let their tasks unwind."""
-        self._write_log = None
+        self.is_over = True
         for loop in self._processes:
             loop.kill()
+        self._write_log = None
         self.scheduler.is_stopped = False
         self.scheduler.run()
 

@@ -137,7 +137,7 @@ CASES = [
         "a lock's holder ignores the time",
         {"client.coordination.lock:Lock.held": lambda self: self._valid_until > 0},
         ("lock",),
-        lambda scenario: scenario.lockers and has(scenario, "pause-client") and scenario.duration_s > 4,
+        lambda scenario: scenario.lockers and scenario.ambush and scenario.duration_s == 4,
     ),
     Case(
         "a watcher misses deletions",

@@ -56,7 +56,7 @@ def test_a_day_of_sleep_advances_both_clocks_and_takes_one_event(world):
         seen.extend([machine.monotonic() - before[0], (machine.wall_ms() - before[1]) / 1000])
 
     run(world, sleeper)
-    assert seen == pytest.approx([86_400, 86_400], abs=0.01)
+    assert seen == pytest.approx([86_400, 86_400], rel=1e-4)
     assert world.scheduler.steps < 10
 
 
@@ -87,6 +87,21 @@ def test_an_exception_in_a_callback_fails_the_run():
     world.shut_down()
     assert world.failure.kind == "exception"
     assert "not a number" in world.failure.message
+
+
+def test_an_exception_that_nobody_retrieves_fails_the_run():
+    world, tasks = World(draw(0, "paxos"), None), []
+
+    async def background():
+        raise RuntimeError("ignored")
+
+    async def main(loop):
+        tasks.append(asyncio.create_task(background()))
+        await asyncio.sleep(1)
+
+    run(world, main)
+    world.shut_down()
+    assert "RuntimeError: ignored" in world.failure.message
 
 
 def test_a_stream_survives_backpressure_and_a_partition_intact(world):

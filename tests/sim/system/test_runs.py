@@ -11,12 +11,13 @@ from click.testing import CliRunner
 
 from paxoskv.cli import main
 from paxoskv.sim import run
+from paxoskv.sim.system.branches import RARE_BRANCHES
 from paxoskv.sim.system.scenario import Fault, draw
 from paxoskv.sim.system.seeds import SystemSimulations
 from paxoskv.sim.system.simulation import simulate
 
 both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
-SEEDS = 80
+SEEDS_MAX = 250
 
 
 @both_modes
@@ -33,11 +34,15 @@ def test_a_run_passes_and_answers_calls(mode):
 @both_modes
 def test_random_seeds_pass_and_reach_every_rare_branch(mode):
     totals = run.Totals()
-    for report in run.simulate_all(SystemSimulations(mode), range(SEEDS)):
+    unreached = set(RARE_BRANCHES[mode])
+    for report in map(SystemSimulations(mode).simulate, range(SEEDS_MAX)):
         assert report.failure is None, f"paxoskv simulate --system --mode {mode} --seeds {report.seed}"
         totals.add(report)
-    assert totals.unreached == []
-    assert totals.undecided <= SEEDS // 20
+        unreached.intersection_update(totals.unreached)
+        if not unreached:
+            break
+    assert not unreached
+    assert totals.undecided <= totals.runs // 20
 
 
 @pytest.mark.slow
