@@ -46,5 +46,8 @@ class ClusterEngine(Engine[MessageT], Protocol[MessageT]):
     def offer_map(self, chosen: ClusterMap, now: float) -> None:
         """Deliver another node's `cluster_map`, for example from a handshake. An older one is ignored."""
 
+    def required_majorities(self) -> tuple[tuple[int, ...], ...]:
+        """Return the replica sets whose majorities are enough to serve every key now."""
+
     def move_progress(self) -> MoveProgress:
         """Return this node's progress in the current move."""

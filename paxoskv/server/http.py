@@ -129,7 +129,7 @@ class NodeSource:
     def _assess(self) -> Health:
         current = self._context.cluster_map
         members = [self._health_of(each.id, each.client) for each in current.members]
-        return summarize(members, {nodes for each in current.ranges for nodes in (each.old, each.new)})
+        return summarize(members, self._node.driver.engine.required_majorities())
 
     def _health_of(self, node: int, address: str | None) -> MemberHealth:
         clocks = self._context.clocks

@@ -60,7 +60,7 @@ class Members:
             current.epoch,
             current.replicas,
             current.move is not None,
-            current.tolerated_failures(self._peers.reachable_voters()),
+            self._peers.tolerated_failures(),
             current.shared_zones(),
             [self._describe_member(member) for member in current.members],
         )

@@ -220,7 +220,7 @@ class Node:
             "storage": storage.status(),
             "peers": {str(number): self._peer_status(link) for number, link in self.peers.member_links().items()},
             "membership": msgspec.to_builtins(self.members.describe()),
-            "replica_sets": [list(nodes) for nodes in context.cluster_map.replica_sets()],
+            "replica_sets": [list(nodes) for nodes in self.driver.engine.required_majorities()],
             "batches": {
                 "turns": driver.batches,
                 "operations_per_turn": round(driver.batched_operations / max(driver.batches, 1), 1),

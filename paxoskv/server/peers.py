@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from paxoskv.cluster.quorum import majority
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
@@ -179,10 +180,15 @@ class Peers:
         present = [self._context.id, *self.reachable_voters()]
         return [node for node in self._context.cluster_map.ids if node not in present]
 
+    def tolerated_failures(self) -> int:
+        """Return how many more voters may fail before some key has no quorum. Negative if one has none already."""
+        up = set(self.reachable_voters())
+        return min(len(up.intersection(nodes)) - majority(nodes) for nodes in self._driver.engine.required_majorities())
+
     def has_quorum(self) -> bool:
-        """Whether this node reaches a majority of every replica set, or follows a leader that it reaches."""
+        """Whether this node reaches a quorum for every key, or follows a leader that it reaches."""
         voters, leader = self.reachable_voters(), self._driver.engine.leader_hint
-        return self._context.cluster_map.tolerated_failures(voters) >= 0 or (leader in self.links and leader in voters)
+        return self.tolerated_failures() >= 0 or (leader in self.links and leader in voters)
 
     def refusal(self) -> str:
         """If a peer refuses this node and the rest are no quorum, return the reason and remedy; else nothing."""

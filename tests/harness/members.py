@@ -16,9 +16,9 @@ TIMEOUT_S = 120
 
 
 @contextlib.contextmanager
-def growable_cluster(folder, nodes, mode="paxos", replicas=None):
+def growable_cluster(folder, nodes, mode="paxos", replicas=None, http=False):
     """Run a cluster that has free ports for nine nodes."""
-    cluster = LocalCluster(prepare(folder, nodes, free_base_port(9), mode, replicas))
+    cluster = LocalCluster(prepare(folder, nodes, free_base_port(9), mode, replicas), http=http)
     cluster.start_all()
     try:
         wait_until_all_vote(cluster)

@@ -15,12 +15,14 @@ from harness.members import (
     until_members,
     write_keys,
 )
+from harness.monitoring import fetch, http_address
 from server.test_members import MODES, admit_without_starting
 
 import paxoskv
 from paxoskv.client import members
 from paxoskv.client.calls import call
 from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.monitoring.health import assess
 from paxoskv.security.users import Rights
 from paxoskv.server import member_calls
 from paxoskv.server.calls import CallTable
@@ -48,6 +50,17 @@ async def test_a_single_node_aborts_the_join_of_a_lost_node(tmp_path, mode):
             await succeed(cluster, "abort")
             await settled(kv, 1)
             assert await read_keys(kv) == expected
+
+
+@MODES
+async def test_health_shows_whether_a_single_node_serves_without_its_lost_joiner(tmp_path, mode):
+    with growable_cluster(tmp_path, 1, mode, http=True) as cluster:
+        async with paxoskv.connect(cluster.endpoints) as kv:
+            await lose_joiner(kv, cluster, 2)
+            serves = mode == "raft"
+            assert assess(await kv.status()).quorum == serves
+            assert (await members.list_members(kv)).tolerated_failures == (0 if serves else -1)
+            assert fetch(http_address(cluster, 1), "/readyz")[0] == (200 if serves else 503)
 
 
 @MODES
