@@ -42,7 +42,7 @@ async def run_in_bursts(
                 task = tasks.create_task(call())
                 if rng.random() < world.scenario.cancel:
                     asyncio.get_running_loop().call_later(1e-5 * 10_000 ** rng.random(), task.cancel)
-            await asyncio.sleep(min(rng.expovariate(1 / pause_s), world.scenario.duration_s))
+            await world.idle(rng.expovariate(1 / pause_s))
 
 
 class RecordedClient:

@@ -72,7 +72,7 @@ class Lockers:
                 world.marks["lock lost"] += 1
             except (PaxosKVError, TimeoutError):
                 world.marks["lock not acquired"] += 1
-            await asyncio.sleep(0.5 * rng.random())
+            await world.idle(world.scenario.duration_s / 6 * rng.random())
         await kv.close()
 
     def record_acquisition(self, name: str, lock: Lock, earlier_token: int) -> None:

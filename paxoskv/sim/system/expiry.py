@@ -1,6 +1,5 @@
 """The workload of keys with a TTL, which are checked against the true time."""
 
-import asyncio
 import contextlib
 import math
 import random
@@ -35,7 +34,7 @@ class Expirer:
                     await self._change_ttl(kv, rng.choice([*self._expiries]), rng.choice((*_TTLS_S, math.inf)))
                 else:
                     await self._read(kv, rng.choice([*self._expiries]))
-            await asyncio.sleep(self._world.scenario.duration_s / 10 * rng.random())
+            await self._world.idle(self._world.scenario.duration_s / 10 * rng.random())
         await kv.close()
 
     async def check_all(self, kv: Client) -> None:

@@ -151,8 +151,10 @@ class Nemesis:
 
     def _pick_route(self, rng: random.Random) -> Route:
         """Return a route from or to a server. The other end is usually a server too."""
-        servers = [server.host.address for server in self._cluster.servers]
-        ends = [self._pick(rng).host.address, rng.choice(servers if rng.random() < 0.75 else [*self._network.hosts])]
+        first = self._pick(rng).host.address
+        servers = [server.host.address for server in self._cluster.servers if server.host.address != first]
+        others = servers if servers and rng.random() < 0.75 else [each for each in self._network.hosts if each != first]
+        ends = [first, rng.choice(others)]
         rng.shuffle(ends)
         self._world.log("nemesis", f"picks the route from {ends[0]} to {ends[1]}")
         return ends[0], ends[1]

@@ -53,7 +53,7 @@ class RedisWorkload:
                     while not world.is_calm and rng.random() < 0.95:
                         async with asyncio.timeout(0.01 if rng.random() < world.scenario.cancel else _REPLY_S):
                             await (self._pipeline() if rng.random() < 0.8 else self._watch_and_set())
-                        await asyncio.sleep(min(rng.expovariate(1 / pause_s), world.scenario.duration_s))
+                        await world.idle(rng.expovariate(1 / pause_s))
             await asyncio.sleep(0.05)
 
     def _send(self, commands: list[Command]) -> None:

@@ -84,6 +84,7 @@ class _Simulation:
             server.start()
         if rng.random() < 0.8:  # In the other runs, faults and clients meet a cluster that is still forming.
             await world.wait_until(cluster.has_formed, _FORMATION_S_MAX)
+        world.faults_end_at = world.scheduler.now + world.scenario.duration_s
         self._start_clients(rng)
         faults = [asyncio.create_task(self._inject(fault)) for fault in world.scenario.faults]
         await asyncio.sleep(world.scenario.duration_s)

@@ -1,6 +1,7 @@
 """The state that all parts of a run share: time, the network, the history, the counters and the verdict."""
 
 import asyncio
+import math
 import random
 import traceback
 from collections import Counter
@@ -29,6 +30,7 @@ class World:
         """How often each fault and each rare branch has occurred."""
         self.history = History(self.scheduler, self.log)
         self.failure: Failure | None = None
+        self.faults_end_at = math.inf
         self.is_calm = False
         """Whether the phase with faults is over."""
         self.is_over = False
@@ -82,6 +84,10 @@ class World:
         loop.create_task(main(loop)).add_done_callback(finish)
         self._processes.append(loop)
         return loop
+
+    async def idle(self, seconds: float) -> None:
+        """Sleep between calls, but not much beyond the end of the faults."""
+        await asyncio.sleep(min(seconds, self.faults_end_at - self.scheduler.now + _POLL_S))
 
     async def wait_until(self, condition: Callable[[], object], seconds: float, poll_s: float = _POLL_S) -> bool:
         """Poll a condition that another process changes. Return False on timeout."""
