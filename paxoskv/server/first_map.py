@@ -1,4 +1,4 @@
-"""The cluster map with which a node constructs its engine, and its agreement with cluster.toml."""
+"""The cluster map with which a node constructs its engine."""
 
 import hashlib
 from collections.abc import Iterable
@@ -7,7 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from paxoskv.cluster.map import ClusterMap, Member
-from paxoskv.cluster.membership import Membership, named
+from paxoskv.cluster.membership import Membership
 from paxoskv.server.config import ClusterConfig
 
 
@@ -21,32 +21,6 @@ def first_map(config: ClusterConfig, membership: Membership) -> ClusterMap:
         return ClusterMap.initial(members, config.replicas if membership.joining else 0, config_epoch=1)
     # The cluster may hold fully replicated data, so `replicas` counts as an edit that a move has yet to apply.
     return ClusterMap.initial(members, config_epoch=membership.epoch - 1 if config.replicas else membership.epoch)
-
-
-def check_file(config: ClusterConfig, current: ClusterMap) -> tuple[str, str] | None:
-    """Return the reason and remedy if a voter must not start with this list of nodes, else None.
-
-    Before the first move of a fully replicated cluster, a list that no move could apply can only be a mistake.
-    """
-    nodes = tuple(sorted(config.nodes))
-    if current.epoch or current.replicas or config.is_copy or nodes == current.ids:
-        return None
-    has = f"belongs to a cluster of the nodes {named(current.ids)}, and its cluster.toml has {named(nodes)}"
-    if config.epoch <= current.config_epoch:
-        return (
-            f"{has} with no higher epoch",
-            "If a node was replaced or added, increment epoch in that file and give it to all nodes "
-            "(docs/guides/replace-a-node.md); else give this one the nodes that it had.",
-        )
-    if reused := [node for node in nodes if node <= current.last_id and node not in current.ids]:
-        return (
-            f"{has}, and node {reused[0]} may have been there before",
-            f"Give the new node an id above all others, such as {max(current.last_id, *nodes) + 1}, and an empty "
-            "directory.",
-        )
-    if len(nodes) < len(current.ids):
-        return f"{has}, which are fewer", "Restore the previous cluster.toml, then use `paxoskv member remove`."
-    return None
 
 
 def listed_members(config: ClusterConfig, nodes: Iterable[int]) -> list[Member]:

@@ -14,7 +14,6 @@ from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import TASK_FAILED
 from paxoskv.server.data_directory import DataDirectory
 from paxoskv.server.exits import Admitted, Exit, Relisted, Removed, Superseded
-from paxoskv.server.first_map import check_file
 from paxoskv.server.listening import is_hidden, listen
 from paxoskv.server.logs import Log
 from paxoskv.server.modes import MODES
@@ -23,7 +22,6 @@ from paxoskv.server.settings_file import SettingsFile
 from paxoskv.server.startup import Startup
 from paxoskv.server.tracing import TracedNode
 from paxoskv.storage.contract import Storage
-from paxoskv.storage.errors import refusal
 
 DRAIN_S_MAX: Final = 10.0
 _CLOSE_S_MAX: Final = 5.0
@@ -173,8 +171,6 @@ async def _serve_from(
         log.info("stopping before it is ready")
         return 0, None
     rows = await recovering
-    if not storage.membership.joining and (objection := check_file(config, node.context.cluster_map)):
-        raise refusal(own.data, *objection)
 
     def on_exception(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         if isinstance(context.get("exception"), OSError) and context.get("message") != TASK_FAILED:

@@ -8,7 +8,7 @@ from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.cluster.membership import Identity, Membership
 from paxoskv.core.errors import BadRequest, ConfigurationError, Unavailable
 from paxoskv.server import config, move_plan
-from paxoskv.server.first_map import check_file, first_map, layout_digest
+from paxoskv.server.first_map import first_map, layout_digest
 from paxoskv.server.startup import find_node
 from paxoskv.wire.members import Candidate
 
@@ -50,19 +50,6 @@ def test_an_unpinned_voter_keeps_its_members_and_plans_a_move_to_the_file():
     found = first_map(file, NEW_DISK.joined(True).with_file(Identity("c", 1, "paxos", (1, 2, 3, 5), epoch=2)))
     assert found.ids == (1, 2, 3, 4)
     assert [member.id for member in move_plan.from_file(found, file, {5: "disk"}, found.ids).members] == [1, 2, 3, 5]
-
-
-@pytest.mark.parametrize(
-    ("nodes", "epoch", "reason"),
-    [((1, 2, 5), 1, "no higher epoch"), ((1, 2, 3), 2, "node 3 may have been there"), ((1, 2), 2, "are fewer")],
-)
-def test_a_list_that_no_move_could_apply_is_refused_until_the_first_move(nodes, epoch, reason):
-    first = first_map(file_of(1, 2, 4), Membership.of_new_disk(Identity("c", 1, "paxos", (1, 2, 4))))
-    file = file_of(*nodes, epoch=epoch)
-    assert reason in check_file(file, first)[0]
-    assert check_file(file, first.begin_move(first.members, 0)) is None
-    assert check_file(file, SHARDED) is None
-    assert check_file(file_of(1, 2, 5, epoch=2), first) is None
 
 
 def test_a_raised_epoch_with_new_addresses_needs_no_move():

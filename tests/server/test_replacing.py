@@ -95,9 +95,6 @@ async def test_an_edit_whose_new_node_never_starts_changes_nothing_and_can_be_un
                 await until_logged(cluster, number, "the new node 4 is not running yet")
             cluster.kill(3)
             assert await read_keys(kv) == expected
-            cluster.config.path.write_text(cluster.config.path.read_text().replace("epoch = 2", "epoch = 1"))
-            with pytest.raises(paxoskv.ConfigurationError, match=r"exit code 3 .* increment epoch"):
-                await restart(cluster, 1)
             cluster.config.path.write_text(old_file)
             await restart(cluster, 1)
             assert (await settled(kv, 1, 2)).epoch == 0
