@@ -38,13 +38,18 @@ class Clocks:
         self._host = host
         self._machine = host.machine
         now, system_ms = self._read()
-        self._time = ClusterTime(host.id, _voters(host.cluster_map), now, system_ms)
+        # No clock counts yet. Before recovery the map may list only this node, which would then be its own majority.
+        self._time = ClusterTime(host.id, (), now, system_ms)
         self._system_offset = self._estimate_offset = system_ms - now
         # The first request leaves with the first heartbeat, which may follow a long recovery.
         self._request: int | None = None
         self._answers_due_at = inf
         self._wrong: set[int] = set()
         self._logged_unknown = False
+
+    def start(self) -> None:
+        """Begin to count the members' clocks. Call this once the node has recovered its newest map."""
+        self._observe()
 
     def time_ms(self) -> int:
         """Return the cluster time or, while it is unknown, a time that has passed. That may be 0."""
@@ -130,8 +135,8 @@ class Clocks:
         previous, self._system_offset = self._system_offset, system_ms - now
         if abs(self._system_offset - previous) > TOLERANCE_MS:
             self._host.log.warning("clock jumped", seconds=round((self._system_offset - previous) / 1000))
-        self._time.voters = _voters(self._host.cluster_map)
         self._time.observe(now, system_ms)
+        self._time.set_voters(_voters(self._host.cluster_map))
         self._announce_changes(now, system_ms)
         return now, system_ms
 

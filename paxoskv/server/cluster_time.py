@@ -148,6 +148,12 @@ class ClusterTime:
         if abs(self._own - previous) > STEP_MS or now - self._updated_at >= _UPDATE_MS:
             self._update()
 
+    def set_voters(self, voters: Sequence[int]) -> None:
+        """Count the clocks of these members from now on."""
+        if voters != self.voters:
+            self.voters = voters
+            self._update()
+
     def record(self, peer: int, system_ms: int, report: ClockReport | None) -> bool:
         """Take the reading in a heartbeat that has just arrived. Return whether the peer is new or wants an answer."""
         request, delay = self._bound_delay(report)

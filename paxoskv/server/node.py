@@ -87,6 +87,7 @@ class Node:
 
     def start(self) -> None:
         """Connect to peers and start the background tasks."""
+        self.context.clocks.start()
         self.peers.start()
         self.context.spawn(self.cluster.run())
         self.context.spawn(self.users.run())

@@ -181,3 +181,23 @@ def test_two_restarted_nodes_that_disagree_refuse_only_new_ttls(tmp_path, set_cl
             cluster.start(3)
             kv.put("lease", "x", ttl=HOUR_S)
             assert [kv.ttl("lease"), kv.ttl("session")] == pytest.approx([HOUR_S] * 2, abs=600)
+
+
+def test_a_founder_whose_cluster_has_grown_does_not_trust_its_own_clock_after_a_restart():
+    """Until recovery ends, the node has the map with which it was founded."""
+    host = Host()
+    host.cluster_map, host.error_s = ClusterMap.of([1]), 8 * HOUR_S
+    clocks = Clocks(host)
+    host.cluster_map = ClusterMap.of([1, 2, 3])
+    clocks.start()
+    assert (clocks.knows_time(), clocks.time_ms()) == (False, 0)
+    host.run(clocks, 1)
+    assert clocks.status()["offset_s"] == pytest.approx(8 * HOUR_S, abs=1)
+
+
+def test_a_single_node_knows_the_time_as_soon_as_it_starts():
+    host = Host()
+    host.cluster_map = ClusterMap.of([1])
+    clocks = Clocks(host)
+    clocks.start()
+    assert (clocks.knows_time(), clocks.time_ms()) == (True, host.wall_ms())
