@@ -64,7 +64,8 @@ class RequestPolicy:
             return None
         if not session.is_authenticated:
             return _STALE_USERS if self._access.table is None else _NO_LOGIN
-        needs_quorum = needed is not Access.STATUS and needed is not Access.RECOVERY
+        # An unconfirmed table may be empty only because it is stale, and would make an anonymous client an admin.
+        needs_quorum = needed is not Access.STATUS and not (needed is Access.RECOVERY and session.user)
         if needs_quorum and self._context.uptime_s() > self._access.valid_until:
             return _STALE_USERS
         if (needed is Access.ADMIN or needed is Access.RECOVERY) and not session.is_admin:

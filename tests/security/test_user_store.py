@@ -1,6 +1,7 @@
 """A node applies a user change before it acknowledges it, and a login through any other node sees the change."""
 
 import asyncio
+import math
 import threading
 
 import pytest
@@ -13,6 +14,7 @@ from paxoskv.security import session
 from paxoskv.security.passwords import PasswordHash
 from paxoskv.security.users import Rights, UserTable
 from paxoskv.server import user_store
+from paxoskv.server.calls import Access
 from paxoskv.server.user_store import UserStore
 from paxoskv.wire import users
 
@@ -119,3 +121,15 @@ def test_a_node_that_cannot_read_the_users_does_not_claim_that_there_are_none(se
     monkeypatch.setattr(UserStore, "_read", hang if fault == "hangs" else fail)
     add_root_elsewhere(node)
     assert connection.try_call(users.LOGIN, ("root", "pw")).status == errors.Unavailable.status
+
+
+def test_an_anonymous_client_cannot_abort_through_a_node_whose_empty_table_is_unconfirmed(served, monkeypatch):
+    node, _ = served
+    access, policy = node.dispatcher.access, node.dispatcher.policy
+    anonymous = access.open_session("127.0.0.1")
+    wait_until(lambda: access.valid_until == math.inf)
+    assert policy.check_access(anonymous, Access.RECOVERY) is None
+    monkeypatch.setattr(UserStore, "_poll", hang)
+    enable_login(node)
+    access.valid_until = -math.inf
+    assert policy.check_access(anonymous, Access.RECOVERY).status == errors.Unavailable.status
