@@ -1,5 +1,7 @@
 """Rule M13 (sharding.md): the old replicas abort a move by themselves."""
 
+import contextlib
+
 import pytest
 from harness.moves import MovingCluster
 from harness.mutants import MethodMutant, planted
@@ -127,8 +129,33 @@ def mutant(method, function):
         (mutant("_choose_value", lambda self, found: found), test_an_abort_that_finds_the_final_map_writes_nothing),
         (mutant("_voters", lambda self: (self._context.node,)), test_an_old_minority_cannot_abort),
     ],
-    ids=str,
+    ids=lambda value: getattr(value, "__name__", str(value)),
 )
 def test_the_schedule_catches_its_mutant(bug, test):
     with planted(bug), pytest.raises(AssertionError):
         test()
+
+
+COUNTS_LOST_NODES = MethodMutant(
+    "a lost node's sync counts",
+    "M6",
+    "paxoskv.paxos.move.coordinator:MoveCoordinator._reachable_synced",
+    lambda self: self._synced,
+)
+
+
+@pytest.mark.parametrize("is_mutated", [False, True])
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_a_move_does_not_finish_onto_a_joiner_that_was_lost_after_its_sync(replicas, is_mutated):
+    """The map's own replicas exclude the joiner, so they could choose the final map without it."""
+    cluster = moving(3, (1, 2, 3, 4), replicas)
+    cluster.run_among(until=lambda: any(4 in cluster.engine(node).mover._synced for node in ABC))
+    cluster.crash(4)
+    for node in ABC:
+        cluster.engine(node).peer_lost(4, cluster.now)
+    with planted(COUNTS_LOST_NODES) if is_mutated else contextlib.nullcontext():
+        cluster.run_among(ABC, 3.0)
+    assert (cluster.map(1).move is None) == is_mutated
+    if not is_mutated:
+        assert abort(cluster, ABC).ids == ABC
+        assert cluster.get(ABC) == b"kept"

@@ -192,7 +192,13 @@ class MoveCoordinator:
 
     def _is_synced(self) -> bool:
         """Whether the move may finish. Ranges that stay count too, so that a new version floor binds all of them."""
-        return all([is_majority(group.new, self._synced) for group in self._context.placement.groups])
+        voters = self._reachable_synced()
+        return all([is_majority(group.new, voters) for group in self._context.placement.groups])
+
+    def _reachable_synced(self) -> set[int]:
+        """Leave out nodes that were lost after their sync: only an unfinished move can still be aborted (M6)."""
+        context = self._context
+        return {node for node in self._synced if node == context.node or node in context.up}
 
     def _awaits_member(self) -> bool:
         """Whether a node that gains slots is still copying. Finishing without it is safe, but leaves fewer copies."""
