@@ -228,5 +228,7 @@ def _show_members(found: MemberList, as_json: bool, **fields: object) -> None:
     spare = found.tolerated_failures
     health = f"further failures tolerated: {spare}" if spare >= 0 else "some keys have no quorum"
     click.echo(f"map epoch {found.epoch}; replicas: {found.replicas or 'all'}; {health}")
+    if found.moving and spare < 0:
+        click.echo("start the nodes that are down, or go back to the previous members with `paxoskv member abort`")
     if found.shared_zones:
         warn(f"some keys have several replicas in one zone ({', '.join(found.shared_zones)})")

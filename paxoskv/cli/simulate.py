@@ -188,7 +188,7 @@ def simulate(
         for report in failed
         if report.failure is not None
     ]
-    _show(totals, failures, seconds, mode, interrupted, as_json)
+    _show(totals, failures, seconds, mode, system, interrupted, as_json)
     raise SystemExit(1 if failures else INTERRUPTED if interrupted else 0)
 
 
@@ -252,7 +252,13 @@ def _command(mode: str, seed: int, options: Mapping[str, int | None], changes: S
 
 
 def _show(
-    totals: "Totals", failures: list[dict[str, object]], seconds: float, mode: str, interrupted: bool, as_json: bool
+    totals: "Totals",
+    failures: list[dict[str, object]],
+    seconds: float,
+    mode: str,
+    system: bool,
+    interrupted: bool,
+    as_json: bool,
 ) -> None:
     if as_json:
         click.echo(
@@ -286,7 +292,13 @@ def _show(
             + ", ".join(f"{outcomes[name]:,} {name} ({outcomes[name] / calls:.1%})" for name in _OUTCOMES)
         )
     click.echo(f"{totals.frames:,} frames, {totals.crashes:,} crashes, {totals.undecided} keys undecided")
-    if totals.runs:
+    if totals.runs and system:
+        from paxoskv.sim.system.branches import EXEMPTIONS, RARE_BRANCHES
+
+        rare = [totals.marks[name] > 0 for name in RARE_BRANCHES[mode]]
+        click.echo(f"{sum(rare)} of {len(rare)} rare branches reached; --json has all counters")
+        click.echo("runs with " + ", with ".join(f"{name}: {totals.marks[name]:,}" for name in EXEMPTIONS))
+    elif totals.runs:
         reached = ", ".join(f"{name} {count:,}" for name, count in sorted(totals.marks.items()) if count)
         click.echo(f"branches reached: {reached}")
         click.echo("not reached: " + (", ".join(totals.unreached) or "none"))

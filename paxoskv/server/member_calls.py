@@ -82,12 +82,21 @@ class MemberCalls:
         move, up = self._context.cluster_map.move, self._reachable()
         return [node for node in (move.joining if move else ()) if node not in up]
 
+    def _must_abort(self, leaving: tuple[int, ...], dry_run: bool) -> bool:
+        """Whether one of these nodes is a lost joiner. Raises Unavailable for a dry run, which cannot plan that far."""
+        lost = [node for node in self._lost_joiners() if node in leaving]
+        if lost and dry_run:
+            raise Unavailable(
+                f"node {lost[0]} was lost during its join; without --dry-run, this command first aborts that move"
+            )
+        return bool(lost)
+
     async def _begin(self, change: wire.Remove | wire.Replace | wire.SetReplicas, dry_run: bool) -> ClusterMap:
         """Begin a change. One that removes a lost joiner first aborts the move, which may be waiting for that node."""
         planner: Planner
         if isinstance(change, wire.Remove):
             planner = partial(move_plan.without_nodes, nodes=change.nodes)
-            if not dry_run and set(self._lost_joiners()).intersection(change.nodes):
+            if self._must_abort(change.nodes, dry_run):
                 planner(self._context.cluster_map)  # Refuse an unknown id before anything changes.
                 await self._abort(self._context.cluster_map.epoch)
         elif isinstance(change, wire.SetReplicas):
@@ -98,7 +107,7 @@ class MemberCalls:
             return self._context.cluster_map
         else:
             candidate = await _find_standby(self._context, change.standby or replaced.peer)
-            if not dry_run and change.node in self._lost_joiners():
+            if self._must_abort((change.node,), dry_run):
                 return await self._replace_joiner(change.node, candidate)
             planner = partial(move_plan.with_candidate, candidate=candidate, replaces=change.node)
         if dry_run:

@@ -143,7 +143,8 @@ def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
             if 2 * len(down) >= len(nodes):
                 raise Unavailable(
                     f"the replica set of nodes {named(nodes)} {verb} no quorum (unreachable: {named(down)}); "
-                    "restore the unreachable nodes first" + (", or remove or replace them" if nodes != each.old else "")
+                    "restore the unreachable nodes first, or "
+                    + ("remove or replace them" if nodes != each.old else "see `paxoskv salvage` if they are lost")
                 )
     if joint.move is not None and not joint.move.leaving:
         for each in joint.ranges:

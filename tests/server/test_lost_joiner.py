@@ -136,7 +136,7 @@ async def test_only_an_admin_aborts_while_the_users_cannot_be_confirmed(tmp_path
             await settled(kv, 1)
 
 
-async def change_with_undecided_abort(change, nodes, up):
+async def change_with_undecided_abort(change, nodes, up, dry_run=False):
     """Request a change from a cluster that is adding a node, and whose aborts time out."""
 
     async def time_out(epoch, dry_run):
@@ -148,13 +148,18 @@ async def change_with_undecided_abort(change, nodes, up):
     listed = SimpleNamespace(members=[SimpleNamespace(id=node, up=node in up) for node in joint.ids])
     calls = CallTable()
     MemberCalls(context, storage, None, SimpleNamespace(abort=time_out, describe=lambda: listed)).register(calls)
-    return await calls.by_name[CHANGE].handler(None, ChangeRequest(change, False))
+    return await calls.by_name[CHANGE].handler(None, ChangeRequest(change, dry_run))
 
 
 @pytest.mark.parametrize("change", [Abort(1), Remove((2,))])
 async def test_an_abort_that_comes_too_late_ends_the_command_with_the_remedy(change):
     with pytest.raises(paxoskv.OutcomeUnknown, match=r"may already have finished on unreachable nodes \(2\).*salvage"):
         await change_with_undecided_abort(change, 1, up=(1,))
+
+
+async def test_a_dry_run_says_that_removing_a_lost_joiner_aborts_its_move():
+    reply = await change_with_undecided_abort(Remove((2,)), 1, up=(1,), dry_run=True)
+    assert reply.reason == "node 2 was lost during its join; without --dry-run, this command first aborts that move"
 
 
 async def test_the_client_may_not_repeat_a_replacement_whose_abort_is_undecided(monkeypatch):

@@ -1,4 +1,4 @@
-"""The rare branches that random seeds must reach. A summary lists those that none did, and a test fails on them.
+"""The rare branches that random seeds must reach. A summary counts those that some seed did, and a test requires all.
 
 The names are events of a node's log, counters of its engine, and counters of the simulator itself.
 """
@@ -7,6 +7,8 @@ from typing import Final
 
 from paxoskv.sim.system.scenario import COMMANDS, FAULTS
 
+EXEMPTIONS: Final = ("locks and TTLs not checked", "watchers not checked")
+"""Counters of the runs in which a check did not apply."""
 _BOTH_MODES: Final = (
     *[f"fault {kind}" for kind in (*FAULTS, *COMMANDS, "ambush")],
     # Storage and memory.

@@ -39,13 +39,13 @@ class History:
         self.keys[key] = None
         now = self._scheduler.now
         self.operations.append(Operation(number, client, kind, key, now, None, "unknown", argument, condition))
-        self._log(client, f"call {number}: {kind} {key!r} {argument!r} {condition!r}")
+        self._log(client, f"call {number}: {kind} {key!r} argument={argument!r} condition={condition!r}")
         return number
 
     def complete(self, number: int, outcome: str, result: Answer = None, version: int | None = None) -> None:
         """Record how a call has ended, in the terms of `check.Operation`."""
         call = self.operations[number - 1]
-        self._log(str(call.client), f"call {number} ended: {outcome} {result!r} {version}")
+        self._log(str(call.client), f"call {number} ended: {outcome} result={result!r} version={version}")
         if outcome != "unknown":
             now = self._scheduler.now
             self.operations[number - 1] = replace(call, finish=now, outcome=outcome, result=result, version=version)
@@ -54,7 +54,7 @@ class History:
         """Record that a scan or watch has seen a key's state at some time since `start`."""
         number, now = len(self.operations) + 1, self._scheduler.now
         self.operations.append(Operation(number, client, "get", key, start, now, "ok", None, None, value, version))
-        self._log(client, f"read {number}: {key!r} {value!r} {version}")
+        self._log(client, f"read {number}: {key!r} value={value!r} version={version}")
 
     def outcomes(self) -> Counter[str]:
         """Count the calls that were answered, failed definitely, or have an unknown outcome."""
