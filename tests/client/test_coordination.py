@@ -355,7 +355,8 @@ def test_the_lock_command_passes_the_exit_code_and_stops_a_command_that_lost_the
 @one_mode
 @pytest.mark.parametrize("ending", ["lost", "killed", "terminated"])
 def test_children_of_a_command_on_a_terminal_do_not_outlive_the_lock(cluster, ending):
-    child = "trap 'sleep 0.5; echo late; exit' TERM; echo $line; sleep 100"
+    # The sleeping process itself reports that it is ready. One forked after the report could miss the signal.
+    child = "trap 'sleep 0.5; echo late; exit' TERM; sh -c \"echo $line; exec sleep 100\""
     arguments = command(cluster, "lock", ending, "--ttl", "4", "--", "sh", "-c", f"read line; sleep 0.3; ({child}); :")
     attach = "import os, sys; out = os.dup(1); os.login_tty(0); os.dup2(out, 1); os.execv(sys.argv[1], sys.argv[1:])"
     primary, terminal = os.openpty()
