@@ -1,5 +1,6 @@
 """A watcher's side of a watch: what it has seen, and which events a batch of reads adds to that."""
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from paxoskv.core.scan import Item
@@ -18,8 +19,11 @@ class Poll(NamedTuple):
 class Batch(NamedTuple):
     """The reply to a poll: results of reads that began after the poll arrived."""
 
-    items: list[Item]
-    """An absent key has the value None and version 0."""
+    items: Sequence[tuple[bytes, bytes | None, int, int]]
+    """`Item`s. An absent key has the value None and version 0.
+
+    The field types are spelled out because the decoder needs them, and the compiled `Item` does not keep them.
+    """
     begins_scan: bool = False
     ends_scan: bool = False
     """The batches since the last `begins_scan` list all keys of the prefix."""
@@ -36,12 +40,12 @@ class View:
 
     def apply(self, batch: Batch) -> list[Item]:
         """Return the changes in a batch."""
-        items = batch.items
+        items = [Item(*fields) for fields in batch.items]
         if batch.begins_scan:
             self._unlisted = set(self.versions)
         self._unlisted.difference_update([item.key for item in items])
         if batch.ends_scan:
-            items = items + [Item(key, None, 0, 0) for key in sorted(self._unlisted)]
+            items += [Item(key, None, 0, 0) for key in sorted(self._unlisted)]
             self._unlisted = set()
         changes = [item for item in items if item.version != self.versions.get(item.key, 0)]
         for item in changes:

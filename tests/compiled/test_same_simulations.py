@@ -1,5 +1,6 @@
 """The compiled and interpreted builds produce identical simulation traces for the same seed."""
 
+import json
 import os
 import subprocess
 import sys
@@ -56,3 +57,10 @@ def test_a_process_that_a_compiled_one_starts_is_compiled_too() -> None:
     command = [sys.executable, "-c", code]
     own = subprocess.run(command, capture_output=True, text=True, check=True, cwd=TESTS.parent).stdout
     assert "(compiled)" not in own
+
+
+@pytest.mark.parametrize("mode", ["paxos", "raft"])
+def test_the_compiled_build_passes_system_simulations_with_watchers(mode: str) -> None:
+    options = f"simulate --system --mode {mode} --seeds 0:3 --jobs 1 --change watchers=2 --change duration_s=2 --json"
+    printed = words(begun("from paxoskv.cli import main; main()", *options.split()))
+    assert json.loads(" ".join(printed))["marks"]["watch event"] > 0
