@@ -43,6 +43,9 @@ COMMANDS: Final = {
 }
 # Long runs cost more, but only in them do faults outlast the timeouts of connections and moves.
 _DURATIONS_S: Final = {2.0: 40, 4.0: 35, 10.0: 20, 30.0: 4, 120.0: 1}
+# A Raft follower drops snapshot chunks while its cache is overfull, and gets them again after 2 s. With no room at
+# all it would copy one record per resend.
+_CACHE_BYTES_MIN: Final = {"paxos": 1, "raft": 1000}
 _FAULT_S_MIN: Final = 0.02
 OPERATIONS: Final = 60
 
@@ -120,7 +123,7 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
         lockers=rng.choice((0, 0, 2, 3)),
         expirers=rng.choice((0, 1)),
         cancel=rng.choice((0.0, 0.05, 0.3)),
-        cache_bytes=rng.choice((1, 2000, 20_000, 1 << 20)),
+        cache_bytes=rng.choice((_CACHE_BYTES_MIN[mode], 2000, 20_000, 1 << 20)),
         journal_bytes=rng.choice((1, 500, 5000, 1 << 20)),
         operations_max=rng.choice((4, 65_536, 65_536, 65_536)),
         capacity=_shrink_queues(capacity, rng),
