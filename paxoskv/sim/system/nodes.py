@@ -266,10 +266,10 @@ class Cluster:
         server.is_lost = True
         database, ticket = server.drive.database, server.drive.files.get(node_files.TICKET)
         self._lost_disks.add(ticket.disk if isinstance(ticket, node_files.Ticket) else database.uuid)
-        if database.identity is not None and database.membership is not None:
+        if database.membership is not None:
             self._lost_disks.update({database.uuid, database.membership.disk} - {""})
-            if database.membership.founding and database.identity.epoch == 1:
-                self._lost_ids.add(database.identity.node)
+        if server in self.servers[: self.world.scenario.nodes]:  # The first map does not name the founders' disks.
+            self._lost_ids.add(server.startup.node)
 
     def is_lost(self, member: Member) -> bool:
         """Whether a member's data directory has been destroyed."""
