@@ -143,10 +143,10 @@ class Draft:
             raise Aborted("NOPERM this user has no write right for the key")
         try:
             outcome = spec.handler(self._session, arguments)
-        except TimeUnknown as error:
-            # Committing the other commands could leave a key without its TTL.
-            raise Aborted(str(error)) from None
         except CommandError as error:
+            if isinstance(error, TimeUnknown):
+                # Committing the other commands could leave a key without its TTL.
+                raise Aborted(str(error)) from None
             return replies.error(str(error))
         if isinstance(outcome, SingleCall):
             return outcome.finish(self._apply(outcome.operation), protocol)
