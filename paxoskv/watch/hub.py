@@ -187,8 +187,8 @@ class Hub:
     def _answer(self, watch: Watch, outcome: Batch | Result) -> None:
         reply, watch.reply, watch.is_reading = watch.reply, None, False
         if isinstance(outcome, Batch):
-            for item in outcome.items:
-                if item.expires_at:
-                    self._expiries.add(item.key, self._host.now() + (item.expires_at - self._host.wall_ms()) / 1000)
+            for key, _, _, expires_at in outcome.items:
+                if expires_at:
+                    self._expiries.add(key, self._host.now() + (expires_at - self._host.wall_ms()) / 1000)
         if reply is not None:
             reply(outcome)
