@@ -208,7 +208,7 @@ class Transport(asyncio.Transport):
             self._send(data)
 
     def _on_window(self) -> None:
-        if self._is_closed or not self._buffer:
+        if self._is_closed:
             return
         self._flush()
         if self._is_writing_paused and len(self._buffer) <= self._high_bytes // 4:

@@ -206,6 +206,8 @@ class Cluster:
         founders = {number: self.add_server() for number in range(1, world.scenario.nodes + 1)}
         self.file = self.write_file(founders, epoch=1)
         self.map = ClusterMap.initial([node.as_member() for node in self.file.nodes.values()], world.scenario.replicas)
+        self.first_endpoints = self.endpoints()
+        """The addresses that clients are given."""
 
     def add_server(self, host: Host | None = None) -> Server:
         """Create a server with an empty drive, on a new machine unless one is given."""

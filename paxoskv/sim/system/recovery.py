@@ -109,6 +109,10 @@ class Recovery:
         for _ in range(int(_SERVICE_S)):
             if await self._world.wait_until(lambda: not watcher.stale_keys(self._final), 1.0):
                 return
+            if not set(self._cluster.first_endpoints).intersection(self._cluster.endpoints()):
+                # A watcher whose endpoints have all left may not have learned of the other members.
+                self._world.marks["watchers not checked"] = 1
+                return
             await self._repeat("reading all keys", self._read_all)
         self._world.fail("watch", f"{watcher.name} lacks the last value of {watcher.stale_keys(self._final)}")
 

@@ -118,17 +118,13 @@ class _Simulation:
         await recovery.repair_membership()
         await recovery.check_service()
         watchers = [watcher for watcher, loop in self._watchers.items() if loop.is_alive]
-        if watchers and not set(self._endpoints).intersection(self._cluster.endpoints()):
-            # A watcher whose endpoints have all left may not have learned of the other members.
-            world.marks["watchers not checked"] += 1
-            watchers = []
         if not world.trusts_clocks:
             world.marks["locks and TTLs not checked"] += 1
         await recovery.check_coordination(self._lockers, self._expirers, watchers)
 
     def _start_clients(self, rng: random.Random) -> None:
         world, scenario = self._world, self._world.scenario
-        self._endpoints = endpoints = self._cluster.endpoints()
+        endpoints = self._cluster.first_endpoints
         share = scenario.operations // (scenario.clients + scenario.redis_clients)
         workload = Workload(scenario.workload, scenario.keys, 0.3, 0.3, world.new_rng("workload"), DATA_PREFIX)
         redis_workload = redis_client.new_workload(self._cluster)
@@ -154,7 +150,7 @@ class _Simulation:
 
     def _start_native(self, name: str, main: Callable[[Client, random.Random], Coroutine[Any, Any, None]]) -> None:
         rng = self._world.new_rng(f"{name} calls")
-        self._start_client(name, partial(main, draw_client(rng, self._endpoints), rng))
+        self._start_client(name, partial(main, draw_client(rng, self._cluster.first_endpoints), rng))
 
     def _start_client(self, name: str, main: Callable[[], Coroutine[Any, Any, None]]) -> None:
         world = self._world

@@ -127,6 +127,28 @@ def test_a_stream_survives_backpressure_and_a_partition_intact(world):
     assert received == [data]
 
 
+def test_writing_resumes_when_another_write_has_emptied_the_buffer(world):
+    drained = []
+
+    async def server(loop):
+        await listen([])
+
+    async def client(loop):
+        _, writer = await dial(world)
+        writer.transport.set_write_buffer_limits(high=10)
+        writer.write(bytes(700))
+        while writer.transport.get_write_buffer_size():
+            await asyncio.sleep(0.00001)
+            writer.write(b"")
+        await asyncio.wait_for(writer.drain(), 1)
+        drained.append(True)
+        writer.close()
+        await writer.wait_closed()
+
+    run(world, server, client)
+    assert drained
+
+
 def test_a_user_timeout_breaks_a_stalled_connection(world):
     broken_at = []
 
