@@ -136,7 +136,11 @@ def test_one_endpoint_finds_all_members(cluster):
         assert result.stdout.endswith("healthy: 3 of 3 nodes available; tolerates 1 more failure\n")
     assert all(endpoint in result.stdout for endpoint in cluster.endpoints)
     [node] = json.loads(run(status, cluster, "--json").stdout)
-    assert node["health"] == json.loads(run(health, cluster, "--json").stdout)
+    reports = [node["health"], json.loads(run(health, cluster, "--json").stdout)]
+    # Every heartbeat measures the clocks again, so the two reports may differ in the offsets.
+    offsets = [member.pop("clock_offset_s") for report in reports for member in report["members"]]
+    assert all(offset is None or abs(offset) < 2 for offset in offsets)
+    assert reports[0] == reports[1]
 
 
 async def test_a_hung_disk_counts_as_a_failure_on_every_node(cluster):
