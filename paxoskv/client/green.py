@@ -5,6 +5,7 @@ and libraries that refuse to run inside a loop, such as Django's ORM. So the loo
 callers through a socket, because green locks cannot be released from another thread.
 """
 
+import _thread
 import contextlib
 import functools
 import os
@@ -88,5 +89,7 @@ def _own_relay() -> _Relay:
     relay: _Relay | None = getattr(state, "relay", None)
     if relay is None:
         relay = state.relay = _Relay()
-        threading.Thread(target=relay.run, name="paxoskv wakeups", daemon=True).start()
+        # Patched, this starts a greenlet. A `threading.Thread` would fail on ending in a forked child, because
+        # `threading` forgets the parent's threads there.
+        _thread.start_new_thread(relay.run, ())
     return relay

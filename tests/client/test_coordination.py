@@ -444,6 +444,31 @@ def test_the_blocking_client_works_with_greenlets_django_and_fork(cluster, patch
     assert "Traceback" not in done.stderr
 
 
+PENDING_WAKEUP = """
+import os, posix, time
+from paxoskv.client.green import Signal
+
+signal = Signal()
+signal.set()  # The parent does not yield before the child has exited, so the child's relay sees this wakeup.
+child = posix.fork()
+if not child:
+    time.sleep(0.05)
+    os._exit(0)
+posix.waitpid(child, 0)
+signal.wait()
+print("woken")
+"""
+
+
+@pytest.mark.parametrize(
+    "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
+)
+def test_a_forked_child_leaves_a_pending_wakeup_to_its_parent_without_an_error(patch):
+    program = [sys.executable, "-W", "ignore", "-c", patch + PENDING_WAKEUP]
+    done = subprocess.run(program, capture_output=True, text=True, timeout=WAIT_S)
+    assert done.stdout == "woken\n" and "Error" not in done.stderr, done.stderr
+
+
 PRELOADED = """
 import asyncio, multiprocessing, sys
 import paxoskv
