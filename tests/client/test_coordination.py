@@ -466,7 +466,8 @@ print("woken")
 def test_a_forked_child_leaves_a_pending_wakeup_to_its_parent_without_an_error(patch):
     program = [sys.executable, "-W", "ignore", "-c", patch + PENDING_WAKEUP]
     done = subprocess.run(program, capture_output=True, text=True, timeout=WAIT_S)
-    assert done.stdout == "woken\n" and "Error" not in done.stderr, done.stderr
+    assert done.stdout == "woken\n", done.stderr
+    assert "Error" not in done.stderr
 
 
 PRELOADED = """
