@@ -30,14 +30,16 @@ async def call(
     node: int | None = None,
     timeout: float | None = None,
     is_write: bool = False,
+    repeats_unknown: bool = True,
 ) -> ResultT:
     """Run a call on the node with this id, or on any responsive node. Raises CallsUnsupported for an old release.
 
     With `is_write`, every failure after an attempt that may have taken effect raises OutcomeUnknown.
+    Without `repeats_unknown`, a node that answers with OutcomeUnknown ends the call.
     """
     in_doubt: list[Link] = []
     try:
-        return await _repeat(kv, name, request, result_type, node, timeout, in_doubt)
+        return await _repeat(kv, name, request, result_type, node, timeout, repeats_unknown, in_doubt)
     except PaxosKVError as error:
         if is_write and in_doubt and error.definite:
             raise OutcomeUnknown(f"the change sent to {in_doubt[0].address} may have taken effect ({error})") from None
@@ -51,6 +53,7 @@ async def _repeat(
     result_type: type[ResultT],
     node: int | None,
     timeout: float | None,
+    repeats_unknown: bool,
     in_doubt: list[Link],
 ) -> ResultT:
     """Try until the deadline. Adds the link of each attempt to `in_doubt`, unless its node refused the call."""
@@ -77,7 +80,7 @@ async def _repeat(
                     # These two also end calls that are already running.
                     if error.definite and not isinstance(error, NotReached | ShuttingDown):
                         in_doubt.pop()
-                    if error.definite and not error.retryable:
+                    if not (error.retryable if error.definite else repeats_unknown):
                         raise
                     failure = error
     except TimeoutError:

@@ -47,10 +47,14 @@ async def begin_change(
 ) -> wire.ChangeReply:
     """Begin a change, after any move in progress. Raises BadRequest or Unavailable if the cluster refuses it."""
     request = wire.ChangeRequest(change, dry_run)
+    # Replacing a lost joiner first aborts its move. A repeat would find the joiner gone, and report success.
+    repeats_unknown = not isinstance(change, wire.Replace)
     is_in_doubt = False
     while True:
         try:
-            reply = await call(kv, wire.CHANGE, request, wire.ChangeReply, timeout=_CHANGE_TIMEOUT_S)
+            reply = await call(
+                kv, wire.CHANGE, request, wire.ChangeReply, timeout=_CHANGE_TIMEOUT_S, repeats_unknown=repeats_unknown
+            )
         except PaxosKVError as error:
             if dry_run or not (error.retryable or is_in_doubt):
                 raise

@@ -16,6 +16,7 @@ from harness.members import (
     write_keys,
 )
 from harness.monitoring import fetch, http_address
+from harness.native import node_in_thread
 from server.test_members import MODES, admit_without_starting
 
 import paxoskv
@@ -168,3 +169,16 @@ async def test_the_client_may_not_repeat_a_replacement_whose_abort_is_undecided(
     with pytest.raises(paxoskv.OutcomeUnknown, match=r"no replacement was admitted.*serve --join"):
         await change_with_undecided_abort(Replace(4, ""), 3, up=(1, 2, 3))
     assert (await change_with_undecided_abort(Replace(4, ""), 3, up=(1,))).outcome == "busy"
+
+
+def test_the_client_does_not_resend_a_replacement_with_an_unknown_outcome(tmp_path, monkeypatch):
+    """The second answer is that of a node which finds the joiner gone."""
+    answers = [member_calls._Stuck("no replacement was admitted"), ClusterMap.of([1])]
+    monkeypatch.setattr(MemberCalls, "_begin", AsyncMock(side_effect=answers))
+
+    async def replace(host, port):
+        async with paxoskv.connect([f"{host}:{port}"], discover=False) as kv:
+            await members.begin_change(kv, Replace(2))
+
+    with node_in_thread(tmp_path) as (_, address), pytest.raises(paxoskv.OutcomeUnknown, match="no replacement"):
+        asyncio.run(replace(*address))
