@@ -13,7 +13,7 @@ from setuptools import setup
 # types), the client (cancelled calls hang) and the load generator (it awaits while handling an exception, which mypyc
 # leaks to other tasks).
 GROUPS = {
-    "paxos": ["paxoskv/core", "paxoskv/cluster", "paxoskv/records", "paxoskv/paxos"],
+    "paxos": ["paxoskv/core", "paxoskv/paxos"],
     "raft": ["paxoskv/raft"],
     "server": [
         "paxoskv/redis",
@@ -55,10 +55,10 @@ GROUPS = {
 # numbers.py has a 16,384-bit constant that mypyc would inline into C. errors.py uses tuple assignment in class bodies,
 # which mypyc does not support. The others define msgspec classes, which need their annotations at run time.
 INTERPRETED = {
-    "paxoskv/cluster/id_agreement.py",
-    "paxoskv/cluster/layout.py",
-    "paxoskv/cluster/map.py",
-    "paxoskv/cluster/membership.py",
+    "paxoskv/core/cluster/id_agreement.py",
+    "paxoskv/core/cluster/layout.py",
+    "paxoskv/core/cluster/map.py",
+    "paxoskv/core/cluster/membership.py",
     "paxoskv/core/numbers.py",
     "paxoskv/core/errors.py",
     "paxoskv/core/message.py",

@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 
 from bench import measuring
 from bench.measuring import BATCHES, Figures
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement, home_index
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement, home_index
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.wire import framing, paxos, peer

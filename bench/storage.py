@@ -21,7 +21,7 @@ import msgpack
 
 from bench import measuring
 from bench.measuring import BATCHES, Figures
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.net import loops
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals

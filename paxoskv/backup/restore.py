@@ -10,7 +10,7 @@ from paxoskv.backup import file, versions
 from paxoskv.backup.retrying import TRANSIENT, with_retries
 from paxoskv.client.calls import call
 from paxoskv.client.client import Client
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import NotReached, OutcomeUnknown, StorageError
 from paxoskv.wire import backup as wire
 

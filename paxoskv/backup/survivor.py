@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, Final
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.reconfiguration import ClusterEngine
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity
 from paxoskv.core.scan import after

@@ -19,7 +19,7 @@ from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
 from paxoskv.cli.streams import say, warn
 from paxoskv.client.calls import call
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied
 from paxoskv.core.slots import SLOTS
 from paxoskv.wire import backup as wire

@@ -14,7 +14,7 @@ from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.streams import say, warn
 from paxoskv.client import members
 from paxoskv.client.client import Client, connect
-from paxoskv.cluster.map import NODE_ID_MAX
+from paxoskv.core.cluster.map import NODE_ID_MAX
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.slots import SLOTS
 from paxoskv.wire.members import Abort, ChangeReply, MemberList, Remove, Replace, SetReplicas

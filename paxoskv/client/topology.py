@@ -7,10 +7,10 @@ from typing import Final
 
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.link import Link
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement, ReplicaSet, home_index
 from paxoskv.core import features
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement, ReplicaSet, home_index
 from paxoskv.core.errors import BadRequest, PaxosKVError
 
 _RETRY_S: Final = 0.2

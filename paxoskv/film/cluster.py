@@ -9,8 +9,8 @@ from dataclasses import replace
 from itertools import count
 from typing import Any, Final
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.sim import configuration as configurations

@@ -18,8 +18,8 @@ from paxoskv.client.connection import UNSENT, Connection, find_leader
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.client.identity import ClusterPin, explain_unverified
 from paxoskv.client.linger import Linger
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import features, operations
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, NotReached, OutOfLimits, PaxosKVError, Unavailable
 from paxoskv.core.operations import Argument
 from paxoskv.core.scan import next_limit, prefix_end

@@ -7,8 +7,8 @@ import random
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement, ReplicaSet, home_index
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement, ReplicaSet, home_index
 from paxoskv.load.plan import Plan
 
 # YCSB's constant.

@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from paxoskv.cluster.membership import Identity
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
 from paxoskv.security import tls
 from paxoskv.server import config, node_files

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from paxoskv.core.probes import Probe
+from paxoskv.core.records.cache import DIRTY
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.messages import Refusal
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.register import EMPTY, EXPIRING, KIND_MASK, PRESENT, descends, highest_timestamp, is_tombstone
-from paxoskv.records.cache import DIRTY
 
 _KEEPS_TOMBSTONE: Final = Probe("checkpoint keeps a dropped tombstone", "paxos")
 _TRIMS_UNREPORTED_DROP: Final = Probe("checkpoint trims an unreported drop", "paxos")

@@ -5,10 +5,10 @@ from collections import OrderedDict
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement, ReplicaSet
-from paxoskv.cluster.quorum import is_quorum, majority
 from paxoskv.core import errors
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement, ReplicaSet
+from paxoskv.core.cluster.quorum import is_quorum, majority
 from paxoskv.core.context import QUORUM_GRACE_S, EngineContext
 from paxoskv.core.limits import Capacity
 from paxoskv.core.results import Result

@@ -4,14 +4,15 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement
-from paxoskv.cluster.reconfiguration import MoveProgress
 from paxoskv.core import errors, operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.cluster.reconfiguration import MoveProgress
 from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES, Capacity
 from paxoskv.core.operations import Operation
+from paxoskv.core.records.cache import NEGATIVE_MAX
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply, LocalPages, ScanOperation
 from paxoskv.core.system_keys import MAP_KEY
@@ -76,7 +77,6 @@ from paxoskv.paxos.read.scanner import Scanner
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.recovery import FLOOR_KEY, Recovery
-from paxoskv.records.cache import NEGATIVE_MAX
 
 _NEVER: Final = float("inf")
 _RENEWAL_S_MAX: Final = 10.0

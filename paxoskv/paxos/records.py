@@ -7,8 +7,8 @@ from typing import Any, Final
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import Operation
 from paxoskv.core.probes import Probe
+from paxoskv.core.records.cache import CLEAN, NEGATIVE, RecordCache
 from paxoskv.paxos import register
-from paxoskv.records.cache import CLEAN, NEGATIVE, RecordCache
 
 _BLOB_HEAD: Final = Struct(">QQ")
 

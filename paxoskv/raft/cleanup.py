@@ -7,14 +7,14 @@ the key at the same index.
 from collections.abc import Callable
 
 from paxoskv.core.operations import Operation
+from paxoskv.core.records.expiry import ExpiryScheduler
+from paxoskv.core.records.sweep import Findings, Sweep
 from paxoskv.core.scan import LocalPages
 from paxoskv.raft import records
 from paxoskv.raft.context import Context
 from paxoskv.raft.election import LEADER, Election
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.purge import Purge
-from paxoskv.records.expiry import ExpiryScheduler
-from paxoskv.records.sweep import Findings, Sweep
 
 
 class Cleanup:

@@ -5,9 +5,9 @@ from typing import Final
 
 import msgspec
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import ReplicaSet
-from paxoskv.cluster.quorum import majority
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import majority
 
 POSITION_BITS: Final = 20
 """The low bits of a version are the operation's position in its entry."""

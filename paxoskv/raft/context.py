@@ -4,9 +4,9 @@ import random
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import ReplicaSet
-from paxoskv.cluster.quorum import is_quorum, majority
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import is_quorum, majority
 from paxoskv.core.context import EngineContext
 from paxoskv.core.engine import Event
 from paxoskv.core.limits import Capacity, Flow

@@ -10,7 +10,7 @@ not disrupt the cluster.
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.cluster.quorum import is_quorum
+from paxoskv.core.cluster.quorum import is_quorum
 from paxoskv.raft.context import Context
 from paxoskv.raft.log import Log
 from paxoskv.raft.messages import Campaign, HardState, Vote, VoteRequest

@@ -9,12 +9,13 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.reconfiguration import MoveProgress
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.reconfiguration import MoveProgress
 from paxoskv.core.engine import Effects, EngineHealth, Scan
 from paxoskv.core.interests import Interest
 from paxoskv.core.limits import SLICE_BYTES, Capacity, Flow
 from paxoskv.core.operations import Operation
+from paxoskv.core.records.cache import NEGATIVE_MAX
 from paxoskv.core.scan import LocalPages, ScanOperation
 from paxoskv.raft import messages
 from paxoskv.raft.applier import Applier
@@ -36,7 +37,6 @@ from paxoskv.raft.records import Records
 from paxoskv.raft.recovery import Recovery
 from paxoskv.raft.scanner import Scanner
 from paxoskv.raft.snapshot import Sender
-from paxoskv.records.cache import NEGATIVE_MAX
 
 # Factor by which the retained log may grow while a follower catches up from a snapshot.
 LOG_HELD: Final = 4

@@ -11,7 +11,7 @@ entries are committed with them (3.6.2).
 from collections import deque
 from typing import Any, Final
 
-from paxoskv.cluster.quorum import is_quorum, majority
+from paxoskv.core.cluster.quorum import is_quorum, majority
 from paxoskv.core.engine import Scan
 from paxoskv.raft.configuration import Configuration
 from paxoskv.raft.context import Context

@@ -18,12 +18,12 @@ from typing import Final, NamedTuple
 from paxoskv.core import errors, operations
 from paxoskv.core.limits import Retention
 from paxoskv.core.operations import Argument, Condition, Expiry, Operation
+from paxoskv.core.records.cache import DIRTY
 from paxoskv.core.results import Result
 from paxoskv.raft.configuration import POSITION_BITS, Configuration
 from paxoskv.raft.entry import Batch, Entry
 from paxoskv.raft.records import Record, Records
 from paxoskv.raft.retries import RESULT_LOST, Retries
-from paxoskv.records.cache import DIRTY
 
 _MISSING_KEYS_MAX: Final = 256
 

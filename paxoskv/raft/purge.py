@@ -20,12 +20,12 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
+from paxoskv.core.records.timer_wheel import ENTRY_BYTES
 from paxoskv.core.scan import LocalPages
 from paxoskv.raft.context import Context
 from paxoskv.raft.machine import StateMachine
 from paxoskv.raft.messages import Checkpointed
 from paxoskv.raft.records import tombstone_version
-from paxoskv.records.timer_wheel import ENTRY_BYTES
 
 # Purged keys occupy memory until a checkpoint deletes them from storage.
 _PURGED_MAX: Final = 32_768

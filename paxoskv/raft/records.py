@@ -6,7 +6,7 @@ and snapshots rely on this (see `machine`). For the same reason, a deleted key l
 
 from typing import Final
 
-from paxoskv.records.cache import CLEAN, NEGATIVE, RecordCache
+from paxoskv.core.records.cache import CLEAN, NEGATIVE, RecordCache
 
 VERSION_BYTES: Final = 8
 EXPIRY_BYTES: Final = 8

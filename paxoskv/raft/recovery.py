@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.raft import entry as entries
 from paxoskv.raft import messages
 from paxoskv.raft.checkpoint import BASE_KEY

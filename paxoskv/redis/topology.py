@@ -5,7 +5,7 @@ Any node serves any key, so the choice of primary affects only load and latency,
 
 from collections.abc import Collection
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 
 
 def assign_primaries(cluster_map: ClusterMap, reachable: Collection[int]) -> dict[int, list[tuple[int, int]]]:

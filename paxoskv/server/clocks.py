@@ -4,7 +4,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Any, Final, Protocol
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.monitoring.health import is_wrong_clock
 from paxoskv.net.machine import Machine
 from paxoskv.server.cluster_time import ROUNDING_MS, STEP_MS, TOLERANCE_MS, ClusterTime

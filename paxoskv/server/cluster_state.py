@@ -1,6 +1,6 @@
 """Durable cluster-wide state outside the engine: the cluster id and the enabled features.
 
-Both spread through heartbeats and never revert. The id needs a majority (`cluster.id_agreement`). A feature is enabled
+Both spread through heartbeats and never revert. The id needs a majority (`core.cluster.id_agreement`). A feature is enabled
 once a node is connected to all members and all support it. From then on, a release without that feature is refused by
 its peers and does not start on this data directory.
 """
@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from paxoskv.cluster.id_agreement import IdAgreement, Vote
+from paxoskv.core.cluster.id_agreement import IdAgreement, Vote
 from paxoskv.core.errors import ProtocolError, StorageError
 from paxoskv.core.features import LOGIN
 from paxoskv.server.context import NodeContext

@@ -4,8 +4,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from paxoskv.cluster.map import Member
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.map import Member
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity, Limits

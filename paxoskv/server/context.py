@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any, Final
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.net.machine import current_machine
 from paxoskv.server.clocks import Clocks
 from paxoskv.server.config import ClusterConfig, Options

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.server import node_files
 from paxoskv.storage import datafile, locking
 from paxoskv.storage.contract import Storage

@@ -10,8 +10,8 @@ from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import ERROR_STATUS_MIN, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation

@@ -9,7 +9,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from paxoskv.cluster.reconfiguration import ClusterEngine
+from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result

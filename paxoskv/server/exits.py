@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.wire.peer import PeerHello
 
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from paxoskv.cluster.map import ClusterMap, Member
-from paxoskv.cluster.membership import Membership
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.membership import Membership
 from paxoskv.server.config import ClusterConfig
 
 

@@ -7,7 +7,7 @@ members, so every handshake carries the sender's map, which is installed before 
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext

@@ -4,7 +4,7 @@ import asyncio
 from functools import partial
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.server import move_plan, standby
 from paxoskv.server.calls import Access, Caller, CallTable

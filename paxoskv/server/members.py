@@ -10,8 +10,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from paxoskv.cluster.map import ClusterMap, Member
-from paxoskv.cluster.reconfiguration import MoveProgress
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.reconfiguration import MoveProgress
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.core.slots import SLOTS
 from paxoskv.server import move_plan

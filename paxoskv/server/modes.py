@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from paxoskv.cluster.reconfiguration import ClusterEngine
+from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.net.machine import current_machine
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft.engine import RaftEngine

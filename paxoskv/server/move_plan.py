@@ -9,10 +9,10 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from paxoskv.cluster.layout import Nodes
-from paxoskv.cluster.map import ClusterMap, Member
-from paxoskv.cluster.membership import named
-from paxoskv.cluster.quorum import is_majority
+from paxoskv.core.cluster.layout import Nodes
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.membership import named
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import BadRequest, Unavailable
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import MAP_KEY

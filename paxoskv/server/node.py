@@ -13,9 +13,9 @@ from typing import Any, Final
 
 import msgspec
 
-from paxoskv.cluster.membership import named
-from paxoskv.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.build import COMPILED
+from paxoskv.core.cluster.membership import named
+from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.server.clients import Clients

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from paxoskv.cluster.quorum import majority
+from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
@@ -209,7 +209,7 @@ class Peers:
         """Become a voter once the membership rules allow it."""
         if not self._waiting_to_join:
             return
-        # The cluster id is part of the state that a new member must copy; see `cluster.id_agreement`.
+        # The cluster id is part of the state that a new member must copy; see `core.cluster.id_agreement`.
         caught_up = self._driver.engine.caught_up and self._cluster.has_stored_id
         if self.registry.may_vote(caught_up, self._context.uptime_s()):
             self._waiting_to_join = False

@@ -4,8 +4,8 @@ import asyncio
 from functools import partial
 from typing import Any, Final, NoReturn, Protocol
 
-from paxoskv.cluster.membership import Identity
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.net.machine import current_machine
 from paxoskv.server import join, node_files

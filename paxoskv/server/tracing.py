@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final, cast
 
-from paxoskv.cluster.reconfiguration import ClusterEngine
 from paxoskv.core import errors, operations
+from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.core.operations import KIND_NAMES, Operation

@@ -18,8 +18,8 @@ from typing import Final
 
 import msgspec
 
-from paxoskv.cluster.map import ClusterMap, Range
 from paxoskv.core import features, operations
+from paxoskv.core.cluster.map import ClusterMap, Range
 from paxoskv.core.errors import BadRequest, PaxosKVError, Unavailable
 from paxoskv.core.operations import Operation
 from paxoskv.core.slots import key_slot

@@ -1,4 +1,4 @@
-"""Serves the watch call: connects clients' long polls to the node's `watch.hub.Hub`."""
+"""Serves the watch call: connects clients' long polls to the node's `core.watch.hub.Hub`."""
 
 import asyncio
 from collections.abc import Callable
@@ -10,11 +10,11 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
+from paxoskv.core.watch.hub import TICK_S, Hub, Watch
+from paxoskv.core.watch.view import WATCH_CALL, Batch, Poll
 from paxoskv.server.calls import Access, Caller, CallTable
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
-from paxoskv.watch.hub import TICK_S, Hub, Watch
-from paxoskv.watch.view import WATCH_CALL, Batch, Poll
 
 WATCHES_MAX: Final = 100_000
 # A watch is forgotten this long after its last batch. A slower watcher then starts again with the current state.
@@ -22,7 +22,7 @@ _IDLE_S: Final = 30.0
 
 
 class Watches:
-    """Implements `watch.hub.Host` and `dispatcher.ReplyTarget`."""
+    """Implements `core.watch.hub.Host` and `dispatcher.ReplyTarget`."""
 
     def __init__(self, context: NodeContext, driver: Driver, calls: CallTable) -> None:
         self._context = context

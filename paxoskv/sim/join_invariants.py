@@ -7,7 +7,7 @@ again. Random schedules almost never arrange that, so each copy is checked when 
 from collections import defaultdict
 from collections.abc import Sequence
 
-from paxoskv.cluster.quorum import majority
+from paxoskv.core.cluster.quorum import majority
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Message, Proposals, SyncPage
 

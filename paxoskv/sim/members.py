@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.replica import Replica
 

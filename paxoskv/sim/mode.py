@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.reconfiguration import ClusterEngine
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.disk import Disk

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any
 
-from paxoskv.cluster.map import ClusterMap, Member
-from paxoskv.cluster.quorum import is_majority
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos.ballot import round_of
 from paxoskv.paxos.messages import MapStatus, Reads, Versions

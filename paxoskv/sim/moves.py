@@ -4,7 +4,7 @@ import random
 from math import inf
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.sim.configuration import Configuration
 from paxoskv.sim.members import Members
 from paxoskv.sim.replica import Replica

@@ -15,8 +15,8 @@ import msgpack
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.quorum import Tally
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.quorum import Tally
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability

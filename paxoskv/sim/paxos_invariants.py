@@ -7,8 +7,8 @@ from typing import Final
 
 import msgpack
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.quorum import is_majority
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.slots import key_slot
 from paxoskv.paxos.ballot import ballot_of, round_of, show_version
 from paxoskv.paxos.engine import PaxosEngine

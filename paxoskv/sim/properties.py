@@ -17,9 +17,9 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
-from paxoskv.cluster.placement import ReplicaSet
-from paxoskv.cluster.quorum import is_quorum
 from paxoskv.core import operations
+from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import is_quorum
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.raft.election import LEADER
 from paxoskv.raft.engine import RaftEngine

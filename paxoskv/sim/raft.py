@@ -3,7 +3,7 @@
 import random
 from typing import Any
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
 from paxoskv.core.limits import Flow
 from paxoskv.raft import describe, records

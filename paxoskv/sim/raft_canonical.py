@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgpack
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.raft import messages
 from paxoskv.raft.election import CANDIDATE, PRE_CANDIDATE, Election
 from paxoskv.raft.engine import RaftEngine

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import msgpack
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.reconfiguration import ClusterEngine
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects
 from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation

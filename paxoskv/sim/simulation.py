@@ -14,8 +14,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import Argument, Operation
 from paxoskv.core.probes import probe_counts
 from paxoskv.core.results import Result

@@ -12,17 +12,17 @@ from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item
+from paxoskv.core.watch.hub import TICK_S, Hub, Watch
+from paxoskv.core.watch.view import Batch, View
 from paxoskv.sim.replica import Replica
 from paxoskv.sim.timeline import Timeline
-from paxoskv.watch.hub import TICK_S, Hub, Watch
-from paxoskv.watch.view import Batch, View
 
 # Small enough for prefix watches to overflow.
 _DIRTY_KEYS_MAX: Final = 3
 
 
 class WatchHost:
-    """Connects a hub to one incarnation of a node. Implements `watch.hub.Host`."""
+    """Connects a hub to one incarnation of a node. Implements `core.watch.hub.Host`."""
 
     def __init__(self, replica: Replica, probes: bool) -> None:
         self.hub = Hub(self, probes, _DIRTY_KEYS_MAX)

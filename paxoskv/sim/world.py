@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Final, NamedTuple, cast
 
 import msgpack
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result

@@ -9,7 +9,7 @@ Storage keeps three things:
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any, Protocol
 
-from paxoskv.cluster.membership import Identity, Membership
+from paxoskv.core.cluster.membership import Identity, Membership
 
 Saved = tuple[bytes, bytes | None]
 """A key and its record. None deletes the record."""

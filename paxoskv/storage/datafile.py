@@ -16,7 +16,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from paxoskv.cluster.membership import Identity, Membership
+from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.storage import formats, fsync, integrity, journal, schema
 from paxoskv.storage.errors import refusal as refusal

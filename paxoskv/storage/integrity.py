@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from paxoskv.cluster.membership import Identity, Membership
+from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.storage import checksum, formats, fsync, schema, walfile
 from paxoskv.storage.errors import damaged_row, describe_key, refusal, refusal_of_error
 from paxoskv.storage.schema import APPLICATION_ID, uri

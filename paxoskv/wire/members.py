@@ -4,7 +4,7 @@ from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
 
-from paxoskv.cluster.map import NODE_ID_MAX
+from paxoskv.core.cluster.map import NODE_ID_MAX
 
 LIST: Final = "member.list"
 CHANGE: Final = "member.change"

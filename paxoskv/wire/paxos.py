@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations, retry
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.paxos import messages
 from paxoskv.paxos.ballot import VERSION_MAX
 from paxoskv.paxos.register import HEAD_BYTES, check

@@ -105,7 +105,7 @@ class PeerHello(Extensible, frozen=True):
     """The features that it has enabled."""
     joining: bool = False
     pinned: bool = False
-    """As in `cluster.membership.Membership`."""
+    """As in `core.cluster.membership.Membership`."""
     address: Annotated[str, Meta(max_length=300)] = ""
     """The node's peer address, which may be newer than the one in the map."""
     layout: Token = ""
@@ -139,11 +139,11 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     hears_recipient: bool
     cluster_id: Token
     id_vote: tuple[Number, Number, Token]
-    """A `cluster.id_agreement.Vote`."""
+    """A `core.cluster.id_agreement.Vote`."""
     features: Capabilities
     pinned: bool = False
     progress: tuple[Number, bool, Number, Annotated[float, Meta(ge=0, le=1)], bool] = (0, True, 0, 1.0, False)
-    """A `cluster.reconfiguration.MoveProgress`."""
+    """A `core.cluster.reconfiguration.MoveProgress`."""
     cluster_map: bytes = b""
     """The sender's map, if the recipient is no longer in it."""
     vitals: Vitals = msgspec.field(default_factory=Vitals)

@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.message import Fields
 from paxoskv.raft import entry, messages
 from paxoskv.raft.configuration import INDEX_MAX, decode_configuration

@@ -18,7 +18,7 @@ from harness.processes import started
 
 import paxoskv.sync
 from paxoskv.cli.serve import serve
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals

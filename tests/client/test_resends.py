@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 import paxoskv
 from paxoskv.client import hedging
-from paxoskv.cluster.map import ClusterMap, Member
 from paxoskv.core import features, retry
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.wire import client as wire
 
 

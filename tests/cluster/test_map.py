@@ -5,7 +5,7 @@ import pytest
 from msgspec.structs import replace
 from redis.crc import key_slot as redis_slot
 
-from paxoskv.cluster.map import ClusterMap, Member, Range
+from paxoskv.core.cluster.map import ClusterMap, Member, Range
 from paxoskv.core.slots import SLOTS, key_slot
 
 

@@ -18,8 +18,8 @@ from harness.storage_life import NeverSynced
 
 import paxoskv.sync
 from compat.release import FIRST, LATEST, MODES, SCENARIOS, command, unpack_data
-from paxoskv.cluster.membership import Identity
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.local.launcher import PEER_PORT_OFFSET, LocalCluster, free_base_port
 from paxoskv.server import config
 from paxoskv.storage import (

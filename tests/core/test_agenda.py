@@ -4,7 +4,7 @@ import random
 import tracemalloc
 from math import ceil
 
-from paxoskv.records.timer_wheel import ENTRY_BYTES, TimerWheel
+from paxoskv.core.records.timer_wheel import ENTRY_BYTES, TimerWheel
 
 
 def test_each_key_comes_once_at_the_time_that_it_was_given_last() -> None:

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from paxoskv.records.cache import CLEAN, DIRTY, NEGATIVE, ORDER_KEYS, RecordCache
+from paxoskv.core.records.cache import CLEAN, DIRTY, NEGATIVE, ORDER_KEYS, RecordCache
 
 KEYS = 10 * ORDER_KEYS + 17
 SLICE = 256
@@ -158,7 +158,7 @@ def test_changed_records_are_not_in_the_way_of_others_twice_and_leave_once_they_
     cache.evict()
     cache.add(OneRecord(b"clean"))
     with monkeypatch.context() as patch:
-        patch.setattr("paxoskv.records.cache._HAND_RECORDS_MAX", 1)
+        patch.setattr("paxoskv.core.records.cache._HAND_RECORDS_MAX", 1)
         cache.evict()
     assert b"clean" not in cache.resident
     cache.begin_checkpoint()

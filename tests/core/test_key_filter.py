@@ -4,7 +4,7 @@ import pickle
 
 import pytest
 
-from paxoskv.records.bloom import BloomFilter, StoredKeys
+from paxoskv.core.records.bloom import BloomFilter, StoredKeys
 
 
 @pytest.mark.slow

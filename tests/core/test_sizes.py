@@ -1,6 +1,6 @@
 """What is expected of records that are not in memory."""
 
-from paxoskv.records.sizes import StoredSizes
+from paxoskv.core.records.sizes import StoredSizes
 
 
 def test_a_large_one_is_remembered_until_it_is_back() -> None:

@@ -3,8 +3,8 @@
 from itertools import count
 
 from harness.cluster import Cluster, Node
-from paxoskv.cluster.map import ClusterMap, Member
-from paxoskv.cluster.placement import Placement
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.operations import GET, OK, PUT, Operation
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.messages import SyncRequest

@@ -129,7 +129,7 @@ PAXOS = (
     Mutant(
         "quorum of one",
         "section 1",
-        "paxoskv.cluster.quorum:majority",
+        "paxoskv.core.cluster.quorum:majority",
         "len(members) // 2 + 1",
         "1",
     ),
@@ -553,7 +553,7 @@ PAXOS_MEMORY = (
     Mutant(
         "evicted key treated as absent",
         "(A1)",
-        "paxoskv.records.bloom:StoredKeys.saving",
+        "paxoskv.core.records.bloom:StoredKeys.saving",
         "self._known.add(keys)",
         "pass",
     ),

@@ -8,8 +8,8 @@ import time
 
 import msgspec
 
-from paxoskv.cluster.membership import Identity
 from paxoskv.core import errors
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.server import config
 from paxoskv.server.cluster_state import enable_founding_features
 from paxoskv.server.logs import NodeLog

@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.engine import Effects, Scan
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.core.operations import OK, Operation

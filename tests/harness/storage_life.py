@@ -11,7 +11,7 @@ import random
 import sys
 from pathlib import Path
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.storage import journal, sqlite, write_queue
 from paxoskv.storage.connection import Connection
 from paxoskv.storage.sqlite import SqliteStorage

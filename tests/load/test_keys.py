@@ -5,8 +5,8 @@ from collections import Counter
 
 import pytest
 
-from paxoskv.cluster.map import ClusterMap, Member
-from paxoskv.cluster.placement import Placement
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.load.keys import Keys
 from paxoskv.load.plan import Plan
 

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 
 import pytest
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers

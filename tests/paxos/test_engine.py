@@ -6,8 +6,8 @@ from collections.abc import Sequence
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result

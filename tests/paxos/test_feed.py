@@ -6,9 +6,9 @@ from harness.mutants import Mutant, planted
 
 from paxoskv.core.operations import DELETE, PUT, Operation
 from paxoskv.core.scan import ScanOperation
+from paxoskv.core.watch.hub import Hub
+from paxoskv.core.watch.view import Batch, View
 from paxoskv.paxos.messages import Accepted, Hints, MapStatus, Subscribe
-from paxoskv.watch.hub import Hub
-from paxoskv.watch.view import Batch, View
 
 MUTANTS = []
 SUBSCRIBER = "paxos.feed.subscriber:Subscriber."
@@ -126,7 +126,7 @@ def test_a_write_on_replicas_that_the_node_did_not_know_arrives():
     assert watcher.run(drop=Hints) == [b"old", b"new"]
 
 
-@catches("W4", "watch.hub:Hub.on_hints", "elif not watch.needs_scan:", "elif not watch.is_reading:")
+@catches("W4", "core.watch.hub:Hub.on_hints", "elif not watch.needs_scan:", "elif not watch.is_reading:")
 def test_a_hint_during_a_read_causes_another_read():
     cluster, watcher = watching()
     watcher.hub.on_hints([(KEY, False)])
@@ -136,7 +136,7 @@ def test_a_hint_during_a_read_causes_another_read():
     assert watcher.run() == [b"old", b"new"]
 
 
-@catches("W4", "watch.view:View.apply", "if batch.ends_scan:", "if False:")
+@catches("W4", "core.watch.view:View.apply", "if batch.ends_scan:", "if False:")
 def test_a_slow_watcher_costs_a_bounded_set_and_still_sees_deletes():
     cluster = MovingCluster()
     cluster.put(cluster.up, b"x", b"p/deleted")

@@ -8,9 +8,9 @@ import random
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement, ReplicaSet
 from paxoskv.core import errors, operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement, ReplicaSet
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots

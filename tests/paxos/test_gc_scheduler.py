@@ -258,7 +258,7 @@ def test_a_stalled_node_does_not_clean_up_promises(monkeypatch: pytest.MonkeyPat
 
 
 def test_collected_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("records.cache", "paxos.engine"):
+    for module in ("core.records.cache", "paxos.engine"):
         monkeypatch.setattr(f"paxoskv.{module}.NEGATIVE_MAX", 10)
     cluster = begun()
     write(cluster, range(5))

@@ -7,9 +7,9 @@ import pytest
 from harness.cluster import Cluster
 from harness.moves import MovingCluster, key_where
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.ballot import ballot_of, node_of

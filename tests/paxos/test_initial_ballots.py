@@ -5,9 +5,9 @@ import random
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import StorageError, Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation

@@ -1,10 +1,10 @@
-"""Races between record loads and the Bloom filter of stored keys (`records.bloom`)."""
+"""Races between record loads and the Bloom filter of stored keys (`core.records.bloom`)."""
 
 from harness.cluster import Cluster
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.paxos.context import Timing

@@ -5,7 +5,7 @@ from harness.moves import KEY, MovingCluster, key_where
 from harness.mutants import Mutant, planted
 from msgspec.structs import replace
 
-from paxoskv.cluster.map import Member
+from paxoskv.core.cluster.map import Member
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import DELETE, GET, INCR, OK, PUT, Operation
@@ -23,7 +23,7 @@ INSTALL = "paxos.engine:PaxosEngine._install_map"
 FENCE = "paxos.move.fence:Fence.admits"
 IMPORTERS = {
     MERGE: ("paxoskv.paxos.move.sync",),
-    "cluster.quorum:is_quorum": ("paxoskv.paxos.read.reader",),
+    "core.cluster.quorum:is_quorum": ("paxoskv.paxos.read.reader",),
 }
 MUTANTS = []
 
@@ -160,9 +160,9 @@ def test_a_page_of_an_earlier_move_is_ignored():
     assert cluster.get((3,)) == b"x"
 
 
-@catches("M4", "cluster.quorum:is_quorum", "not group.is_joint", "True")
-@catches("M4", "cluster.quorum:is_quorum", "is_majority(group.old, nodes) and ", "")
-@catches("M4", "cluster.quorum:Tally.add", "if group.is_joint", "if False")
+@catches("M4", "core.cluster.quorum:is_quorum", "not group.is_joint", "True")
+@catches("M4", "core.cluster.quorum:is_quorum", "is_majority(group.old, nodes) and ", "")
+@catches("M4", "core.cluster.quorum:Tally.add", "if group.is_joint", "if False")
 def test_neither_replica_set_serves_alone_during_a_move():
     cluster = MovingCluster()
     cluster.put(ABC, b"x")

@@ -5,8 +5,8 @@ import random
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers

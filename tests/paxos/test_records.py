@@ -5,9 +5,9 @@ import tracemalloc
 
 import pytest
 
+from paxoskv.core.records.cache import DIRTY
 from paxoskv.paxos import register
 from paxoskv.paxos.records import RECORD_BYTES, Record, Records
-from paxoskv.records.cache import DIRTY
 
 VALUE_BYTES = 64
 

@@ -5,8 +5,8 @@ import pytest
 from harness.moves import KEY, MovingCluster, key_where
 from harness.mutants import Mutant, planted
 
-from paxoskv.cluster.map import ClusterMap, Member
-from paxoskv.cluster.placement import Placement
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import Unavailable
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import APPEND, DELETE, INCR, OK, PUT, Operation

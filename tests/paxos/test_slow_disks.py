@@ -3,9 +3,9 @@
 import pytest
 from harness.cluster import Cluster
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.placement import Placement
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.operations import Operation
 
 # The home abandons its initial ballot after 15 ms. The rest allows for the test's time step.

@@ -5,8 +5,8 @@ from typing import get_args
 
 import pytest
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.raft import describe, messages
 from paxoskv.raft.entry import Batch, Entry
 from paxoskv.raft.machine import Base

@@ -4,8 +4,8 @@ from harness.raft import Cluster
 
 from paxoskv.core import operations
 from paxoskv.core.operations import Operation
+from paxoskv.core.records.sweep import Sweep
 from paxoskv.core.results import Result
-from paxoskv.records.sweep import Sweep
 
 KEY = b"k"
 

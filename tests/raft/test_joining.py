@@ -5,7 +5,7 @@ from harness.mutants import planted
 from harness.raft import Cluster, Node, Unsafe
 from harness.raft_mutants import RAFT
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import GET, OK, PUT, Operation
 
 

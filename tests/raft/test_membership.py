@@ -7,7 +7,7 @@ from harness.raft import Cluster
 from msgspec.structs import replace
 from raft.test_purge import KEY, delete, get, purging, put, tend
 
-from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.raft import messages
 from paxoskv.raft.configuration import VERSION_FLOOR_MAX, Configuration, decode_configuration
 from paxoskv.raft.origin import REMOVED

@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 from harness.raft import Cluster, Packet
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
 from paxoskv.raft import messages

@@ -9,7 +9,7 @@ import pytest
 import redis
 from harness.processes import running_cluster
 
-from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.slots import SLOTS
 from paxoskv.redis.topology import assign_primaries
 

@@ -15,6 +15,7 @@ from harness.native import NativeConnection, node_in_thread, wait_until
 from paxoskv.core import errors, retry
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
+from paxoskv.core.watch.view import Poll
 from paxoskv.security import login
 from paxoskv.security.scan_filter import ScanFilter
 from paxoskv.security.session import Session
@@ -25,7 +26,6 @@ from paxoskv.server.config import VALUE_BYTES_FLOOR
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.request_policy import RequestPolicy
 from paxoskv.server.user_calls import UserCalls
-from paxoskv.watch.view import Poll
 from paxoskv.wire import client as wire
 from paxoskv.wire import users
 from paxoskv.wire.users import UserChange

@@ -15,9 +15,9 @@ from harness.processes import running_cluster, started
 import paxoskv
 import paxoskv.sync
 from paxoskv.cli import main
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors, operations
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.local import launcher

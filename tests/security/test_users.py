@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.core.slots import key_slot

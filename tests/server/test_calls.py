@@ -5,8 +5,8 @@ import asyncio
 import pytest
 from harness.native import NativeConnection, node_in_thread, wait_until
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import errors
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.server import call_runner
 from paxoskv.server.calls import Access
 from paxoskv.wire import client as wire

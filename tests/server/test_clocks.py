@@ -11,7 +11,7 @@ from harness.native import wait_until
 from harness.processes import running_cluster
 
 import paxoskv.sync
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.server.clocks import Clocks
 
 HOUR_S = 3600

@@ -12,9 +12,9 @@ from harness.members import close_server, edit_members, until
 from harness.mutants import MethodMutant, planted
 from msgspec.structs import replace
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.membership import Identity
 from paxoskv.core import errors, operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.local.launcher import free_base_port, prepare
 from paxoskv.server import move_plan
 from paxoskv.server.config import Options
@@ -190,7 +190,7 @@ def take_list_from_file(self, identity):
 CHANGES_BY_RESTART = MethodMutant(
     "an unpinned voter takes its node list from the file",
     "N1",
-    "paxoskv.cluster.membership:Membership.with_file",
+    "paxoskv.core.cluster.membership:Membership.with_file",
     take_list_from_file,
 )
 

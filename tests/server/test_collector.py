@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import paxoskv
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.scan import ScanOperation
 from paxoskv.local.launcher import free_base_port
 from paxoskv.net.collector import Collector

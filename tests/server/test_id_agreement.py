@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from paxoskv.cluster import id_agreement
-from paxoskv.cluster.id_agreement import IdAgreement, Vote
+from paxoskv.core.cluster import id_agreement
+from paxoskv.core.cluster.id_agreement import IdAgreement, Vote
 
 SEEDS = range(300)
 

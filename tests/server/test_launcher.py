@@ -13,7 +13,7 @@ from harness import power_cut
 from harness.power_cut import Disk
 from harness.processes import compiled_shim, fill, running_cluster, small_disk
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.local import launcher
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare

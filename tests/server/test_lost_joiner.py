@@ -22,7 +22,7 @@ from server.test_members import MODES, admit_without_starting
 import paxoskv
 from paxoskv.client import members
 from paxoskv.client.calls import call
-from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.monitoring.health import assess
 from paxoskv.security.users import Rights
 from paxoskv.server import member_calls

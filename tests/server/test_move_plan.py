@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from paxoskv.cluster.map import ClusterMap, Member
-from paxoskv.cluster.membership import Identity, Membership
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import BadRequest, ConfigurationError, Unavailable
 from paxoskv.server import config, move_plan
 from paxoskv.server.first_map import first_map, layout_digest

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from paxoskv.cluster.membership import Identity
 from paxoskv.core import operations
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.core.results import Result
 from paxoskv.local.launcher import free_base_port

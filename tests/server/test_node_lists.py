@@ -5,7 +5,7 @@ import itertools
 import pytest
 from harness.mutants import MethodMutant, planted
 
-from paxoskv.cluster.quorum import is_majority
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.server.node_lists import NodeLists
 from paxoskv.wire.peer import PeerHello
 

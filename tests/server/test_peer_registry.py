@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.peer_registry import PeerRegistry
 from paxoskv.wire.peer import IdTaken, PeerHello

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import GET, OK, PUT, Operation
 from paxoskv.core.results import Result

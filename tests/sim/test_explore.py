@@ -11,8 +11,8 @@ import pytest
 from harness.mutants import PAXOS, MethodMutant, planted
 from harness.raft_mutants import RAFT, RAFT_RARE
 
-from paxoskv.cluster.map import ClusterMap
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.results import Result
 from paxoskv.sim.canonical import Naming
 from paxoskv.sim.explore import begin, explore, steps

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Any
 from unittest.mock import Mock
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Effects
 from paxoskv.paxos.messages import Message
 from paxoskv.sim.configuration import draw

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.storage import journal, sqlite
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.memory import MemoryDisk, MemoryStorage

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import OutOfLimits
 from paxoskv.storage import journal, sqlite
 from paxoskv.storage.sqlite import SqliteStorage

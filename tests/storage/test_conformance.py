@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.storage.contract import Storage

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxoskv.cluster.membership import Identity, Membership
+from paxoskv.core.cluster.membership import Identity, Membership
 
 
 def identity(epoch: int, *nodes: int) -> Identity:

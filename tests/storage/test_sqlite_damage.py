@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import (
     datafile,

@@ -16,7 +16,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import (
     fsync,

@@ -21,7 +21,7 @@ from typing import Any
 import pytest
 from harness.processes import compiled_shim
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.storage import maintenance
 from paxoskv.storage.sqlite import SqliteStorage
@@ -33,7 +33,7 @@ import asyncio, errno, os, sys
 from pathlib import Path
 import uvloop
 from paxoskv.storage import write_queue
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.storage.sqlite import SqliteStorage
 FOLDER, NODE = Path(sys.argv[1]), Identity("cluster-1", 1, "paxos", (1, 2, 3))
 def say(text):

@@ -9,8 +9,8 @@ from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from paxoskv.cluster.placement import ReplicaSet
 from paxoskv.core import operations
+from paxoskv.core.cluster.placement import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import split_by_size

@@ -17,8 +17,8 @@ It accepts nothing for a key before step 1 (N5), and answers no Prepare or Read 
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from paxoskv.cluster.quorum import is_quorum
 from paxoskv.core import operations
+from paxoskv.core.cluster.quorum import is_quorum
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply

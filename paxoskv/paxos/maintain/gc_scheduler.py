@@ -1,6 +1,6 @@
 """Decides which expired and deleted keys this node cleans up, and when (protocol.md sections 6 and 8).
 
-Candidates come from the local acceptor's writes and from a storage sweep. `records.expiry` and `orphan_promises` turn
+Candidates come from the local acceptor's writes and from a storage sweep. `core.records.expiry` and `orphan_promises` turn
 them into tombstones, and `tombstone_gc` removes those.
 """
 
@@ -8,6 +8,9 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from paxoskv.core.operations import Operation
+from paxoskv.core.records.expiry import ExpiryScheduler
+from paxoskv.core.records.sweep import Findings, Sweep
+from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.core.scan import LocalPages
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
@@ -16,9 +19,6 @@ from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
 from paxoskv.paxos.records import Record, head, promise
 from paxoskv.paxos.register import expiry, is_tombstone
-from paxoskv.records.expiry import ExpiryScheduler
-from paxoskv.records.sweep import Findings, Sweep
-from paxoskv.records.timer_wheel import TimerWheel
 
 # Time past its expiry after which any node deletes a value, if its writer is unreachable or reachable. A reachable
 # writer may just be busy, and competing nodes would preempt each other.

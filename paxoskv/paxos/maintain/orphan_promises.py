@@ -7,10 +7,10 @@ state is proposed. That creates a tombstone, which `tombstone_gc` removes.
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.records import Records
-from paxoskv.records.timer_wheel import TimerWheel
 
 # Delay after discovery, so that the write has ended. The node that sent the Prepare goes first.
 _OWN_S: Final = 5.0

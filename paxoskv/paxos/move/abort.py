@@ -10,8 +10,8 @@ The ballot is separate from the proposer, which would go on to use it for other 
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.quorum import is_majority, majority
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.quorum import is_majority, majority
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos import ballot as ballots

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap
-from paxoskv.cluster.quorum import is_majority
 from paxoskv.core import operations
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply

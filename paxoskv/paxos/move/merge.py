@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping
 
-from paxoskv.cluster.placement import Placement
-from paxoskv.cluster.quorum import majority
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.cluster.quorum import majority
 from paxoskv.paxos.messages import SyncPage
 from paxoskv.paxos.register import EMPTY
 

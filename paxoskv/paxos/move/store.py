@@ -3,7 +3,7 @@
 from collections import deque
 from typing import Final
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.slots import SLOTS
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from paxoskv.cluster.quorum import is_majority, majority
 from paxoskv.core import operations
+from paxoskv.core.cluster.quorum import is_majority, majority
 from paxoskv.core.operations import Operation
 from paxoskv.core.probes import Probe
 from paxoskv.core.results import Result

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from paxoskv.cluster.placement import ReplicaSet
-from paxoskv.cluster.quorum import Tally
+from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import Tally
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.messages import Evaluated, Proposals

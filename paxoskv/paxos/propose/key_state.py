@@ -17,9 +17,9 @@ cancel                any                 IDLE
 from enum import Enum
 from typing import Final
 
-from paxoskv.cluster.placement import ReplicaSet
-from paxoskv.cluster.quorum import Tally
 from paxoskv.core import errors
+from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import Tally
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots

@@ -8,9 +8,9 @@ through the proposer.
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from paxoskv.cluster.placement import ReplicaSet
-from paxoskv.cluster.quorum import Tally, is_quorum
 from paxoskv.core import errors, operations
+from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import Tally, is_quorum
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots

@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
 from typing import Any
 
-from paxoskv.cluster.placement import ReplicaSet
-from paxoskv.cluster.quorum import is_quorum
 from paxoskv.core import errors
+from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import is_quorum
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import FEW_KEYS, LocalPages, PageBuilder, ScanOperation

@@ -16,7 +16,7 @@ from typing import Final, cast
 
 from msgspec import Struct
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.server.data_directory import DataDirectory, FileT
 from paxoskv.sim.system.loop import ProcessLoop, Scheduler
 from paxoskv.storage import datafile

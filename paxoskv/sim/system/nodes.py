@@ -10,7 +10,7 @@ from typing import Any, Final, NoReturn
 import msgspec
 
 from paxoskv.client.members import ask_to_join
-from paxoskv.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.redis.atomic.messages import Request, Response
 from paxoskv.redis.atomic.worker import respond

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from paxoskv.client.client import Client
-from paxoskv.cluster.quorum import is_majority
 from paxoskv.core import operations
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.sim.system.clients import RecordedClient
 from paxoskv.sim.system.commands import Operator, abort_move

@@ -5,7 +5,7 @@ import os
 import sys
 from pathlib import Path
 
-from paxoskv.cluster.membership import Identity
+from paxoskv.core.cluster.membership import Identity
 from paxoskv.storage import sqlite
 
 

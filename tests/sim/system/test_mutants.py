@@ -13,16 +13,16 @@ import pytest
 from harness.mutants import MethodMutant, planted
 
 from paxoskv.client.routing import Router
-from paxoskv.cluster.quorum import is_majority
 from paxoskv.core import errors, operations
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.operations import Operation
 from paxoskv.core.retry import WriteIds
 from paxoskv.core.system_keys import MAP_KEY
+from paxoskv.core.watch.view import View
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.sim.system.scenario import Scenario, draw
 from paxoskv.sim.system.seeds import SystemSimulations, change
 from paxoskv.sim.system.simulation import simulate
-from paxoskv.watch.view import View
 
 pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 RUNS_MAX = 40
@@ -85,7 +85,11 @@ OWN_CLOCK = Case(
 )
 LIST_FROM_FILE = Case(
     "a voter takes its node list from cluster.toml",
-    {"cluster.membership:Membership.with_file": lambda self, file: replace(self, epoch=file.epoch, nodes=file.nodes)},
+    {
+        "core.cluster.membership:Membership.with_file": lambda self, file: replace(
+            self, epoch=file.epoch, nodes=file.nodes
+        )
+    },
     ("liveness",),
     lambda scenario: has(scenario, "edit-file"),
 )
@@ -141,7 +145,7 @@ CASES = [
     ),
     Case(
         "a watcher misses deletions",
-        {"watch.view:View.apply": lambda self, batch: [item for item in apply_batch(self, batch) if item.version]},
+        {"core.watch.view:View.apply": lambda self, batch: [item for item in apply_batch(self, batch) if item.version]},
         ("watch",),
         lambda scenario: scenario.watchers and scenario.workload == "churn",
     ),

@@ -10,9 +10,9 @@ from heapq import merge
 from typing import Final, Generic, Protocol, TypeVar
 
 from paxoskv.core.limits import SLICE_BYTES
+from paxoskv.core.records.bloom import StoredKeys
+from paxoskv.core.records.sizes import LARGE_RECORD_BYTES, StoredSizes
 from paxoskv.core.scan import KeyOrder
-from paxoskv.records.bloom import StoredKeys
-from paxoskv.records.sizes import LARGE_RECORD_BYTES, StoredSizes
 
 # Record states. Those above CLEAN cannot be evicted.
 NEGATIVE: Final = 0

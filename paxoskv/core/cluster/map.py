@@ -17,7 +17,7 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from paxoskv.cluster.layout import Nodes, assign_slots
+from paxoskv.core.cluster.layout import Nodes, assign_slots
 from paxoskv.core.slots import SLOTS
 
 NODE_ID_MAX: Final = 255

@@ -2,7 +2,7 @@
 
 from collections.abc import Container
 
-from paxoskv.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.placement import ReplicaSet
 
 
 def majority(members: tuple[int, ...]) -> int:

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from paxoskv.core.context import EngineContext
 from paxoskv.core.operations import GET, Operation
+from paxoskv.core.records.cache import RecordCache
+from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
-from paxoskv.records.cache import RecordCache
-from paxoskv.records.timer_wheel import TimerWheel
 
 # Only keys that expire within this time take up room in the timer wheel.
 _SOON_S: Final = 600.0

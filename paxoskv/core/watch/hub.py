@@ -10,11 +10,11 @@ from typing import Final, Protocol
 
 from paxoskv.core.interests import Interest, Interests
 from paxoskv.core.operations import GET, OK, Operation
+from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation, prefix_end
 from paxoskv.core.system_keys import MAP_KEY, is_system_key
-from paxoskv.records.timer_wheel import TimerWheel
-from paxoskv.watch.view import Batch
+from paxoskv.core.watch.view import Batch
 
 TICK_S: Final = 0.05
 DIRTY_KEYS_MAX: Final = 1024

@@ -2,7 +2,7 @@
 
 import zlib
 
-from paxoskv.cluster.map import ClusterMap
+from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.slots import key_slot
 
 
