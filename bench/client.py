@@ -11,7 +11,7 @@ import paxoskv
 from bench.measuring import Figures, command, in_turns, median_ratio, show
 from bench.scale_out import local_cluster, result_of, write_load
 from paxoskv.local.launcher import LocalCluster
-from paxoskv.net import loops
+from paxoskv.wire.net import loops
 
 _TASKS: Final = 256
 _VALUE: Final = bytes(64)

@@ -22,8 +22,8 @@ from bench.measuring import Figures, command, show
 from paxoskv.client.connection import Connection
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.monitoring.health import assess
-from paxoskv.net import collector
 from paxoskv.verify import proxy
+from paxoskv.wire.net import collector
 
 FAULTS: Final = ("SIGKILL", "SIGSTOP", "hung disk", "partition")
 WORKLOADS: Final = {"random keys": 1000, "hot key": 1}

@@ -22,11 +22,11 @@ import msgpack
 from bench import measuring
 from bench.measuring import BATCHES, Figures
 from paxoskv.core.cluster.membership import Identity
-from paxoskv.net import loops
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import paxos
+from paxoskv.wire.net import loops
 
 VALUE_BYTES: Final = 64
 EXTENT_BYTES: Final = 32 << 20

@@ -10,8 +10,8 @@ from paxoskv.cli import json_option
 from paxoskv.cli.params import UserPath
 from paxoskv.cli.streams import say
 from paxoskv.core.address import Address
-from paxoskv.security import tls
 from paxoskv.server import config
+from paxoskv.wire.security import tls
 
 
 def _parse_addresses(context: click.Context, parameter: click.Parameter, texts: tuple[str, ...]) -> list[Address]:
@@ -72,7 +72,7 @@ def certs(
         paxoskv certs --config cluster.toml --node 2 --host kv.example.com
         paxoskv certs --config cluster.toml --peer 10.0.0.4:7501
     """
-    from paxoskv.security.certificates import CA_KEY_FILE, Authority
+    from paxoskv.wire.security.certificates import CA_KEY_FILE, Authority
 
     cluster = config.load(config_path)
     nodes = [cluster.node(number) for number in (ids if ids or peers else cluster.nodes)]

@@ -91,7 +91,7 @@ def film(
         check_not_input(target, trace, "--html")
     from paxoskv.film import REELS_MAX, Cut, write_html
     from paxoskv.film.footage import make_reels
-    from paxoskv.trace.reading import NotATrace
+    from paxoskv.wire.trace.reading import NotATrace
 
     cut = Cut(start, end, frozenset(keys) if keys else None)
     try:
@@ -117,7 +117,7 @@ def _play(name: str, mode: str, cut: "Cut") -> "list[Reel]":
     from paxoskv.film import make_reel
     from paxoskv.film.footage import why_empty
     from paxoskv.film.scenarios import SCENARIOS, perform
-    from paxoskv.trace.reading import NotATrace
+    from paxoskv.wire.trace.reading import NotATrace
 
     if name not in SCENARIOS:
         raise click.UsageError(f"there is no scenario {name!r}; there are {', '.join(SCENARIOS)}")

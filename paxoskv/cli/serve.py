@@ -13,12 +13,12 @@ from paxoskv.cli import check_asserts, json_option
 from paxoskv.cli.params import Keyword, Size, UserPath
 from paxoskv.cli.streams import warn
 from paxoskv.client.endpoints import parse_endpoints
-from paxoskv.net import loops
 from paxoskv.paxos.ballot import STEP_MAX
 from paxoskv.server import config
 from paxoskv.server.logs import LEVELS
 from paxoskv.server.signals import shutdown_signals
 from paxoskv.wire import members
+from paxoskv.wire.net import loops
 
 
 def _check_zone(context: click.Context, parameter: click.Parameter, text: str) -> str:

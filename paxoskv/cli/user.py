@@ -13,9 +13,9 @@ from paxoskv.cli.ending import run_until_sigterm
 from paxoskv.cli.streams import say
 from paxoskv.client.calls import call
 from paxoskv.client.client import connect
-from paxoskv.security.passwords import PASSWORD_BYTES_MAX
-from paxoskv.security.users import Rights
 from paxoskv.wire import users as wire
+from paxoskv.wire.security.passwords import PASSWORD_BYTES_MAX
+from paxoskv.wire.security.users import Rights
 
 ResultT = TypeVar("ResultT")
 Prefixes = tuple[str, ...]

@@ -22,10 +22,10 @@ from paxoskv.client.receiving import ReceivingProtocol
 from paxoskv.core import features
 from paxoskv.core.errors import BadRequest, NotReached, PaxosKVError, ProtocolError
 from paxoskv.core.operations import GET, Argument, Expiry
-from paxoskv.net.sockets import discard_unsent, keep_alive
-from paxoskv.security.tls import explain_failure
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
+from paxoskv.wire.net.sockets import discard_unsent, keep_alive
+from paxoskv.wire.security.tls import explain_failure
 
 ResultT = TypeVar("ResultT")
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from paxoskv.core.errors import BadRequest
-from paxoskv.security.tls import client_context
+from paxoskv.wire.security.tls import client_context
 
 USER_VARIABLE: Final = "PAXOSKV_USER"
 PASSWORD_VARIABLE: Final = "PAXOSKV_PASSWORD"

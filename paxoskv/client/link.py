@@ -26,8 +26,8 @@ from paxoskv.core.errors import (
     Unavailable,
 )
 from paxoskv.core.operations import Argument
-from paxoskv.net.machine import current_machine
-from paxoskv.net.names import Name
+from paxoskv.wire.net.machine import current_machine
+from paxoskv.wire.net.names import Name
 
 T = TypeVar("T")
 

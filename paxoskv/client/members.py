@@ -7,8 +7,8 @@ from typing import Final
 from paxoskv.client.calls import call
 from paxoskv.client.client import Client, connect
 from paxoskv.core.errors import OutcomeUnknown, PaxosKVError, Unavailable
-from paxoskv.net.machine import current_machine
 from paxoskv.wire import members as wire
+from paxoskv.wire.net.machine import current_machine
 
 _POLL_S: Final = 0.2
 # Longer than a node takes to give up on a probe and a proposal.

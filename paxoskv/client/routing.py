@@ -24,7 +24,7 @@ from paxoskv.client.topology import Topology
 from paxoskv.core.address import Address
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, ClientClosed, NotReached, PaxosKVError, Unavailable
 from paxoskv.core.retry import SEED_BITS, WriteIds
-from paxoskv.net.machine import current_machine
+from paxoskv.wire.net.machine import current_machine
 
 CLOSED: Final = "the client is closed; create a new one with connect()"
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 from paxoskv.film.reel import EVENTS_MAX, Cut, Reel, make_reel
-from paxoskv.trace import merging, reading
-from paxoskv.trace.reading import NotATrace
+from paxoskv.wire.trace import merging, reading
+from paxoskv.wire.trace.reading import NotATrace
 
 
 def make_reels(

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from paxoskv.trace.reading import Event
+from paxoskv.wire.trace.reading import Event
 
 EVENTS_MAX: Final = 200_000
 """Default event limit per animation, low enough for smooth playback in a browser."""

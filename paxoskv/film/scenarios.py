@@ -6,8 +6,8 @@ from typing import Final
 
 from paxoskv.core import operations
 from paxoskv.film.cluster import ScriptedCluster
-from paxoskv.trace import reading
-from paxoskv.trace.reading import Event
+from paxoskv.wire.trace import reading
+from paxoskv.wire.trace.reading import Event
 
 
 @dataclass(frozen=True, slots=True)

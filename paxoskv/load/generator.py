@@ -27,7 +27,7 @@ from paxoskv.load.calls import Call, Lane, Loading, ScanProgress, Shot, error_cl
 from paxoskv.load.keys import Keys
 from paxoskv.load.plan import Outcome, Plan
 from paxoskv.load.timeline import Timeline
-from paxoskv.net import collector
+from paxoskv.wire.net import collector
 
 _CONNECT_S: Final = 5.0
 _REDIAL_S: Final = 0.1

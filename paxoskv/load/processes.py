@@ -16,7 +16,7 @@ from paxoskv.core.errors import PaxosKVError
 from paxoskv.load.application import Application
 from paxoskv.load.generator import Generator
 from paxoskv.load.plan import Outcome, Plan
-from paxoskv.net import loops
+from paxoskv.wire.net import loops
 
 _PROGRESS_S: Final = 0.25
 _POLL_S: Final = 0.05

@@ -18,7 +18,7 @@ import paxoskv
 from paxoskv.check.recorder import Call, Recorder
 from paxoskv.core.errors import ConditionFailed, PaxosKVError, Unavailable
 from paxoskv.local.launcher import LocalCluster
-from paxoskv.net import collector
+from paxoskv.wire.net import collector
 
 T = TypeVar("T")
 

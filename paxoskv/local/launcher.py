@@ -21,11 +21,11 @@ from typing import Final
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
-from paxoskv.security import tls
 from paxoskv.server import config, node_files
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.storage import datafile
 from paxoskv.wire import client, framing
+from paxoskv.wire.security import tls
 
 BASE_PORT: Final = 7400
 PEER_PORT_OFFSET: Final = 100

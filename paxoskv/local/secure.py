@@ -11,11 +11,11 @@ from typing import Final
 from paxoskv.client.calls import call
 from paxoskv.client.client import connect
 from paxoskv.core.errors import AuthenticationFailed, ConfigurationError
-from paxoskv.security import tls
-from paxoskv.security.certificates import CA_LIFETIME, Authority, write_file
-from paxoskv.security.users import Rights
 from paxoskv.server.config import ClusterConfig
 from paxoskv.wire import users as wire
+from paxoskv.wire.security import tls
+from paxoskv.wire.security.certificates import CA_LIFETIME, Authority, write_file
+from paxoskv.wire.security.users import Rights
 
 _ADMIN: Final = "admin"
 _TIMEOUT_S: Final = 30.0

@@ -11,13 +11,13 @@ from typing import Final
 
 from paxoskv.core.address import Address
 from paxoskv.core.results import Result
-from paxoskv.net.client_socket import ClientSocket
-from paxoskv.net.partial_requests import SMALL_BYTES
 from paxoskv.redis.host import Host
 from paxoskv.redis.parser import COMMAND_BYTES_MAX, Parser, RespError
 from paxoskv.redis.pipeline import Pipeline, Waiter
 from paxoskv.redis.session import Session, Sessions
-from paxoskv.security.login import LoginGate
+from paxoskv.server.auth.login import LoginGate
+from paxoskv.wire.net.client_socket import ClientSocket
+from paxoskv.wire.net.partial_requests import SMALL_BYTES
 
 BACKLOG_S_MAX: Final = 60.0
 """A client that reads none of its output backlog for this long is disconnected."""

@@ -8,9 +8,9 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.net.output_backlog import OutputBacklog
-from paxoskv.net.partial_requests import PartialRequests
-from paxoskv.security.session import Session
+from paxoskv.server.auth.session import Session
+from paxoskv.wire.net.output_backlog import OutputBacklog
+from paxoskv.wire.net.partial_requests import PartialRequests
 
 TIME_POLL_S: Final = 0.01
 

@@ -11,7 +11,7 @@ from paxoskv.redis.fair_queue import FairQueue
 from paxoskv.redis.host import Host
 from paxoskv.redis.script_cache import ScriptCache
 from paxoskv.redis.transaction import Transaction
-from paxoskv.security.session import Session as Access
+from paxoskv.server.auth.session import Session as Access
 
 ON: Final = "on"
 OFF: Final = "off"

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from paxoskv.core import errors, operations
-from paxoskv.security.session import Session
+from paxoskv.server.auth.session import Session
 from paxoskv.server.calls import Access
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher

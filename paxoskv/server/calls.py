@@ -8,7 +8,7 @@ from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
-from paxoskv.security.session import Session
+from paxoskv.server.auth.session import Session
 from paxoskv.wire import framing
 
 RequestT = TypeVar("RequestT")

@@ -13,9 +13,8 @@ from paxoskv.core.errors import ProtocolError
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
-from paxoskv.net.client_socket import ClientSocket
-from paxoskv.security.login import LoginGate
-from paxoskv.security.scan_filter import AFTER_SYSTEM_KEYS
+from paxoskv.server.auth.login import LoginGate
+from paxoskv.server.auth.scan_filter import AFTER_SYSTEM_KEYS
 from paxoskv.server.call_runner import CallRunner
 from paxoskv.server.calls import Access
 from paxoskv.server.context import NodeContext
@@ -23,6 +22,7 @@ from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire.handshake import validate
+from paxoskv.wire.net.client_socket import ClientSocket
 
 # Reading pauses at this many operations in flight.
 _IN_FLIGHT_MAX: Final = 8192

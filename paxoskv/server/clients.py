@@ -4,16 +4,16 @@ import asyncio
 import contextlib
 from typing import Final, cast
 
-from paxoskv.net.sockets import keep_alive
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.redis.session import Sessions
-from paxoskv.security.login import LOGIN_S_MAX
-from paxoskv.security.tls_stream import HANDSHAKE_RECORD
+from paxoskv.server.auth.login import LOGIN_S_MAX
 from paxoskv.server.client_connection import ClientConnection
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
+from paxoskv.wire.net.sockets import keep_alive
+from paxoskv.wire.security.tls_stream import HANDSHAKE_RECORD
 
 # A few connections over the limit get time to reveal their protocol, so that the error can be sent in it.
 _EXCESS_GRACE_S: Final = 1.0

@@ -6,10 +6,10 @@ from typing import Any, Final, Protocol
 
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.monitoring.health import is_wrong_clock
-from paxoskv.net.machine import Machine
 from paxoskv.server.cluster_time import ROUNDING_MS, STEP_MS, TOLERANCE_MS, ClusterTime
 from paxoskv.server.logs import Log
 from paxoskv.wire.clock import ClockReport
+from paxoskv.wire.net.machine import Machine
 
 # How long after a request for readings their arrival is worth waiting for.
 _ANSWER_MS_MAX: Final = 2000

@@ -4,13 +4,13 @@ import asyncio
 from typing import Any, Final
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.net.machine import current_machine
 from paxoskv.server.clocks import Clocks
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.exits import Exit
 from paxoskv.server.logs import Log
 from paxoskv.server.tls import NodeTls
 from paxoskv.wire import peer
+from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.vitals import Vitals
 
 TASK_FAILED: Final = "a task of the node failed"

@@ -16,10 +16,9 @@ from paxoskv.core.operations import ERROR_STATUS_MIN, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
 from paxoskv.monitoring.requests import RequestStats
-from paxoskv.net.partial_requests import PartialRequests
-from paxoskv.security.login import Authenticator
-from paxoskv.security.scan_filter import ScanFilter
-from paxoskv.security.session import AccessControl, Session
+from paxoskv.server.auth.login import Authenticator
+from paxoskv.server.auth.scan_filter import ScanFilter
+from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.calls import Access, Call, Caller, CallTable
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
@@ -29,6 +28,7 @@ from paxoskv.server.request_policy import STOPPING, RequestPolicy, error_of
 from paxoskv.server.reservations import Reservations
 from paxoskv.server.resources import clients_max
 from paxoskv.wire import client as wire
+from paxoskv.wire.net.partial_requests import PartialRequests
 
 _REFUSAL_LOG_INTERVAL_S: Final = 10.0
 _INTERNAL_TIMEOUT_S: Final = 5.0

@@ -14,12 +14,12 @@ from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.net.output_backlog import OutputBacklog
 from paxoskv.server.checkpointer import Checkpointer
 from paxoskv.server.context import NodeContext
 from paxoskv.server.loader import Loader
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing
+from paxoskv.wire.net.output_backlog import OutputBacklog
 
 
 class Output(Protocol):

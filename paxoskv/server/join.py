@@ -15,7 +15,6 @@ from typing import Final
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import PaxosKVError
-from paxoskv.net.machine import current_machine
 from paxoskv.server import node_files
 from paxoskv.server.cluster_state import store_cluster_state
 from paxoskv.server.config import NodeConfig
@@ -27,6 +26,7 @@ from paxoskv.server.standby import StandbyProtocol
 from paxoskv.server.startup import Startup
 from paxoskv.server.tls import NodeTls
 from paxoskv.wire.members import Admission, Candidate, JoinReply, JoinRequest
+from paxoskv.wire.net.machine import current_machine
 
 _RETRY_S_MIN: Final = 0.2
 _RETRY_S_MAX: Final = 1.0

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.core.errors import StorageError
-from paxoskv.net.output_backlog import make_room
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.peer_registry import format_nodes
 from paxoskv.server.peers import Peers
 from paxoskv.storage.contract import Storage
+from paxoskv.wire.net.output_backlog import make_room
 
 # Disk states.
 OK: Final = "ok"

@@ -7,11 +7,11 @@ from typing import Any, Final, NamedTuple, cast
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ProtocolError
-from paxoskv.net.names import Name
-from paxoskv.net.sockets import keep_alive, limit_unsent, set_user_timeout
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peer_host import PeerHost
 from paxoskv.wire import framing, peer
+from paxoskv.wire.net.names import Name
+from paxoskv.wire.net.sockets import keep_alive, limit_unsent, set_user_timeout
 
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 2.0

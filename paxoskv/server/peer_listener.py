@@ -4,10 +4,10 @@ import asyncio
 from typing import Final, cast
 
 from paxoskv.core.errors import ProtocolError
-from paxoskv.net.sockets import keep_alive
 from paxoskv.server.context import NodeContext
 from paxoskv.server.peer_host import PeerHost
 from paxoskv.wire import framing, peer
+from paxoskv.wire.net.sockets import keep_alive
 
 _HANDSHAKE_S_MAX: Final = 5.0
 _NO_HANDSHAKE: Final = f"no handshake arrived within {_HANDSHAKE_S_MAX:g} s"

@@ -7,8 +7,6 @@ import time
 from typing import Any, Final, NoReturn
 
 from paxoskv.core.engine import Engine
-from paxoskv.net import loops
-from paxoskv.net.collector import Collector, trim_heap
 from paxoskv.server import join, resources, run
 from paxoskv.server.config import Options
 from paxoskv.server.logs import Log, NodeLog
@@ -18,6 +16,8 @@ from paxoskv.server.signals import shutdown_signals
 from paxoskv.server.startup import Startup
 from paxoskv.storage.contract import Storage
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.wire.net import loops
+from paxoskv.wire.net.collector import Collector, trim_heap
 
 _COLLECT_S: Final = 0.5
 _IDLE_S: Final = 20.0

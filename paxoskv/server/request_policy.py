@@ -6,7 +6,7 @@ from paxoskv.core import errors, features, operations, retry
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.system_keys import SYSTEM_PREFIX
-from paxoskv.security.session import AccessControl, Session
+from paxoskv.server.auth.session import AccessControl, Session
 from paxoskv.server.calls import Access
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext

@@ -7,7 +7,6 @@ from typing import Any, Final, NoReturn, Protocol
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.net.machine import current_machine
 from paxoskv.server import join, node_files
 from paxoskv.server.cluster_state import enable_founding_features, store_cluster_state
 from paxoskv.server.config import ClusterConfig, Options
@@ -22,6 +21,7 @@ from paxoskv.server.settings_file import SettingsFile
 from paxoskv.server.startup import Startup
 from paxoskv.server.tracing import TracedNode
 from paxoskv.storage.contract import Storage
+from paxoskv.wire.net.machine import current_machine
 
 DRAIN_S_MAX: Final = 10.0
 _CLOSE_S_MAX: Final = 5.0

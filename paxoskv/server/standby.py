@@ -14,10 +14,10 @@ import msgspec
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import BadRequest, ProtocolError, Unavailable
-from paxoskv.security.tls import explain_failure
 from paxoskv.server.context import NodeContext
 from paxoskv.wire import framing, peer
 from paxoskv.wire.members import Candidate
+from paxoskv.wire.security.tls import explain_failure
 
 _PROBE: Final = framing.pack((peer.PROBE,))
 _TLS_RECORD: Final = b"\x16"

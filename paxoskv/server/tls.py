@@ -11,10 +11,10 @@ from typing import Final, TypeVar
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError
-from paxoskv.security import tls
-from paxoskv.security.tls_stream import TlsStream
 from paxoskv.server.logs import Log
 from paxoskv.wire import client, framing, peer
+from paxoskv.wire.security import tls
+from paxoskv.wire.security.tls_stream import TlsStream
 
 ProtocolT = TypeVar("ProtocolT", bound=asyncio.Protocol)
 Factory = Callable[[], asyncio.Protocol]

@@ -28,14 +28,14 @@ from paxoskv.paxos import describe as paxos
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft import describe as raft
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.security.passwords import redact_hashes
 from paxoskv.server.client_connection import PageReply
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.logs import Log
 from paxoskv.server.node import Node
 from paxoskv.storage.contract import Storage
-from paxoskv.trace.events import BEGINNING, VERSION, Events
 from paxoskv.wire import peer
+from paxoskv.wire.security.passwords import redact_hashes
+from paxoskv.wire.trace.events import BEGINNING, VERSION, Events
 
 _KEYS_REMEMBERED: Final = 100_000
 _BEGINNING_BYTES: Final = 64

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 
 from paxoskv.core.errors import BadRequest, PermissionDenied
-from paxoskv.security.users import Rights, UserTable
 from paxoskv.server.calls import Access, Caller
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.user_store import UserStore
 from paxoskv.wire import users as wire
+from paxoskv.wire.security.users import Rights, UserTable
 from paxoskv.wire.users import UserChange
 
 

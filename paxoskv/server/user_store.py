@@ -24,11 +24,11 @@ from paxoskv.core.errors import BadRequest, PaxosKVError, Unavailable
 from paxoskv.core.operations import Operation
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.security.users import UserTable
 from paxoskv.server.cluster_state import ClusterState
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.storage.contract import Storage
+from paxoskv.wire.security.users import UserTable
 
 POLL_S: Final = 0.25
 VALID_S: Final = 10.0

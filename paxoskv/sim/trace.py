@@ -9,8 +9,8 @@ from paxoskv.core.text import shown, text
 from paxoskv.sim.configuration import Configuration, Fault
 from paxoskv.sim.mode import Mode
 from paxoskv.sim.timeline import Timeline
-from paxoskv.trace.events import VERSION, Events
 from paxoskv.wire import peer
+from paxoskv.wire.trace.events import VERSION, Events
 from paxoskv.workload import key_names
 
 if TYPE_CHECKING:

@@ -18,14 +18,14 @@ from paxoskv.check.history import Fault, History
 from paxoskv.core.errors import ConfigurationError
 from paxoskv.local import launcher
 from paxoskv.local.launcher import LocalCluster
-from paxoskv.net import collector
-from paxoskv.trace import merging, reading
-from paxoskv.trace.reading import Event
 from paxoskv.verify import nemesis, proxy
 from paxoskv.verify.availability import Availability, availability
 from paxoskv.verify.clients import CallRecorder, Clients
 from paxoskv.verify.nemesis import Incident, Nemesis
 from paxoskv.verify.watchers import watching
+from paxoskv.wire.net import collector
+from paxoskv.wire.trace import merging, reading
+from paxoskv.wire.trace.reading import Event
 
 HISTORY_NAME: Final = "history.jsonl"
 REPORT_NAME: Final = "report.html"

@@ -5,7 +5,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct, field
 
-from paxoskv.security.users import Rights
+from paxoskv.wire.security.users import Rights
 
 LOGIN: Final = "login"
 """Takes a user name and a password."""

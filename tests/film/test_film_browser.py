@@ -11,8 +11,8 @@ from paxoskv.film import Reel, make_reel, write_html
 from paxoskv.film.scenarios import SCENARIOS, perform
 from paxoskv.sim import run
 from paxoskv.sim.trace import Trace
-from paxoskv.trace import reading
-from paxoskv.trace.reading import Event
+from paxoskv.wire.trace import reading
+from paxoskv.wire.trace.reading import Event
 
 Show = Callable[..., None]
 

@@ -7,7 +7,7 @@ import pytest
 
 from paxoskv.film import Cut, Reel, make_reel
 from paxoskv.film.scenarios import perform
-from paxoskv.trace.reading import Event
+from paxoskv.wire.trace.reading import Event
 
 BEGIN: Event = {"t": 0.0, "e": "begin", "version": 1, "source": "simulation", "mode": "paxos", "nodes": [1, 2, 3]}
 

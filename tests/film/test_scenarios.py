@@ -5,7 +5,7 @@ import json
 import pytest
 
 from paxoskv.film.scenarios import SCENARIOS, perform
-from paxoskv.trace.reading import Event
+from paxoskv.wire.trace.reading import Event
 
 MODES = ("paxos", "raft")
 ALL = [(name, mode) for name in SCENARIOS for mode in MODES]

@@ -10,11 +10,11 @@ from typing import Any
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
-from paxoskv.net.output_backlog import OutputBacklog
-from paxoskv.net.partial_requests import PartialRequests
 from paxoskv.redis.connection import RedisConnection
 from paxoskv.redis.session import Sessions
-from paxoskv.security.session import AccessControl, Session
+from paxoskv.server.auth.session import AccessControl, Session
+from paxoskv.wire.net.output_backlog import OutputBacklog
+from paxoskv.wire.net.partial_requests import PartialRequests
 
 Judge = Callable[[Operation], Result | None]
 

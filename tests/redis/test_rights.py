@@ -9,8 +9,8 @@ from harness.native import NativeConnection, node_in_thread
 
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.redis.commands import TABLE
-from paxoskv.security.users import Rights
 from paxoskv.wire import users
+from paxoskv.wire.security.users import Rights
 
 USERS = {
     "root": Rights(admin=True),

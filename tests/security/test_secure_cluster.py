@@ -21,12 +21,12 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.local import launcher
-from paxoskv.security.tls import client_context
-from paxoskv.security.users import Rights
 from paxoskv.server import config
 from paxoskv.server.user_store import UserStore
 from paxoskv.wire import client as wire
 from paxoskv.wire import users
+from paxoskv.wire.security.tls import client_context
+from paxoskv.wire.security.users import Rights
 
 ROOT = users.UserChange("root", "pw", Rights(admin=True))
 

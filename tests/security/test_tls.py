@@ -12,10 +12,10 @@ from harness.redis_server import eventually
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError
-from paxoskv.security import tls, tls_stream
-from paxoskv.security.certificates import Authority
 from paxoskv.server import tls as server_tls
 from paxoskv.server.tls import NodeTls
+from paxoskv.wire.security import tls, tls_stream
+from paxoskv.wire.security.certificates import Authority
 
 HOST = "127.0.0.1"
 EXPIRED = timedelta(minutes=-1)

@@ -12,13 +12,13 @@ from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded
 from paxoskv.core.scan import Item, ScanOperation
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.security import passwords
-from paxoskv.security.login import FAILURES_MAX, Authenticator
-from paxoskv.security.passwords import NO_PASSWORD, PasswordHash
-from paxoskv.security.scan_filter import ScanFilter
-from paxoskv.security.session import AccessControl
-from paxoskv.security.users import Rights, UserTable
+from paxoskv.server.auth.login import FAILURES_MAX, Authenticator
+from paxoskv.server.auth.scan_filter import ScanFilter
+from paxoskv.server.auth.session import AccessControl
 from paxoskv.server.user_store import may_serve_unconfirmed
+from paxoskv.wire.security import passwords
+from paxoskv.wire.security.passwords import NO_PASSWORD, PasswordHash
+from paxoskv.wire.security.users import Rights, UserTable
 
 ADMIN = Rights(admin=True)
 TABLE = UserTable().add("root", NO_PASSWORD, ADMIN).add("app", NO_PASSWORD, Rights(read=(b"a/",)))

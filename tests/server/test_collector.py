@@ -12,12 +12,12 @@ import paxoskv
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.scan import ScanOperation
 from paxoskv.local.launcher import free_base_port
-from paxoskv.net.collector import Collector
 from paxoskv.server import config
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.modes import MODES
 from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.wire.net.collector import Collector
 
 
 class Cycle:

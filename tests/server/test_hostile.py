@@ -13,8 +13,8 @@ from msgspec.structs import replace
 import paxoskv
 from paxoskv.core import errors, operations
 from paxoskv.local.launcher import LocalCluster
-from paxoskv.net import partial_requests
 from paxoskv.wire import client, framing, peer
+from paxoskv.wire.net import partial_requests
 
 
 @pytest.fixture(scope="module")

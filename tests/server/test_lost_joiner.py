@@ -24,12 +24,12 @@ from paxoskv.client import members
 from paxoskv.client.calls import call
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.monitoring.health import assess
-from paxoskv.security.users import Rights
 from paxoskv.server import member_calls
 from paxoskv.server.calls import CallTable
 from paxoskv.server.member_calls import MemberCalls
 from paxoskv.wire import users
 from paxoskv.wire.members import CHANGE, Abort, Candidate, ChangeRequest, Remove, Replace
+from paxoskv.wire.security.users import Rights
 
 
 async def lose_joiner(kv, cluster, number):

@@ -25,12 +25,12 @@ from paxoskv.client import members
 from paxoskv.client.calls import call
 from paxoskv.local import launcher
 from paxoskv.local.launcher import prepare
-from paxoskv.security.users import Rights
 from paxoskv.server import config, node_files
 from paxoskv.server.standby import StandbyProtocol
 from paxoskv.verify.clients import CallRecorder
 from paxoskv.wire import users
 from paxoskv.wire.members import Candidate, JoinRequest, Remove, SetReplicas
+from paxoskv.wire.security.users import Rights
 from paxoskv.workload import Workload
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])

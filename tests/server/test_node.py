@@ -19,7 +19,6 @@ from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.core.results import Result
 from paxoskv.local.launcher import free_base_port
-from paxoskv.net.output_backlog import OutputBacklog, make_room
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.context import NUMBERS
 from paxoskv.paxos.engine import PaxosEngine
@@ -36,6 +35,7 @@ from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire import peer as peer_wire
+from paxoskv.wire.net.output_backlog import OutputBacklog, make_room
 
 
 @pytest.fixture
@@ -137,7 +137,7 @@ async def test_the_timer_does_not_depend_on_the_origin_of_the_loop_clock(
     node: Node, monkeypatch: pytest.MonkeyPatch, offset_s: float
 ) -> None:
     """On macOS, uvloop's clock and time.monotonic() diverge during sleep."""
-    monkeypatch.setattr("paxoskv.net.machine.time", SimpleNamespace(monotonic=lambda: time.monotonic() + offset_s))
+    monkeypatch.setattr("paxoskv.wire.net.machine.time", SimpleNamespace(monotonic=lambda: time.monotonic() + offset_s))
     monkeypatch.setattr(PaxosEngine, "deadline", lambda _: node.context.now() + 1000)
     node.driver._set_timer()
     assert node.driver._timer is not None

@@ -15,7 +15,7 @@ from paxoskv.film import make_reel
 from paxoskv.local.launcher import free_base_port, prepare
 from paxoskv.server.logs import NodeLog
 from paxoskv.server.tracing import TraceFile, TraceRecorder
-from paxoskv.trace import merging, reading
+from paxoskv.wire.trace import merging, reading
 
 
 @pytest.mark.parametrize("mode", ["paxos", "raft"])

@@ -7,7 +7,7 @@ from harness.mutants import PAXOS, planted
 from paxoskv.sim import run
 from paxoskv.sim.configuration import draw
 from paxoskv.sim.trace import Trace
-from paxoskv.trace import reading
+from paxoskv.wire.trace import reading
 
 SEEDS_MAX = 100
 

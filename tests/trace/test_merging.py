@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from paxoskv.trace import merging
-from paxoskv.trace.reading import Event
+from paxoskv.wire.trace import merging
+from paxoskv.wire.trace.reading import Event
 
 
 def node_trace(node: int, *events: Event, incarnation: int = 1, **begin: Any) -> list[Event]:

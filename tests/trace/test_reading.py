@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from paxoskv.trace import reading
-from paxoskv.trace.reading import NotATrace
+from paxoskv.wire.trace import reading
+from paxoskv.wire.trace.reading import NotATrace
 
 BEGIN = '{"t":0,"e":"begin","version":1,"source":"simulation","mode":"paxos","nodes":[1,2,3]}\n'
 START = '{"t":0.5,"e":"start","node":1,"incarnation":1}\n'

@@ -17,8 +17,8 @@ from paxoskv.core.errors import ConfigurationError, NotReached
 from paxoskv.film import make_reel
 from paxoskv.local import launcher
 from paxoskv.server import config
-from paxoskv.trace import reading
 from paxoskv.verify import run
+from paxoskv.wire.trace import reading
 
 
 def verify(*options: str) -> "subprocess.CompletedProcess[str]":

@@ -13,7 +13,7 @@ from typing import Any, Final
 from paxoskv.client.arguments import Data, bytes_of, lifetime_ms_of
 from paxoskv.client.coordination.store import Store, is_transient
 from paxoskv.core.errors import BadRequest, ConditionFailed, LockLost, LockTimeout, PaxosKVError
-from paxoskv.net.machine import current_machine
+from paxoskv.wire.net.machine import current_machine
 
 RENEWER_NAME: Final = "paxoskv lock renewal"
 

@@ -7,7 +7,7 @@ from paxoskv.client.arguments import Data, bytes_of
 from paxoskv.client.coordination.store import Store
 from paxoskv.client.results import Entry
 from paxoskv.core.errors import ConditionFailed
-from paxoskv.net.machine import current_machine
+from paxoskv.wire.net.machine import current_machine
 
 _BACKOFF_S_MIN: Final = 0.002
 _BACKOFF_S_MAX: Final = 0.2

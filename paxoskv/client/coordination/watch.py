@@ -8,7 +8,7 @@ from paxoskv.client.link import Link
 from paxoskv.client.routing import Router
 from paxoskv.core.errors import PaxosKVError
 from paxoskv.core.watch.view import WATCH_CALL, Batch, Poll, View
-from paxoskv.net.machine import current_machine
+from paxoskv.wire.net.machine import current_machine
 
 _BACKOFF_S: Final = 0.5
 

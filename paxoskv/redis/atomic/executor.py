@@ -21,7 +21,7 @@ from paxoskv.redis import replies
 from paxoskv.redis.atomic.messages import KeyState, Program, Request, Response
 from paxoskv.redis.atomic.process import WorkerFailed
 from paxoskv.redis.host import TIME_POLL_S, Host
-from paxoskv.security.session import Session as Access
+from paxoskv.server.auth.session import Session as Access
 
 DEFERRED: Final = Result(CONDITION_FAILED, None, 0)
 """The result of a job that would delete its key and may not yet. Compared by identity."""

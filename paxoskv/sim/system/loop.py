@@ -12,7 +12,7 @@ import random
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-from paxoskv.net.machine import Machine
+from paxoskv.wire.net.machine import Machine
 
 if TYPE_CHECKING:
     from paxoskv.sim.system.network import Network

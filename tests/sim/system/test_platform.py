@@ -5,10 +5,10 @@ from dataclasses import replace
 
 import pytest
 
-from paxoskv.net.machine import current_machine
-from paxoskv.net.sockets import set_user_timeout
 from paxoskv.sim.system.scenario import draw
 from paxoskv.sim.system.world import World
+from paxoskv.wire.net.machine import current_machine
+from paxoskv.wire.net.sockets import set_user_timeout
 
 PORT = 1
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from paxoskv.trace.events import VERSION
+from paxoskv.wire.trace.events import VERSION
 
 Event = dict[str, Any]
 

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final, cast
 
-from paxoskv.net.output_backlog import OutputBacklog
+from paxoskv.wire.net.output_backlog import OutputBacklog
 
 _WRITE_BUFFER_BYTES: Final = 1024 * 1024
 

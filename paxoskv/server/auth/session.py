@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Final
 
 from paxoskv.core.system_keys import SYSTEM_PREFIX
-from paxoskv.security.passwords import PasswordHash
-from paxoskv.security.users import Rights, User, UserTable
+from paxoskv.wire.security.passwords import PasswordHash
+from paxoskv.wire.security.users import Rights, User, UserTable
 
 _ALL_RIGHTS: Final = Rights(True, (b"",), (b"",))
 _ALL_KEYS: Final = Rights(False, (b"",), (b"",))

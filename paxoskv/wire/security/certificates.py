@@ -16,7 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.security import tls
+from paxoskv.wire.security import tls
 
 CA_KEY_FILE: Final = "ca.key"
 CA_LIFETIME: Final = timedelta(days=3650)

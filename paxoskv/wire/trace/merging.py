@@ -13,8 +13,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from paxoskv.trace.events import VERSION
-from paxoskv.trace.reading import Event
+from paxoskv.wire.trace.events import VERSION
+from paxoskv.wire.trace.reading import Event
 
 # Delay between an unmatched send and its synthetic `drop` event.
 _LOST_S: Final = 0.001

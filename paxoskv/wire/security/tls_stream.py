@@ -11,7 +11,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Final, cast
 
-from paxoskv.security.tls import explain_failure
+from paxoskv.wire.security.tls import explain_failure
 
 HANDSHAKE_S_MAX: Final = 10.0
 HANDSHAKE_RECORD: Final = 0x16

@@ -9,7 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from paxoskv.core.errors import BadRequest
-from paxoskv.security.passwords import PasswordHash
+from paxoskv.wire.security.passwords import PasswordHash
 
 TABLE_BYTES_MAX: Final = 256 * 1024
 """Fits into a peer frame under the smallest value size limit."""

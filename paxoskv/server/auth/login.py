@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
 
 from paxoskv.core.errors import AuthenticationFailed, BadRequest, Overloaded, Unavailable
-from paxoskv.net.client_socket import ClientSocket
-from paxoskv.security.passwords import NO_PASSWORD, PASSWORD_BYTES_MAX, PasswordHash
-from paxoskv.security.session import AccessControl, Session
+from paxoskv.server.auth.session import AccessControl, Session
+from paxoskv.wire.net.client_socket import ClientSocket
+from paxoskv.wire.security.passwords import NO_PASSWORD, PASSWORD_BYTES_MAX, PasswordHash
 
 KeyT = TypeVar("KeyT")
 ValueT = TypeVar("ValueT")

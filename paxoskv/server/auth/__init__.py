@@ -1,0 +1,1 @@
+"""Logins, rights and a node's use of TLS."""
