@@ -68,7 +68,7 @@ lint: $(INSTALLED)
 
 # Needs Node.js 20.19 or later, so it is not part of `make test`.
 lint-js: $(ESLINT)
-	$(ESLINT) -c tests/eslint/eslint.config.js paxoskv/monitoring/static
+	$(ESLINT) -c tests/eslint/eslint.config.js paxoskv/server/monitoring/static
 
 $(ESLINT): tests/eslint/package-lock.json
 	cd tests/eslint && npm ci --no-audit --no-fund

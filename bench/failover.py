@@ -21,7 +21,7 @@ import paxoskv
 from bench.measuring import Figures, command, show
 from paxoskv.client.connection import Connection
 from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
-from paxoskv.monitoring.health import assess
+from paxoskv.server.monitoring.health import assess
 from paxoskv.verify import proxy
 from paxoskv.wire.net import collector
 

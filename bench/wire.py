@@ -59,7 +59,7 @@ def cut(frame: bytes) -> bytes:
 
 
 def parse_requests(frame: bytes) -> list[client.Request]:
-    """As `server.clients` does it."""
+    """As `server.clients.port` does it."""
     return client.parse_requests(cut(frame))
 
 
@@ -69,7 +69,7 @@ def parse_answers(frame: bytes) -> list[client.Answer]:
 
 
 def pack_peer_frame(message: Message) -> bytes:
-    """As `server.peers` does it, for a message that was not packed before."""
+    """As `server.peers.peers` does it, for a message that was not packed before."""
     if type(message) is Proposals:
         message.encoded = b""
     [frame] = peer.pack_frames(HEADER, [paxos.CODEC.encode(message)], FRAME_BYTES_MAX)
@@ -77,7 +77,7 @@ def pack_peer_frame(message: Message) -> bytes:
 
 
 def parse_peer_frame(frame: bytes) -> list[Message]:
-    """As `server.peers` does it."""
+    """As `server.peers.peers` does it."""
     return [paxos.CODEC.decode(message) for message in peer.parse_frame(cut(frame)).messages]
 
 

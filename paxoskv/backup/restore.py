@@ -1,4 +1,4 @@
-"""Verifies a backup and sends it to a cluster. `server.restore_calls` is the other side."""
+"""Verifies a backup and sends it to a cluster. `server.admin.restore_calls` is the other side."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator

@@ -21,9 +21,9 @@ from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.move.store import slots_held
 from paxoskv.raft import records as raft_records
 from paxoskv.raft.engine import RaftEngine
+from paxoskv.server.admin.stored_versions import read_versions
+from paxoskv.server.lifecycle.recovery import replay_rows
 from paxoskv.server.modes import MODES
-from paxoskv.server.recovery import replay_rows
-from paxoskv.server.stored_versions import read_versions
 from paxoskv.storage import datafile, errors
 from paxoskv.storage.sqlite import SqliteStorage
 

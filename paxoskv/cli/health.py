@@ -9,7 +9,7 @@ import msgspec
 from paxoskv.cli import DEFINITE_ERROR, json_option
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.cli.status import print_failures, survey
-from paxoskv.monitoring.health import assess
+from paxoskv.server.monitoring.health import assess
 
 
 @click.command(short_help="Check that every slot has a quorum.")

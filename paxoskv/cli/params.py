@@ -9,7 +9,7 @@ import click
 
 from paxoskv.cli.streams import warn
 from paxoskv.core.units import parse_size
-from paxoskv.server.paths import expand_path
+from paxoskv.server.lifecycle.paths import expand_path
 
 
 class Size(click.ParamType[int]):

@@ -15,8 +15,8 @@ from paxoskv.cli.streams import warn
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.paxos.ballot import STEP_MAX
 from paxoskv.server import config
-from paxoskv.server.logs import LEVELS
-from paxoskv.server.signals import shutdown_signals
+from paxoskv.server.lifecycle.signals import shutdown_signals
+from paxoskv.server.monitoring.logs import LEVELS
 from paxoskv.wire import members
 from paxoskv.wire.net import loops
 
@@ -225,8 +225,8 @@ def serve(
     check_asserts()
     # This import is slow, so it follows the signal handlers.
     from paxoskv.client.members import ask_to_join
-    from paxoskv.server import process, resources
-    from paxoskv.server.startup import Startup, find_node
+    from paxoskv.server.lifecycle import process, resources
+    from paxoskv.server.lifecycle.startup import Startup, find_node
 
     if config_path and join:
         raise click.UsageError("give either --config or --join; a joining node gets its settings from the cluster")

@@ -13,8 +13,8 @@ from rich.text import Text
 from paxoskv.cli import DEFINITE_ERROR, json_option, make_console
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.client.client import connect
-from paxoskv.monitoring.health import Status, assess
-from paxoskv.monitoring.survey import ask_other_members
+from paxoskv.server.monitoring.health import Status, assess
+from paxoskv.server.monitoring.survey import ask_other_members
 
 _ID_CHARACTERS = 12
 

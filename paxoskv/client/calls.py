@@ -1,4 +1,4 @@
-"""Named calls (see `server.calls`). They are idempotent, so a failed one is repeated until its deadline."""
+"""Named calls (see `server.clients.calls`). They are idempotent, so a failed one is repeated until its deadline."""
 
 import asyncio
 from typing import Final, Protocol, TypeVar

@@ -21,8 +21,9 @@ from typing import Final
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError, ProtocolError, StorageError
-from paxoskv.server import config, node_files
+from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
+from paxoskv.server.lifecycle import node_files
 from paxoskv.storage import datafile
 from paxoskv.wire import client, framing
 from paxoskv.wire.security import tls

@@ -9,8 +9,9 @@ from paxoskv.client.client import connect
 from paxoskv.core.address import Address
 from paxoskv.core.errors import AuthenticationFailed, PaxosKVError
 from paxoskv.local import launcher
-from paxoskv.server import config, node_files
+from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
+from paxoskv.server.lifecycle import node_files
 from paxoskv.wire.security import tls
 
 _TIMEOUT_S: Final = 2.0

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from paxoskv.core.engine import Engine
 from paxoskv.core.limits import Capacity
+from paxoskv.server.clients.stall import WriteStall
 from paxoskv.server.context import NodeContext
 from paxoskv.server.loader import Loader
-from paxoskv.server.stall import WriteStall
 from paxoskv.storage.contract import Storage
 
 _DEFAULTS: Final = Capacity()

@@ -11,10 +11,10 @@ from paxoskv.core.errors import ConfigurationError
 from paxoskv.core.limits import VALUE_BYTES_CEILING, Capacity, Limits
 from paxoskv.core.units import parse_size
 from paxoskv.server.config_schema import FileTable, LimitsTable, NodeTable, convert_table, parse_toml
-from paxoskv.server.paths import ExpandedPath, expand_path
+from paxoskv.server.lifecycle.paths import ExpandedPath, expand_path
 
 if TYPE_CHECKING:
-    from paxoskv.redis.atomic.executor import Worker
+    from paxoskv.server.redis.atomic.executor import Worker
 
 KEY_BYTES_CEILING = 65_536
 # The length of the longest 64-bit counter.

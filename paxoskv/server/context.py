@@ -4,11 +4,11 @@ import asyncio
 from typing import Any, Final
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.server.clocks import Clocks
+from paxoskv.server.auth.tls import NodeTls
 from paxoskv.server.config import ClusterConfig, Options
-from paxoskv.server.exits import Exit
-from paxoskv.server.logs import Log
-from paxoskv.server.tls import NodeTls
+from paxoskv.server.lifecycle.exits import Exit
+from paxoskv.server.monitoring.logs import Log
+from paxoskv.server.peers.clocks import Clocks
 from paxoskv.wire import peer
 from paxoskv.wire.net.machine import current_machine
 from paxoskv.wire.vitals import Vitals

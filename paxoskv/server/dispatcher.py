@@ -15,18 +15,18 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import ERROR_STATUS_MIN, OK, Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.monitoring.requests import RequestStats
 from paxoskv.server.auth.login import Authenticator
 from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import AccessControl, Session
-from paxoskv.server.calls import Access, Call, Caller, CallTable
-from paxoskv.server.cluster_state import ClusterState
+from paxoskv.server.clients.calls import Access, Call, Caller, CallTable
+from paxoskv.server.clients.request_policy import STOPPING, RequestPolicy, error_of
+from paxoskv.server.clients.reservations import Reservations
 from paxoskv.server.context import NodeContext
 from paxoskv.server.driver import Driver
 from paxoskv.server.future_target import FutureTarget
-from paxoskv.server.request_policy import STOPPING, RequestPolicy, error_of
-from paxoskv.server.reservations import Reservations
-from paxoskv.server.resources import clients_max
+from paxoskv.server.lifecycle.resources import clients_max
+from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.monitoring.requests import RequestStats
 from paxoskv.wire import client as wire
 from paxoskv.wire.net.partial_requests import PartialRequests
 
@@ -61,7 +61,7 @@ class Admin(Protocol):
 
 
 class Dispatcher:
-    """The node as client connections see it. Implements `redis.host.Host`."""
+    """The node as client connections see it. Implements `server.redis.host.Host`."""
 
     def __init__(
         self, context: NodeContext, driver: Driver, cluster: ClusterState, reservations: Reservations, admin: Admin

@@ -9,7 +9,7 @@ from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.server.config import ClusterConfig, Options
-from paxoskv.server.first_map import first_map
+from paxoskv.server.membership.first_map import first_map
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import paxos, peer, raft
 from paxoskv.wire.net.machine import current_machine

@@ -18,25 +18,25 @@ from paxoskv.core.cluster.membership import named
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.server.clients import Clients
-from paxoskv.server.cluster_state import ClusterState
+from paxoskv.server.admin.member_calls import MemberCalls
+from paxoskv.server.admin.restore_calls import RestoreCalls
+from paxoskv.server.admin.storage_calls import StorageCalls
+from paxoskv.server.admin.user_calls import UserCalls
+from paxoskv.server.auth.user_store import UserStore
+from paxoskv.server.clients.port import Clients
+from paxoskv.server.clients.watches import Watches
 from paxoskv.server.config import ClusterConfig, Options
 from paxoskv.server.context import NodeContext
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.server.driver import Driver
-from paxoskv.server.logs import Log
-from paxoskv.server.member_calls import MemberCalls
-from paxoskv.server.members import Members
-from paxoskv.server.monitor import Monitor
-from paxoskv.server.peer_link import PeerLink
-from paxoskv.server.peers import Peers
-from paxoskv.server.reconciler import Reconciler
-from paxoskv.server.recovery import replay_journal
-from paxoskv.server.restore_calls import RestoreCalls
-from paxoskv.server.storage_calls import StorageCalls
-from paxoskv.server.user_calls import UserCalls
-from paxoskv.server.user_store import UserStore
-from paxoskv.server.watches import Watches
+from paxoskv.server.lifecycle.recovery import replay_journal
+from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.membership.members import Members
+from paxoskv.server.membership.reconciler import Reconciler
+from paxoskv.server.monitoring.logs import Log
+from paxoskv.server.monitoring.monitor import Monitor
+from paxoskv.server.peers.link import PeerLink
+from paxoskv.server.peers.peers import Peers
 from paxoskv.storage.contract import Storage
 from paxoskv.wire import framing, peer
 

@@ -130,7 +130,7 @@ class Page(Fields):
 
 
 class CallRequest(Fields):
-    """A named call; see `server.calls`. The payload is its request as msgpack."""
+    """A named call; see `server.clients.calls`. The payload is its request as msgpack."""
 
     id: int
     name: Annotated[str, Meta(max_length=64)]

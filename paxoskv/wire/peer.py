@@ -24,7 +24,7 @@ MessageT = TypeVar("MessageT")
 
 VERSIONS: Final = VersionRange(10, 10)
 CAPABILITIES: tuple[str, ...] = features.ALL
-"""The optional cluster features that this release supports; see `server.cluster_state`."""
+"""The optional cluster features that this release supports; see `server.membership.cluster_state`."""
 
 PEER_HELLO: Final = 16
 FRAME: Final = 17
@@ -148,7 +148,7 @@ class Heartbeat(Extensible, frozen=True, tag=HEARTBEAT):
     """The sender's map, if the recipient is no longer in it."""
     vitals: Vitals = msgspec.field(default_factory=Vitals)
     reserved_keys: tuple[bytes, ...] = ()
-    """See `server.reservations`."""
+    """See `server.clients.reservations`."""
     clock: ClockReport | None = None
 
 

@@ -23,8 +23,8 @@ from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record
-from paxoskv.redis.commands.table import WINDOW
 from paxoskv.server import config
+from paxoskv.server.redis.commands.table import WINDOW
 from paxoskv.storage import datafile
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import paxos
@@ -68,8 +68,8 @@ async def test_shutdown_does_not_wait_for_requests_without_a_quorum(tmp_path: Pa
     cluster = LocalCluster(prepare(tmp_path / "data", 3, free_base_port(3), "paxos"))
     script = f"""
 import sys
-import paxoskv.cli, paxoskv.server.run
-paxoskv.server.run.DRAIN_S_MAX = 3600.0
+import paxoskv.cli, paxoskv.server.lifecycle.run
+paxoskv.server.lifecycle.run.DRAIN_S_MAX = 3600.0
 sys.argv = ["paxoskv", "serve", "--config", "{cluster.config.path}", "--node", "1"]
 paxoskv.cli.main()
 """

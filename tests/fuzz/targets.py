@@ -14,7 +14,7 @@ from paxoskv.check import Unreadable, check, read, write
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.entries import FIELDS
 from paxoskv.core.errors import ProtocolError, StorageError
-from paxoskv.redis.parser import Parser, RespError
+from paxoskv.server.redis.parser import Parser, RespError
 from paxoskv.wire import client, framing, paxos, peer, raft
 
 CHECK_TESTS = Path(__file__).parents[1] / "check"

@@ -10,9 +10,9 @@ from typing import Any
 from paxoskv.core.operations import Operation, evaluate
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation
-from paxoskv.redis.connection import RedisConnection
-from paxoskv.redis.session import Sessions
 from paxoskv.server.auth.session import AccessControl, Session
+from paxoskv.server.redis.connection import RedisConnection
+from paxoskv.server.redis.session import Sessions
 from paxoskv.wire.net.output_backlog import OutputBacklog
 from paxoskv.wire.net.partial_requests import PartialRequests
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from paxoskv.monitoring.health import assess
-from paxoskv.monitoring.load import LoadWindow
-from paxoskv.monitoring.requests import RequestStats
-from paxoskv.monitoring.survey import ask_other_members
+from paxoskv.server.monitoring.health import assess
+from paxoskv.server.monitoring.load import LoadWindow
+from paxoskv.server.monitoring.requests import RequestStats
+from paxoskv.server.monitoring.survey import ask_other_members
 from paxoskv.wire.vitals import Vitals
 
 

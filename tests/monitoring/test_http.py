@@ -23,8 +23,8 @@ from paxoskv.cli.status import status
 from paxoskv.client.connection import Connection
 from paxoskv.core.address import Address
 from paxoskv.local.launcher import free_base_port
-from paxoskv.monitoring.app import CONNECTIONS_MAX
-from paxoskv.monitoring.metrics import SCALARS
+from paxoskv.server.monitoring.app import CONNECTIONS_MAX
+from paxoskv.server.monitoring.metrics import SCALARS
 
 PROMETHEUS = Path(__file__).parents[2] / "deploy/prometheus"
 PAXOS_ONLY = {"prepare_retries_total", "read_retries_total", "repaired_keys_total"}

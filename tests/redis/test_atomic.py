@@ -9,7 +9,7 @@ from harness.redis_server import eventually
 from paxoskv.core import errors
 from paxoskv.core.operations import PUT
 from paxoskv.core.results import Result
-from paxoskv.redis.atomic import executor, process
+from paxoskv.server.redis.atomic import executor, process
 
 # The compiled build inlines the timeout that patient_executor extends.
 pytestmark = pytest.mark.interpreted

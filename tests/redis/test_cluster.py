@@ -11,7 +11,7 @@ from harness.processes import running_cluster
 
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.slots import SLOTS
-from paxoskv.redis.topology import assign_primaries
+from paxoskv.server.redis.topology import assign_primaries
 
 VALUES = {b"key%d" % number: b"%d" % number for number in range(100)}
 

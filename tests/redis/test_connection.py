@@ -16,12 +16,12 @@ from paxoskv.core import errors
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import PAGE_KEYS_MAX, ScanOperation
-from paxoskv.redis import connection as connections
-from paxoskv.redis.commands import keyspace
-from paxoskv.redis.commands.table import Plan, SingleCall
-from paxoskv.redis.connection import _address, has_hung_up
-from paxoskv.redis.fair_queue import CALLS_SHARED, COMMANDS_PER_ITERATION
-from paxoskv.redis.order import OPERATION_S_MAX
+from paxoskv.server.redis import connection as connections
+from paxoskv.server.redis.commands import keyspace
+from paxoskv.server.redis.commands.table import Plan, SingleCall
+from paxoskv.server.redis.connection import _address, has_hung_up
+from paxoskv.server.redis.fair_queue import CALLS_SHARED, COMMANDS_PER_ITERATION
+from paxoskv.server.redis.order import OPERATION_S_MAX
 from paxoskv.wire.net.partial_requests import PartialRequests
 
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxoskv.redis.commands.globs import matcher
+from paxoskv.server.redis.commands.globs import matcher
 
 
 def matches(pattern: bytes, key: bytes) -> bool:

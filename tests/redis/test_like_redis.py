@@ -9,7 +9,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from paxoskv.redis.splitting import split
+from paxoskv.server.redis.splitting import split
 
 
 def encoded(arguments: Sequence[bytes]) -> bytes:

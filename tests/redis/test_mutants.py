@@ -5,8 +5,8 @@ from harness.mutants import Mutant, planted
 
 from paxoskv.core.operations import GET
 
-PIPELINE = "paxoskv.redis.pipeline:Pipeline."
-WRITE = "paxoskv.redis.atomic.executor:_Batch._write"
+PIPELINE = "paxoskv.server.redis.pipeline:Pipeline."
+WRITE = "paxoskv.server.redis.atomic.executor:_Batch._write"
 SELECT = "After a failed SELECT, no command reaches database 0."
 COMMIT = "A transaction commits only if its key is unchanged."
 WATCHED = "WATCH k;MULTI;{};EXEC"

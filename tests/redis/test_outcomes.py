@@ -9,10 +9,10 @@ from paxoskv.core import errors
 from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.operations import OK, VALUE_TOO_LARGE
 from paxoskv.core.results import Result
-from paxoskv.redis.commands.counters import incrbyfloat
-from paxoskv.redis.commands.keyspace import Cursors, _Flush
-from paxoskv.redis.commands.table import write_failure
-from paxoskv.redis.session import Session
+from paxoskv.server.redis.commands.counters import incrbyfloat
+from paxoskv.server.redis.commands.keyspace import Cursors, _Flush
+from paxoskv.server.redis.commands.table import write_failure
+from paxoskv.server.redis.session import Session
 
 QUORUM_TIMEOUT = Result(errors.Unavailable.status, b"no majority answered this scan in time", 0)
 

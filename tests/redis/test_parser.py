@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxoskv.redis.parser import DISCARDED, Parser, RespError
+from paxoskv.server.redis.parser import DISCARDED, Parser, RespError
 
 COMMANDS = st.lists(st.lists(st.binary(max_size=1100), min_size=1, max_size=70), min_size=1, max_size=4)
 

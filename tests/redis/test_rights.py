@@ -8,7 +8,7 @@ import redis
 from harness.native import NativeConnection, node_in_thread
 
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.redis.commands import TABLE
+from paxoskv.server.redis.commands import TABLE
 from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights
 

@@ -6,7 +6,7 @@ import subprocess
 import pytest
 import redis
 
-from paxoskv.redis.commands import TABLE
+from paxoskv.server.redis.commands import TABLE
 
 REFUSED = b"-ERR no database is selected"
 WITHOUT_DATA = {

@@ -16,15 +16,15 @@ from paxoskv.core import errors, retry
 from paxoskv.core import operations as op
 from paxoskv.core.system_keys import SYSTEM_PREFIX, USERS_KEY
 from paxoskv.core.watch.view import Poll
-from paxoskv.server import request_policy, user_store
-from paxoskv.server.auth import login
+from paxoskv.server.admin.user_calls import UserCalls
+from paxoskv.server.auth import login, user_store
 from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import Session
-from paxoskv.server.calls import Access
+from paxoskv.server.clients import request_policy
+from paxoskv.server.clients.calls import Access
+from paxoskv.server.clients.request_policy import RequestPolicy
 from paxoskv.server.config import VALUE_BYTES_FLOOR
 from paxoskv.server.dispatcher import Dispatcher
-from paxoskv.server.request_policy import RequestPolicy
-from paxoskv.server.user_calls import UserCalls
 from paxoskv.wire import client as wire
 from paxoskv.wire import users
 from paxoskv.wire.security.users import Rights

@@ -12,8 +12,8 @@ from harness.redis_server import eventually
 
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError, ProtocolError
-from paxoskv.server import tls as server_tls
-from paxoskv.server.tls import NodeTls
+from paxoskv.server.auth import tls as server_tls
+from paxoskv.server.auth.tls import NodeTls
 from paxoskv.wire.security import tls, tls_stream
 from paxoskv.wire.security.certificates import Authority
 

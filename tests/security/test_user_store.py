@@ -10,10 +10,9 @@ from harness.native import NativeConnection, node_in_thread, wait_until
 from paxoskv.core import errors, features, operations
 from paxoskv.core.operations import Operation
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.server import user_store
-from paxoskv.server.auth import session
-from paxoskv.server.calls import Access
-from paxoskv.server.user_store import UserStore
+from paxoskv.server.auth import session, user_store
+from paxoskv.server.auth.user_store import UserStore
+from paxoskv.server.clients.calls import Access
 from paxoskv.wire import users
 from paxoskv.wire.security.passwords import PasswordHash
 from paxoskv.wire.security.users import Rights, UserTable

@@ -15,7 +15,7 @@ from paxoskv.core.system_keys import USERS_KEY
 from paxoskv.server.auth.login import FAILURES_MAX, Authenticator
 from paxoskv.server.auth.scan_filter import ScanFilter
 from paxoskv.server.auth.session import AccessControl
-from paxoskv.server.user_store import may_serve_unconfirmed
+from paxoskv.server.auth.user_store import may_serve_unconfirmed
 from paxoskv.wire.security import passwords
 from paxoskv.wire.security.passwords import NO_PASSWORD, PasswordHash
 from paxoskv.wire.security.users import Rights, UserTable

@@ -7,8 +7,8 @@ from harness.native import NativeConnection, node_in_thread, wait_until
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.server import call_runner
-from paxoskv.server.calls import Access
+from paxoskv.server.clients import call_runner
+from paxoskv.server.clients.calls import Access
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 

@@ -12,7 +12,7 @@ from harness.processes import running_cluster
 
 import paxoskv.sync
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.server.clocks import Clocks
+from paxoskv.server.peers.clocks import Clocks
 
 HOUR_S = 3600
 # Shifts a node's system clock by the seconds in the file `clock-N` next to this module.

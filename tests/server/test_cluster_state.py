@@ -16,11 +16,11 @@ from paxoskv.core import errors, operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.local.launcher import free_base_port, prepare
-from paxoskv.server import move_plan
 from paxoskv.server.config import Options
-from paxoskv.server.logs import NodeLog
-from paxoskv.server.map_exchange import MapExchange
+from paxoskv.server.membership import move_plan
+from paxoskv.server.membership.map_exchange import MapExchange
 from paxoskv.server.modes import MODES
+from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire

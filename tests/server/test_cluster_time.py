@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from paxoskv.server.cluster_time import ClusterTime, Interval
+from paxoskv.server.peers.cluster_time import ClusterTime, Interval
 
 EPOCH = 1_800_000_000_000
 HOUR = 3_600_000

@@ -23,10 +23,10 @@ import paxoskv
 from paxoskv.client import members
 from paxoskv.client.calls import call
 from paxoskv.core.cluster.map import ClusterMap, Member
-from paxoskv.monitoring.health import assess
-from paxoskv.server import member_calls
-from paxoskv.server.calls import CallTable
-from paxoskv.server.member_calls import MemberCalls
+from paxoskv.server.admin import member_calls
+from paxoskv.server.admin.member_calls import MemberCalls
+from paxoskv.server.clients.calls import CallTable
+from paxoskv.server.monitoring.health import assess
 from paxoskv.wire import users
 from paxoskv.wire.members import CHANGE, Abort, Candidate, ChangeRequest, Remove, Replace
 from paxoskv.wire.security.users import Rights

@@ -25,8 +25,9 @@ from paxoskv.client import members
 from paxoskv.client.calls import call
 from paxoskv.local import launcher
 from paxoskv.local.launcher import prepare
-from paxoskv.server import config, node_files
-from paxoskv.server.standby import StandbyProtocol
+from paxoskv.server import config
+from paxoskv.server.lifecycle import node_files
+from paxoskv.server.membership.standby import StandbyProtocol
 from paxoskv.verify.clients import CallRecorder
 from paxoskv.wire import users
 from paxoskv.wire.members import Candidate, JoinRequest, Remove, SetReplicas

@@ -7,9 +7,10 @@ import pytest
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.cluster.membership import Identity, Membership
 from paxoskv.core.errors import BadRequest, ConfigurationError, Unavailable
-from paxoskv.server import config, move_plan
-from paxoskv.server.first_map import first_map, layout_digest
-from paxoskv.server.startup import find_node
+from paxoskv.server import config
+from paxoskv.server.lifecycle.startup import find_node
+from paxoskv.server.membership import move_plan
+from paxoskv.server.membership.first_map import first_map, layout_digest
 from paxoskv.wire.members import Candidate
 
 NEW_DISK = Membership.of_new_disk(Identity("c", 1, "paxos", (1, 2, 3, 4)))

@@ -23,14 +23,18 @@ from paxoskv.paxos import ballot, register
 from paxoskv.paxos.context import NUMBERS
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Fetched, Proposals, Registers
-from paxoskv.server import client_connection, config, listening, monitor, peer_link
+from paxoskv.server import config
 from paxoskv.server.checkpointer import slice_limits
-from paxoskv.server.client_connection import ClientConnection
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.clients import connection as client_connection
+from paxoskv.server.clients.connection import ClientConnection
+from paxoskv.server.lifecycle import listening
 from paxoskv.server.modes import MODES
-from paxoskv.server.monitor import HANGS
+from paxoskv.server.monitoring import monitor
+from paxoskv.server.monitoring.logs import NodeLog
+from paxoskv.server.monitoring.monitor import HANGS
 from paxoskv.server.node import Node
-from paxoskv.server.peer_link import PeerLink, PeerTarget
+from paxoskv.server.peers import link as peer_link
+from paxoskv.server.peers.link import PeerLink, PeerTarget
 from paxoskv.storage.sqlite import SqliteStorage
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing

@@ -6,7 +6,7 @@ import pytest
 from harness.mutants import MethodMutant, planted
 
 from paxoskv.core.cluster.quorum import is_majority
-from paxoskv.server.node_lists import NodeLists
+from paxoskv.server.membership.node_lists import NodeLists
 from paxoskv.wire.peer import PeerHello
 
 OLD, NEW = (1, 2, 3, 4, 5), (1, 2, 3, 4, 6)
@@ -52,7 +52,7 @@ def test_no_node_leaves_a_list_that_may_have_had_a_quorum():
 
 @pytest.mark.parametrize("method", ["has_had_quorum", "blocks_own_list"])
 def test_taking_a_list_without_the_evidence_is_caught(method):
-    where = f"paxoskv.server.node_lists:NodeLists.{method}"
+    where = f"paxoskv.server.membership.node_lists:NodeLists.{method}"
     with planted(MethodMutant(method, "N6, N7", where, lambda self, hello: True)), pytest.raises(AssertionError):
         check_all_edits()
 

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.errors import ProtocolError
-from paxoskv.server.peer_registry import PeerRegistry
+from paxoskv.server.peers.registry import PeerRegistry
 from paxoskv.wire.peer import IdTaken, PeerHello
 
 OWN = PeerHello("paxos", "c", 1, 1, 1, 100, "disk 1", 0, True, (1, 2, 3), 1024, 1 << 20)

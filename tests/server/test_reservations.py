@@ -3,7 +3,7 @@
 import asyncio
 
 from paxoskv.core.operations import GET, Operation
-from paxoskv.server.reservations import Reservations
+from paxoskv.server.clients.reservations import Reservations
 
 
 async def test_delayed_operations_run_in_order_after_the_block():

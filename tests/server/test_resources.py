@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.server import process, resources
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.lifecycle import process, resources
+from paxoskv.server.lifecycle.resources import check_threads, memory_limit
 from paxoskv.server.modes import MODES
-from paxoskv.server.resources import check_threads, memory_limit
+from paxoskv.server.monitoring.logs import NodeLog
 
 
 def lay_out(root: Path, groups: str, files: dict[str, str]) -> None:

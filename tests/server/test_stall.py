@@ -11,10 +11,10 @@ from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import GET, OK, PUT, Operation
 from paxoskv.core.results import Result
 from paxoskv.server import config
-from paxoskv.server.logs import NodeLog
+from paxoskv.server.clients.stall import SLICE_S_MAX, STALL_S_MAX, WriteStall
 from paxoskv.server.modes import MODES
+from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.node import Node
-from paxoskv.server.stall import SLICE_S_MAX, STALL_S_MAX, WriteStall
 from paxoskv.storage.contract import Saved
 from paxoskv.storage.sqlite import SqliteStorage
 
@@ -85,7 +85,7 @@ async def test_a_bulk_load_goes_no_faster_than_checkpoints(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
 ) -> None:
     for patience in ("STALL_S_MAX", "SLICE_S_MAX"):
-        monkeypatch.setattr(f"paxoskv.server.stall.{patience}", 1e6)
+        monkeypatch.setattr(f"paxoskv.server.clients.stall.{patience}", 1e6)
     path = tmp_path / "cluster.toml"
     path.write_text(config.render("c", mode, [(1, "127.0.0.1:1", "127.0.0.1:2", "node-1")]))
     cluster, options = config.load(path), config.Options(cache_bytes=1 << 20)

@@ -13,8 +13,8 @@ from harness.processes import running_cluster
 from paxoskv import sync
 from paxoskv.film import make_reel
 from paxoskv.local.launcher import free_base_port, prepare
-from paxoskv.server.logs import NodeLog
-from paxoskv.server.tracing import TraceFile, TraceRecorder
+from paxoskv.server.monitoring.logs import NodeLog
+from paxoskv.server.monitoring.tracing import TraceFile, TraceRecorder
 from paxoskv.wire.trace import merging, reading
 
 
@@ -166,15 +166,15 @@ def test_a_full_disk_ends_the_trace_and_not_the_node(capfd: pytest.CaptureFixtur
 def test_nothing_is_traced_unless_asked(tmp_path: Path) -> None:
     script = f"""
 import asyncio, os, signal, sys
-import paxoskv.cli, paxoskv.server.run
+import paxoskv.cli, paxoskv.server.lifecycle.run
 
-class Seen(paxoskv.server.run.Node):
+class Seen(paxoskv.server.lifecycle.run.Node):
     def start(self):
         print(type(self.driver.engine).__name__)
         super().start()
         asyncio.get_running_loop().call_soon(os.kill, os.getpid(), signal.SIGTERM)
 
-paxoskv.server.run.Node = Seen
+paxoskv.server.lifecycle.run.Node = Seen
 sys.argv = ["paxoskv", "serve", "--config", "{prepare(tmp_path, 1, free_base_port(1), None).path}", "--node", "1"]
 paxoskv.cli.main()
 """

@@ -16,7 +16,7 @@ _REFRESH_WAIT_S: Final = 0.5
 
 
 class AccessControl:
-    """Shared by all sessions of a node. `server.user_store` keeps it current."""
+    """Shared by all sessions of a node. `server.auth.user_store` keeps it current."""
 
     def __init__(self) -> None:
         self.table: UserTable | None = UserTable()

@@ -17,7 +17,7 @@ from typing import Final, cast
 from msgspec import Struct
 
 from paxoskv.core.cluster.membership import Identity
-from paxoskv.server.data_directory import DataDirectory, FileT
+from paxoskv.server.lifecycle.data_directory import DataDirectory, FileT
 from paxoskv.sim.system.loop import ProcessLoop, Scheduler
 from paxoskv.storage import datafile
 from paxoskv.storage.contract import Saved, Storage

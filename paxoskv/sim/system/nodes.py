@@ -12,12 +12,13 @@ import msgspec
 from paxoskv.client.members import ask_to_join
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.errors import PaxosKVError
-from paxoskv.redis.atomic.messages import Request, Response
-from paxoskv.redis.atomic.worker import respond
-from paxoskv.server import config, node_files, run
-from paxoskv.server.logs import Log, format_fields
+from paxoskv.server import config
+from paxoskv.server.lifecycle import node_files, run
+from paxoskv.server.lifecycle.startup import Startup
+from paxoskv.server.monitoring.logs import Log, format_fields
 from paxoskv.server.node import Node
-from paxoskv.server.startup import Startup
+from paxoskv.server.redis.atomic.messages import Request, Response
+from paxoskv.server.redis.atomic.worker import respond
 from paxoskv.sim.system.disk import Drive, SimulatedDirectory
 from paxoskv.sim.system.loop import Host, ProcessLoop
 from paxoskv.sim.system.world import World, new_client

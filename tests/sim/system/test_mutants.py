@@ -79,7 +79,7 @@ def write_unconditionally(self, state, read):
 
 OWN_CLOCK = Case(
     "a node expires keys by its own clock",
-    {"server.clocks:Clocks.time_ms": lambda self: self._machine.wall_ms()},
+    {"server.peers.clocks:Clocks.time_ms": lambda self: self._machine.wall_ms()},
     ("expiry", "lock"),
     lambda scenario: has(scenario, "wrong-clock") and scenario.expirers and scenario.nodes > 2,
 )
@@ -133,7 +133,7 @@ CASES = [
     ),
     Case(
         "a transaction writes unconditionally",
-        {"redis.atomic.executor:_Batch._write": write_unconditionally},
+        {"server.redis.atomic.executor:_Batch._write": write_unconditionally},
         SAFETY,
         lambda scenario: scenario.redis_clients,
     ),

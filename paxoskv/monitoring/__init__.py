@@ -1,1 +1,0 @@
-"""Cluster health, Prometheus metrics, HTTP probes and the dashboard. `server.http` connects them to a node."""

@@ -1,0 +1,228 @@
+"""Serves the calls behind `paxoskv member` and `paxoskv serve --join`."""
+
+import asyncio
+from functools import partial
+from typing import Final
+
+from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
+from paxoskv.server.clients.calls import Access, Caller, CallTable
+from paxoskv.server.config import RAFT_IS_NOT_SHARDED
+from paxoskv.server.context import NodeContext
+from paxoskv.server.membership import move_plan, standby
+from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.membership.members import Members, Planner
+from paxoskv.storage.contract import Storage
+from paxoskv.wire import members as wire
+
+_POLL_S: Final = 0.05
+_SETTLE_S_MAX: Final = 4.0
+
+
+class _Stuck(OutcomeUnknown):
+    """An undecided change that the client must not repeat by itself, because the operator has to act."""
+
+
+class MemberCalls:
+    """The handlers of the membership calls."""
+
+    def __init__(self, context: NodeContext, storage: Storage, cluster: ClusterState, members: Members) -> None:
+        self._context = context
+        self._storage = storage
+        self._cluster = cluster
+        self._members = members
+
+    def register(self, calls: CallTable) -> None:
+        """Add the handlers to a node's calls."""
+        calls.register(wire.LIST, type(None), self._list, Access.STATUS)
+        calls.register(wire.CHANGE, wire.ChangeRequest, self._change, Access.ADMIN, _is_abort)
+        calls.register(wire.JOIN, wire.JoinRequest, self._join, Access.ADMIN)
+        calls.register(wire.RESUME_JOIN, wire.Candidate, self._resume_join, Access.ANYONE)
+
+    def _check_informed(self) -> None:
+        if self._storage.membership.joining and not self._cluster.id:
+            raise Unavailable(f"node {self._context.id} has not joined its cluster")
+
+    async def _list(self, caller: Caller, request: None) -> wire.MemberList:
+        self._check_informed()
+        return self._members.describe()
+
+    async def _change(self, caller: Caller, request: wire.ChangeRequest) -> wire.ChangeReply:
+        self._check_informed()
+        try:
+            if isinstance(request.change, wire.Abort):
+                await self._abort(request.change.epoch, request.dry_run)
+                return wire.ChangeReply("accepted", epoch=self._context.cluster_map.epoch)
+            joint = await self._begin(request.change, request.dry_run)
+        except _Stuck:
+            raise
+        except OutcomeUnknown as error:
+            return wire.ChangeReply("undecided", str(error))
+        except Unavailable as error:
+            return wire.ChangeReply("busy" if isinstance(error, move_plan.Busy) else "refused", str(error))
+        return wire.ChangeReply("accepted", "", joint.epoch, move_plan.transfers(joint), move_plan.warnings(joint))
+
+    async def _abort(self, epoch: int, dry_run: bool = False) -> None:
+        """End the move of this epoch, or raise an error that names the nodes for which the abort waits."""
+        try:
+            await self._members.abort(epoch, dry_run)
+        except (move_plan.Busy, OutcomeUnknown):
+            current, up = self._context.cluster_map, self._reachable()
+            if current.epoch != epoch:
+                raise
+            move_plan.check_abort_quorum(current, up)
+            if reason := move_plan.explain_late_abort(current, up):
+                raise _Stuck(reason) from None
+            raise
+
+    def _reachable(self) -> list[int]:
+        return [member.id for member in self._members.describe().members if member.up]
+
+    def _lost_joiners(self) -> list[int]:
+        move, up = self._context.cluster_map.move, self._reachable()
+        return [node for node in (move.joining if move else ()) if node not in up]
+
+    def _must_abort(self, leaving: tuple[int, ...], dry_run: bool) -> bool:
+        """Whether one of these nodes is a lost joiner. Raises Unavailable for a dry run, which cannot plan that far."""
+        lost = [node for node in self._lost_joiners() if node in leaving]
+        if lost and dry_run:
+            raise Unavailable(
+                f"node {lost[0]} was lost during its join; without --dry-run, this command first aborts that move"
+            )
+        return bool(lost)
+
+    async def _begin(self, change: wire.Remove | wire.Replace | wire.SetReplicas, dry_run: bool) -> ClusterMap:
+        """Begin a change. One that removes a lost joiner first aborts the move, which may be waiting for that node."""
+        planner: Planner
+        if isinstance(change, wire.Remove):
+            planner = partial(move_plan.without_nodes, nodes=change.nodes)
+            if self._must_abort(change.nodes, dry_run):
+                planner(self._context.cluster_map)  # Refuse an unknown id before anything changes.
+                await self._abort(self._context.cluster_map.epoch)
+        elif isinstance(change, wire.SetReplicas):
+            if self._context.config.mode == "raft" and change.replicas:
+                raise BadRequest(RAFT_IS_NOT_SHARDED)
+            planner = partial(move_plan.with_replicas, replicas=change.replicas)
+        elif (replaced := move_plan.find_staying(self._context.cluster_map, change.node)) is None:
+            return self._context.cluster_map
+        else:
+            candidate = await _find_standby(self._context, change.standby or replaced.peer)
+            if self._must_abort((change.node,), dry_run):
+                return await self._replace_joiner(change.node, candidate)
+            planner = partial(move_plan.with_candidate, candidate=candidate, replaces=change.node)
+        if dry_run:
+            return self._members.preview(planner) or self._context.cluster_map
+        return await self._members.begin(planner)
+
+    async def _replace_joiner(self, joiner: int, candidate: wire.Candidate) -> ClusterMap:
+        """Abort the move that adds `joiner`, and add the candidate in its place."""
+        context = self._context
+        aborted = context.cluster_map
+        move_plan.check_abort_quorum(aborted, self._reachable())
+        try:
+            await self._abort(aborted.epoch)
+        except _Stuck:
+            raise
+        except (move_plan.Busy, OutcomeUnknown) as error:
+            # A repeat that found the joiner gone would report success.
+            raise _Stuck(
+                f"the join of node {joiner} may have been aborted, and no replacement was admitted: {error}; if "
+                f"node {joiner} is still a member, try again, and otherwise start the new node with "
+                "`paxoskv serve --join`"
+            ) from None
+        # Only this call knows whom the joiner was replacing, so it waits for the members itself.
+        deadline = context.now() + _SETTLE_S_MAX
+        while True:
+            try:
+                return await self._members.begin(
+                    lambda current: move_plan.in_place_of_joiner(current, candidate, joiner, aborted)
+                )
+            except (Unavailable, OutcomeUnknown) as error:
+                if not isinstance(error, move_plan.Busy) or context.now() > deadline:
+                    raise _Stuck(
+                        f"the join of node {joiner} has ended, but its replacement may not have been admitted: "
+                        f"{error}; check `paxoskv member list`, and start the new node with `paxoskv serve --join`"
+                    ) from None
+            await asyncio.sleep(_POLL_S)
+
+    async def _join(self, caller: Caller, request: wire.JoinRequest) -> wire.JoinReply:
+        self._check_informed()
+        candidate = request.candidate
+
+        def replaced(current: ClusterMap) -> int:
+            previous = [member.id for member in current.members if request.rejoin and member.peer == candidate.peer]
+            return max(previous, default=request.replaces)
+
+        if self._admission(candidate) is None:
+            try:
+                await _check_reachable(self._context, candidate)
+                if request.standby:
+                    return wire.JoinReply(reason=f"run `paxoskv member replace ID --with {candidate.peer}`")
+                current = self._context.cluster_map
+                if current.move and replaced(current) in current.move.joining and self._admission(candidate) is None:
+                    await self._replace_joiner(replaced(current), candidate)
+                await self._members.begin(lambda newest: move_plan.with_candidate(newest, candidate, replaced(newest)))
+            except Unavailable as error:
+                return wire.JoinReply(reason=str(error))
+        return wire.JoinReply(self._admission(candidate))
+
+    async def _resume_join(self, caller: Caller, candidate: wire.Candidate) -> wire.JoinReply:
+        """Repeat the admission of the node that the current move adds. Its random disk name is the credential.
+
+        Checking a login needs a quorum, and a single node that is growing has none until the new node runs.
+        """
+        admission, move = self._admission(candidate), self._context.cluster_map.move
+        return wire.JoinReply(admission if admission and move and admission.node in move.joining else None)
+
+    def _admission(self, candidate: wire.Candidate) -> wire.Admission | None:
+        current, config = self._context.cluster_map, self._context.config
+        for member in current.members:
+            if member.disk == candidate.disk:
+                if member.id in self._storage.peers or member.id == self._context.id:
+                    raise BadRequest(
+                        f"this data directory is an old copy of node {member.id}, and lacks its votes; empty it, "
+                        f"and join with --replace {member.id}"
+                    )
+                return wire.Admission(
+                    member.id,
+                    config.cluster,
+                    self._cluster.id,
+                    config.mode,
+                    config.limits.key_bytes_max,
+                    config.limits.value_bytes_max,
+                    self._cluster.features,
+                    self._storage.membership.nodes,
+                    current.encode(),
+                )
+        return None
+
+
+def _is_abort(request: wire.ChangeRequest) -> bool:
+    """Confirming the users needs the joint quorum, which an abort must be able to do without."""
+    return isinstance(request.change, wire.Abort)
+
+
+async def _find_standby(context: NodeContext, address: str) -> wire.Candidate:
+    try:
+        candidate = await _find_candidate(context, address)
+        await _check_reachable(context, candidate)
+    except Unavailable as error:
+        raise Unavailable(
+            f"{error}; start the new node with `paxoskv serve --join ... --standby`, and pass its peer address "
+            "to --with"
+        ) from None
+    return candidate
+
+
+async def _find_candidate(context: NodeContext, address: str) -> wire.Candidate:
+    candidate = await standby.probe(context, standby.parse_address(address))
+    if candidate is None:
+        raise Unavailable(f"no node is waiting to join at {address}")
+    return candidate
+
+
+async def _check_reachable(context: NodeContext, candidate: wire.Candidate) -> None:
+    """Raise Unavailable unless the candidate answers at the peer address that it advertises."""
+    standby.parse_address(candidate.client)
+    if await _find_candidate(context, candidate.peer) != candidate:
+        raise Unavailable(f"another node answers at {candidate.peer}; check --advertise-peer")

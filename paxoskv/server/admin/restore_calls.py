@@ -1,0 +1,122 @@
+"""Serves `paxoskv restore`.
+
+RESTORE_KEY binds the cluster to one file and holds the progress, so any node can serve any step. Every step is
+idempotent. A key is only created, never overwritten, so a repeated block cannot replace a client's newer value.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import msgspec
+
+from paxoskv.core import errors, operations
+from paxoskv.core.operations import Operation
+from paxoskv.core.scan import ScanOperation
+from paxoskv.core.system_keys import RESTORE_KEY, is_system_key
+from paxoskv.server.clients.calls import Access, Caller
+from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.wire import backup as wire
+
+_OPERATION_S: Final = 10.0
+_IF_ABSENT: Final = 0
+_CONCURRENT_PUTS: Final = 256
+"""For each block. Keeps engine iterations short, so that the node stays responsive."""
+
+
+async def read_progress(dispatcher: Dispatcher) -> tuple[wire.RestoreProgress | None, int]:
+    """Return the state of the last restore, if there was one, and the version of that record."""
+    result = await dispatcher.execute(Operation(operations.GET, RESTORE_KEY, deadline=dispatcher.now() + _OPERATION_S))
+    if not isinstance(result.value, bytes):
+        return None, 0
+    return msgspec.msgpack.decode(result.value, type=wire.RestoreProgress), result.version
+
+
+class RestoreCalls:
+    """The steps of a restore. All need the admin right."""
+
+    def __init__(self, dispatcher: Dispatcher, raise_version_floor: Callable[[int], Awaitable[None]]) -> None:
+        self._dispatcher = dispatcher
+        self._raise_version_floor = raise_version_floor
+
+    def register(self) -> None:
+        """Add the calls to the dispatcher."""
+        calls = self._dispatcher.calls
+        calls.register(wire.BEGIN_RESTORE, wire.BeginRestore, self._begin, Access.ADMIN)
+        calls.register(wire.RESTORE_BLOCK, wire.RestoreBlock, self._write_block, Access.ADMIN)
+        calls.register(wire.SAVE_PROGRESS, wire.RestoreProgress, self._save_progress, Access.ADMIN)
+
+    async def _begin(self, caller: Caller, request: wire.BeginRestore) -> int:
+        """Claim the cluster, and return the number of entries that need not be sent again."""
+        self._check_limits(request.longest_key, request.longest_value)
+        progress, version = await read_progress(self._dispatcher)
+        if progress and not progress.finished and progress.digest != request.digest:
+            raise errors.BadRequest("the restore of another file is unfinished; finish it, or use a new cluster")
+        if await self._is_empty():
+            progress = wire.RestoreProgress(request.digest)
+        elif progress is None or progress.digest != request.digest:
+            raise errors.BadRequest("the cluster is not empty; restore into a new cluster")
+        elif progress.finished:
+            raise errors.BadRequest("the cluster is not empty: this file has already been restored into it")
+        # Blocks are accepted once the claim is stored, so the floor must come first.
+        await self._raise_version_floor(request.version_floor)
+        await self._store(progress, version)
+        return progress.keys
+
+    async def _write_block(self, caller: Caller, request: wire.RestoreBlock) -> int:
+        """Create the keys, and return how many were skipped because they have expired."""
+        progress, _ = await self._read_claim(request.digest)
+        if progress.finished:
+            raise errors.BadRequest("the restore has already finished")
+        now_ms, deadline = self._dispatcher.wall_ms(), self._deadline()
+        puts = []
+        for key, value, _, expires_at in request.entries:
+            self._check_limits(len(key), len(value))
+            if is_system_key(key):
+                raise errors.BadRequest("a restore cannot write the cluster's own records")
+            if not 0 < expires_at <= now_ms:
+                puts.append(Operation(operations.PUT, key, value, _IF_ABSENT, deadline, expiry=expires_at or None))
+        for start in range(0, len(puts), _CONCURRENT_PUTS):
+            await asyncio.gather(*map(self._dispatcher.execute, puts[start : start + _CONCURRENT_PUTS]))
+        return len(request.entries) - len(puts)
+
+    async def _save_progress(self, caller: Caller, request: wire.RestoreProgress) -> int:
+        """Advance the progress, and return the number of entries done."""
+        progress, version = await self._read_claim(request.digest)
+        if (request.finished, request.keys) > (progress.finished, progress.keys):
+            await self._store(request, version)
+        return max(request.keys, progress.keys)
+
+    async def _read_claim(self, digest: bytes) -> tuple[wire.RestoreProgress, int]:
+        progress, version = await read_progress(self._dispatcher)
+        if progress is None or progress.digest != digest:
+            raise errors.BadRequest("no restore of this file has begun")
+        return progress, version
+
+    async def _store(self, progress: wire.RestoreProgress, if_version: int) -> None:
+        put = Operation(operations.PUT, RESTORE_KEY, msgspec.msgpack.encode(progress), if_version, self._deadline())
+        if (await self._dispatcher.execute(put)).status != operations.OK:
+            raise errors.Unavailable("another restore is running")
+
+    async def _is_empty(self) -> bool:
+        start: bytes | None = b""
+        while start is not None:
+            page = ScanOperation(start, None, keys_only=True, deadline=self._deadline())
+            await self._dispatcher.read_page(page)
+            if not all(is_system_key(item.key) for item in page.items):
+                return False
+            start = page.following
+        return True
+
+    def _check_limits(self, key_bytes: int, value_bytes: int) -> None:
+        if key_bytes > self._dispatcher.key_bytes_max:
+            raise _too_long("key", key_bytes)
+        if value_bytes > self._dispatcher.value_bytes_max:
+            raise _too_long("value", value_bytes)
+
+    def _deadline(self) -> float:
+        return self._dispatcher.now() + _OPERATION_S
+
+
+def _too_long(part: str, size: int) -> errors.OutOfLimits:
+    return errors.OutOfLimits(f"the backup has a {part} of {size:,} bytes; raise {part}_bytes_max in cluster.toml")

@@ -1,0 +1,97 @@
+"""The calls behind `paxoskv user`."""
+
+from collections.abc import Callable
+
+from paxoskv.core.errors import BadRequest, PermissionDenied
+from paxoskv.server.auth.user_store import UserStore
+from paxoskv.server.clients.calls import Access, Caller
+from paxoskv.server.context import NodeContext
+from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.wire import users as wire
+from paxoskv.wire.security.users import Rights, UserTable
+from paxoskv.wire.users import UserChange
+
+
+class UserCalls:
+    """Admins manage users, and users may change their own password. Anyone may add the first admin."""
+
+    def __init__(self, context: NodeContext, dispatcher: Dispatcher, store: UserStore) -> None:
+        self._context = context
+        self._dispatcher = dispatcher
+        self._store = store
+
+    def register(self) -> None:
+        """Add the calls to the dispatcher."""
+        calls = self._dispatcher.calls
+        calls.register(wire.LOGIN, tuple[str, str], self._log_in, Access.ANYONE)
+        calls.register(wire.LIST, type(None), self._list, Access.ADMIN)
+        calls.register(wire.ADD, UserChange, self._add, Access.ADMIN)
+        calls.register(wire.REMOVE, UserChange, self._remove, Access.ADMIN)
+        calls.register(wire.GRANT, UserChange, self._grant, Access.ADMIN)
+        calls.register(wire.REVOKE, UserChange, self._revoke, Access.ADMIN)
+        calls.register(wire.SET_PASSWORD, UserChange, self._set_password, Access.USER)
+        calls.register(wire.REQUIRE_LOGIN, type(None), self._require_login, Access.ADMIN)
+        calls.register(wire.IS_LOGIN_REQUIRED, type(None), self._is_login_required, Access.ADMIN)
+
+    async def _log_in(self, caller: Caller, credentials: tuple[str, str]) -> None:
+        await self._dispatcher.log_in(caller, credentials[0], credentials[1].encode())
+
+    async def _list(self, _caller: Caller, _request: None) -> dict[str, Rights]:
+        return {name: user.rights for name, user in sorted((await self._store.read()).users.items())}
+
+    async def _add(self, caller: Caller, request: UserChange) -> None:
+        password = await self._dispatcher.authenticator.hash_password(request.password.encode())
+        await self._change(
+            "user added",
+            caller,
+            request,
+            lambda users: users.add(request.name, password, request.rights, request.allow_anonymous),
+        )
+
+    async def _require_login(self, caller: Caller, _request: None) -> None:
+        await self._change("anonymous access ended", caller, UserChange("anonymous"), UserTable.require_login)
+
+    async def _is_login_required(self, _caller: Caller, _request: None) -> bool:
+        table = await self._store.read()
+        return bool(table.users) and not table.allows_anonymous
+
+    async def _remove(self, caller: Caller, request: UserChange) -> None:
+        await self._change("user removed", caller, request, lambda users: users.remove(request.name))
+
+    async def _grant(self, caller: Caller, request: UserChange) -> None:
+        await self._change("rights granted", caller, request, lambda users: users.grant(request.name, request.rights))
+
+    async def _revoke(self, caller: Caller, request: UserChange) -> None:
+        await self._change("rights revoked", caller, request, lambda users: users.revoke(request.name, request.rights))
+
+    async def _set_password(self, caller: Caller, request: UserChange) -> None:
+        password = await self._dispatcher.authenticator.hash_password(request.password.encode())
+        await self._change(
+            "password changed",
+            caller,
+            request,
+            lambda users: users.set_password(request.name, password),
+            needs_admin=caller.user != request.name,
+        )
+
+    async def _change(
+        self,
+        event: str,
+        caller: Caller,
+        request: UserChange,
+        change: Callable[[UserTable], UserTable],
+        needs_admin: bool = True,
+    ) -> None:
+        limit, author = self._dispatcher.key_bytes_max, caller.user
+        if any(len(prefix) > limit for prefix in request.rights.read + request.rights.write):
+            raise BadRequest(f"a prefix cannot be longer than a key, which has at most {limit} bytes")
+
+        def authorized_change(table: UserTable) -> UserTable:
+            # The session's rights come from an older table. A demoted admin must not use them to undo the demotion.
+            user = caller.find_user(table)
+            if table.users and (user is None or (needs_admin and not user.rights.admin)):
+                raise PermissionDenied("this change needs the admin right")
+            return table.apply_once(request.change_id, change)
+
+        await self._store.update(authorized_change)
+        self._context.log.info(event, user=request.name, by=author or "anonymous")

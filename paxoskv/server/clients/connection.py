@@ -1,0 +1,365 @@
+"""A native client connection: decodes requests and writes their results in completion order."""
+
+import asyncio
+import json
+from collections.abc import Callable, Sequence
+from typing import Any, Final, cast
+
+from msgspec.structs import replace
+
+from paxoskv.core import errors
+from paxoskv.core.context import TIME_UNKNOWN
+from paxoskv.core.errors import ProtocolError
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import Item, ScanOperation
+from paxoskv.server.auth.login import LoginGate
+from paxoskv.server.auth.scan_filter import AFTER_SYSTEM_KEYS
+from paxoskv.server.clients.call_runner import CallRunner
+from paxoskv.server.clients.calls import Access
+from paxoskv.server.context import NodeContext
+from paxoskv.server.dispatcher import Dispatcher
+from paxoskv.wire import client as wire
+from paxoskv.wire import framing
+from paxoskv.wire.handshake import validate
+from paxoskv.wire.net.client_socket import ClientSocket
+
+# Reading pauses at this many operations in flight.
+_IN_FLIGHT_MAX: Final = 8192
+# Scans have a lower limit, because a small request makes every node build a page.
+_SCANS_MAX: Final = 256
+BACKLOG_S_MAX: Final = 30.0
+"""How long a client may leave its responses unread."""
+# Limit on unread responses, large enough for any well-behaved client.
+_BACKLOG_BYTES_MAX: Final = 1024 * 1024 * 1024
+# Timeout for a partial frame. It is counted in checks, so that a pause of this node does not count.
+_STALLED_CHECKS_MAX: Final = 3
+STALL_CHECK_S: Final = 10.0
+_BAD: Final = errors.BadRequest.status
+_TIME_UNKNOWN: Final = Result(errors.Unavailable.status, TIME_UNKNOWN.encode(), 0)
+_ANSWERS_BYTES_MAX: Final = 512 * 1024
+
+
+class ClientConnection(asyncio.Protocol):
+    """One connection that uses the native protocol."""
+
+    def __init__(
+        self, context: NodeContext, dispatcher: Dispatcher, on_closed: Callable[["ClientConnection"], None]
+    ) -> None:
+        self._context = context
+        self._dispatcher = dispatcher
+        self._on_closed = on_closed
+        self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
+        self._socket = ClientSocket()
+        self._peername = "?"
+        self._in_flight = 0
+        self._scans = 0
+        """Number of scans in flight."""
+        self._answers: list[wire.Answer] = []
+        self._client_hello: wire.ClientHello | None = None
+        self._node_hello: wire.NodeHello | None = None
+        self._version = 0
+        self._session = dispatcher.open_session("")
+        self._gate = LoginGate(self._session, self._socket)
+        self._calls = CallRunner(context, dispatcher, self._session, self._socket.write)
+        self._stall_timer: asyncio.TimerHandle | None = None
+        self._stalled_checks = 0
+        """Checks since the last bytes of a partial frame arrived."""
+        self._is_counted = False
+        """Whether `PartialRequests` counts this connection."""
+
+    # asyncio callbacks.
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        if peername := transport.get_extra_info("peername"):
+            self._peername = f"{peername[0]}:{peername[1]}"
+            self._session.address = peername[0]
+        self._socket.attach(transport, self._dispatcher.backlogs, BACKLOG_S_MAX, self._evict)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._on_closed(self)
+        self._socket.detach()
+        self._gate.cancel()
+        self._calls.shut_down()
+        if self._stall_timer is not None:
+            self._stall_timer.cancel()
+        if self._frames:
+            self._dispatcher.log_refusal(f"the connection of {self._peername} ended in the middle of a frame")
+        self._drop_partial_frame()
+
+    def pause_writing(self) -> None:
+        self._socket.set_writable(False)
+        self._throttle()
+
+    def resume_writing(self) -> None:
+        self._socket.set_writable(True)
+        self._throttle()
+
+    def data_received(self, data: bytes) -> None:
+        self._gate.record_input(len(data), self._goodbye)
+        try:
+            for body in self._frames.feed(data):
+                if body[:2] == wire.REQUESTS_BEGIN or (other := framing.unpack(body))[0] == wire.REQUESTS:
+                    self._submit(wire.parse_requests(body))
+                else:
+                    self._receive(other)
+        except ProtocolError as error:
+            self._goodbye(str(error))
+        if self._frames:
+            self._stalled_checks = 0
+            if self._stall_timer is None:
+                self._schedule_stall_check()
+            self._is_counted = self._dispatcher.partial_requests.record(
+                self._on_partial_frame_evicted, len(self._frames)
+            )
+        elif self._is_counted:
+            self._drop_partial_frame()
+
+    # Partial frames.
+
+    def _drop_partial_frame(self) -> None:
+        self._frames.clear()
+        self._is_counted = self._dispatcher.partial_requests.record(self._on_partial_frame_evicted, 0)
+
+    def _on_partial_frame_evicted(self) -> None:
+        self._goodbye(self._dispatcher.partial_requests.reason)
+
+    def _schedule_stall_check(self) -> None:
+        self._stall_timer = asyncio.get_running_loop().call_later(STALL_CHECK_S, self._check_stall)
+
+    def _check_stall(self) -> None:
+        """Close the connection if a partial frame, which can hold megabytes, has stalled."""
+        self._stall_timer = None
+        if not self._frames:
+            return
+        self._stalled_checks = self._stalled_checks + 1 if self._socket.wants_input else 0
+        if self._stalled_checks < _STALLED_CHECKS_MAX:
+            self._schedule_stall_check()
+        else:
+            self._goodbye("timed out waiting for the rest of a frame")
+
+    # Requests.
+
+    def _receive(self, body: tuple[Any, ...]) -> None:
+        kind = body[0]
+        if kind == wire.SCAN:
+            self._scan(validate(body[1:], wire.ScanRequest, "SCAN"))
+        elif kind == wire.CALL:
+            self._calls.start(validate(body[1:], wire.CallRequest, "CALL"))
+        elif kind == wire.CANCEL and len(body) == 2 and type(body[1]) is int:
+            self._calls.cancel(body[1])
+        elif kind == wire.PING and len(body) == 2 and type(body[1]) is int:
+            self._write(framing.pack((wire.PING, body[1], self._context.clocks.estimate_ms())))
+        elif kind == wire.HELLO:
+            self._handshake(wire.parse_hello(body))
+        elif kind == wire.STATUS and len(body) == 2 and type(body[1]) is int:
+            self._send_status(body[1])
+        elif kind == wire.FAULT and len(body) == 4 and type(body[1]) is int:
+            error = self._admin_refusal() or self._dispatcher.admin.inject_fault(body[2], body[3])
+            self._write(framing.pack((wire.FAULT, body[1], error)))
+        elif kind == wire.COMMAND:
+            command = validate(body[1:], wire.Command, "COMMAND")
+            error = self._admin_refusal() or self._dispatcher.admin.command(command.name, command.argument)
+            self._write(framing.pack((wire.COMMAND, command.id, error)))
+        else:
+            raise ProtocolError(f"unknown frame type: {framing.shown(kind)}")
+
+    def _send_status(self, identifier: int) -> None:
+        error = self._dispatcher.policy.check_access(self._session, Access.STATUS)
+        if error is None:
+            self._write(framing.pack((wire.STATUS, identifier, json.dumps(self._dispatcher.status()))))
+        elif self._version == wire.LEGACY_VERSION:
+            raise ProtocolError("authentication required; upgrade the client")
+        else:
+            self._write(framing.pack((wire.REPLY, identifier, error.status, error.value)))
+
+    def _admin_refusal(self) -> str:
+        error = self._dispatcher.policy.check_access(self._session, Access.ADMIN)
+        return "" if error is None else cast(bytes, error.value).decode()
+
+    def _handshake(self, hello: wire.ClientHello) -> None:
+        self._version = hello.negotiate_version()
+        self._client_hello = hello
+        self._session.cluster_id = self._session.cluster_id or hello.cluster_id
+        self._send_hello(self._dispatcher.hello_for(hello))
+        if self._dispatcher.leader_hint:
+            self.send_leader_hint()
+
+    def _send_hello(self, hello: wire.NodeHello) -> None:
+        self._node_hello = hello
+        self._write(wire.pack_node_hello(replace(hello, wall_ms=self._context.clocks.estimate_ms()), self._version))
+
+    def refresh_hello(self, even_if_unchanged: bool = False) -> None:
+        """Send HELLO again if the cluster id, features or map have changed since the last one."""
+        if self._client_hello is not None and self._version > wire.LEGACY_VERSION:
+            hello = self._dispatcher.hello_for(self._client_hello)
+            if even_if_unchanged or hello != self._node_hello:
+                self._send_hello(hello)
+
+    def send_leader_hint(self) -> None:
+        """Tell the client the best node for writes."""
+        if self._client_hello is not None:
+            self._write(framing.pack((wire.WRITES_TO, self._dispatcher.leader_hint)))
+
+    def leave(self) -> None:
+        """Ask the client to stop sending, and to disconnect after its last reply."""
+        if self._client_hello is not None:
+            self._write(framing.pack((wire.LEAVING,)))
+            self._calls.shut_down()
+        else:
+            self.close()
+
+    def _submit(self, requests: list[wire.Request]) -> None:
+        knows_time = self._dispatcher.knows_time()
+        now, wall_ms = self._dispatcher.now(), self._dispatcher.wall_ms()
+        operations = [
+            Operation(
+                request.kind,
+                request.key,
+                request.argument,
+                request.condition,
+                now + request.timeout_ms / 1000,
+                (self, request.id),
+                # Fix the expiry now, because the operation may be forwarded.
+                request.expiry if request.lifetime_ms is None else wall_ms + request.lifetime_ms,
+                request.retry,
+            )
+            for request in requests
+        ]
+        self._in_flight += len(operations)
+        if not knows_time:
+            operations = self._refuse_lifetimes(requests, operations)
+        self._dispatcher.submit(operations, self._session)
+        self._throttle()
+
+    def _refuse_lifetimes(self, requests: list[wire.Request], operations: list[Operation]) -> list[Operation]:
+        """Refuse the operations with a TTL, which the client then sends again, and return the others."""
+        others: list[Operation] = []
+        for request, operation in zip(requests, operations, strict=True):
+            if request.lifetime_ms is None:
+                others.append(operation)
+            else:
+                self._dispatcher.refuse(operation, self._session, _TIME_UNKNOWN)
+        return others
+
+    def _scan(self, request: wire.ScanRequest) -> None:
+        try:
+            start = self._page_start(request)
+        except ValueError as error:
+            self._write_page(request.id, _BAD, str(error).encode())
+            return
+        if self._scans >= _SCANS_MAX:
+            text = f"{_SCANS_MAX} scans are in flight on this connection; try again"
+            self._write_page(request.id, errors.Overloaded.status, text.encode())
+            return
+        deadline = self._dispatcher.now() + request.timeout_ms / 1000
+        operation = ScanOperation(start, request.end, request.keys_only, deadline, limit=request.limit)
+        operation.reply = (PageReply(self, operation, request.start), request.id)
+        self._scans += 1
+        self._in_flight += 1
+        self._dispatcher.scan(operation, self._session)
+        self._throttle()
+
+    def _page_start(self, request: wire.ScanRequest) -> bytes:
+        """Validate a scan and return the first key of the page. Raises ValueError."""
+        config = self._context.config
+        bound_max = config.limits.key_bytes_max + 1
+        if not 0 < request.timeout_ms <= wire.TIMEOUT_MS_MAX:
+            raise ValueError(f"the timeout must be 1 to {wire.TIMEOUT_MS_MAX} ms")
+        if request.limit is not None and request.limit < 1:
+            raise ValueError("the limit of a scan is 1 or above")
+        if max(len(request.start), len(request.end or b"")) > bound_max:
+            raise ValueError(f"a bound of a scan has at most {bound_max} bytes")
+        if request.cursor is None:
+            return request.start
+        start = wire.parse_cursor(config.cluster, config.mode, request.start, request.end, request.cursor)
+        if len(start) > bound_max and start != AFTER_SYSTEM_KEYS:
+            # No node issues such a cursor, and it might not fit into a peer frame.
+            raise ValueError("the cursor is longer than any key; begin the scan again")
+        return start
+
+    def finish_scan(self, identifier: int, operation: ScanOperation, start: bytes, status: int, reason: Any) -> None:
+        """Write the answer of a scan that was in flight."""
+        self._in_flight -= 1
+        self._scans -= 1
+        cursor = None
+        if operation.following is not None:
+            config = self._context.config
+            cursor = wire.make_cursor(config.cluster, config.mode, start, operation.end, operation.following)
+        self._write_page(identifier, status, reason or b"", operation.items, cursor)
+        if not self._socket.wants_input:
+            self._throttle()
+
+    def _write_page(
+        self, identifier: int, status: int, reason: bytes, items: Sequence[Item] = (), cursor: bytes | None = None
+    ) -> None:
+        self._write(framing.pack((wire.PAGE, identifier, status, reason, items, cursor)))
+
+    def completed(self, identifier: int, result: Result) -> bool:
+        """Queue the answer of an operation that was in flight. True when it is the first since the last flush."""
+        self._in_flight -= 1
+        expires_at = result.expires_at
+        left_ms = max(expires_at - self._context.clocks.estimate_ms(), 0) if expires_at else 0
+        self._answers.append(wire.Answer(identifier, result.status, result.value, result.version, expires_at, left_ms))
+        return len(self._answers) == 1
+
+    def flush(self) -> None:
+        """Write this iteration's results, in one frame if they fit."""
+        answers = self._answers
+        self._answers = []
+        if self._socket.is_closed():
+            return
+        size = start = 0
+        for index, answer in enumerate(answers):
+            value = answer.value
+            if type(value) is bytes:
+                size += len(value)
+                if size > _ANSWERS_BYTES_MAX and index > start:
+                    if self._socket.is_closed():
+                        return
+                    self._write(wire.pack_answers(answers[start:index]))
+                    size, start = len(value), index
+        self._write(wire.pack_answers(answers[start:] if start else answers))
+        if not self._socket.wants_input:
+            self._throttle()
+
+    def _write(self, frame: bytes) -> None:
+        self._socket.write(frame)
+        if not self._socket.is_writable and self._socket.backlog_bytes() > _BACKLOG_BYTES_MAX:
+            self._evict()
+
+    def _throttle(self) -> None:
+        """Read requests only while the client reads its replies and has few enough in flight."""
+        self._socket.want_input(self._socket.is_writable and self._in_flight < _IN_FLIGHT_MAX)
+
+    def _evict(self) -> None:
+        self._context.log.warning("client closed", client=self._peername, reason="it does not read its replies")
+        self._socket.abort()
+
+    def _goodbye(self, reason: str) -> None:
+        self._context.log.warning("client closed", client=self._peername, reason=reason)
+        self._write(framing.pack((wire.GOODBYE, reason)))
+        self._drop_partial_frame()
+        self.close()
+
+    def close(self) -> None:
+        """Send the buffered replies, then close."""
+        self._socket.close()
+
+
+class PageReply:
+    """The reply target of a scan."""
+
+    def __init__(self, connection: ClientConnection, operation: ScanOperation, start: bytes) -> None:
+        self.connection = connection
+        self._operation = operation
+        self._start = start
+
+    def completed(self, identifier: int, result: Result) -> bool:
+        """Write the page; nothing is left to flush."""
+        self._operation.reply = None  # Break the cycle that would keep the page in memory.
+        self.connection.finish_scan(identifier, self._operation, self._start, result.status, result.value)
+        return False
+
+    def flush(self) -> None:
+        """Do nothing: pages are not buffered."""

@@ -1,0 +1,118 @@
+"""Serves the watch call: connects clients' long polls to the node's `core.watch.hub.Hub`."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.core import errors
+from paxoskv.core.interests import Interest
+from paxoskv.core.operations import Operation
+from paxoskv.core.results import Result
+from paxoskv.core.scan import ScanOperation
+from paxoskv.core.system_keys import is_system_key
+from paxoskv.core.watch.hub import TICK_S, Hub, Watch
+from paxoskv.core.watch.view import WATCH_CALL, Batch, Poll
+from paxoskv.server.clients.calls import Access, Caller, CallTable
+from paxoskv.server.context import NodeContext
+from paxoskv.server.driver import Driver
+
+WATCHES_MAX: Final = 100_000
+# A watch is forgotten this long after its last batch. A slower watcher then starts again with the current state.
+_IDLE_S: Final = 30.0
+
+
+class Watches:
+    """Implements `core.watch.hub.Host` and `dispatcher.ReplyTarget`."""
+
+    def __init__(self, context: NodeContext, driver: Driver, calls: CallTable) -> None:
+        self._context = context
+        self._driver = driver
+        self._hub = Hub(self, probes=context.config.mode == "raft")
+        self._idle: dict[Poll, tuple[Watch, float]] = {}
+        """Watches between two polls, oldest first, with the time of their last batch."""
+        self._polling = 0
+        self._is_ticking = False
+        driver.on_hints = self._hub.on_hints
+        calls.register(WATCH_CALL, Poll, self._poll, Access.USER)
+
+    @property
+    def count(self) -> int:
+        """The number of open watches."""
+        return self._polling + len(self._idle)
+
+    async def _poll(self, caller: Caller, poll: Poll) -> Batch:
+        self._check(caller, poll)
+        watch = self._idle.pop(poll)[0] if poll in self._idle else self._open(poll)
+        future: asyncio.Future[Batch | Result] = self._context.loop.create_future()
+        self._polling += 1
+        try:
+            self._hub.poll(watch, lambda outcome: None if future.done() else future.set_result(outcome))
+            outcome = await future
+            if not isinstance(outcome, Batch):
+                reason = outcome.value.decode(errors="replace") if isinstance(outcome.value, bytes) else ""
+                raise errors.Unavailable(reason)
+            self._check(caller, poll)  # The right may have been revoked during the wait.
+            if poll in self._idle:
+                raise errors.BadRequest("a watch allows only one poll at a time")
+        except BaseException:
+            self._hub.close(watch)
+            raise
+        finally:
+            self._polling -= 1
+        self._idle[poll] = watch, self.now()
+        return outcome
+
+    def _check(self, caller: Caller, poll: Poll) -> None:
+        limit = self._context.config.limits.key_bytes_max
+        if len(poll.key) > limit or not (poll.key or poll.is_prefix) or len(poll.watch_id) != 16:
+            raise errors.BadRequest(f"a watch needs a 16-byte id and a key or prefix of at most {limit} bytes")
+        # Rights are granted by prefix, so the right to read a prefix covers all keys under it.
+        if is_system_key(poll.key) or not caller.may_read(poll.key):
+            raise errors.PermissionDenied("a watch needs the read right for its key, or for its whole prefix")
+
+    def _open(self, poll: Poll) -> Watch:
+        if self._polling >= WATCHES_MAX:
+            raise errors.Overloaded(f"the node serves its limit of {WATCHES_MAX} watches")
+        if self.count >= WATCHES_MAX:
+            self._forget_oldest()
+        if not self._is_ticking:
+            self._is_ticking = True
+            self._context.spawn(self._tick())
+        return self._hub.open((poll.key, poll.is_prefix))
+
+    def _forget_oldest(self) -> None:
+        self._hub.close(self._idle.pop(next(iter(self._idle)))[0])
+
+    async def _tick(self) -> None:
+        while self.count:
+            await asyncio.sleep(TICK_S)
+            self._hub.tick()
+            while self._idle and next(iter(self._idle.values()))[1] + _IDLE_S < self.now():
+                self._forget_oldest()
+        self._is_ticking = False
+
+    def now(self) -> float:
+        return self._context.now()
+
+    def wall_ms(self) -> int:
+        return self._context.wall_ms()
+
+    def follow(self, interest: Interest, is_watched: bool) -> None:
+        self._driver.engine.follow(interest, is_watched, self.now())
+        self._driver.wake()
+
+    def read(self, operation: Operation, then: Callable[[Result], None]) -> None:
+        operation.reply = (self, (operation, then))
+        if isinstance(operation, ScanOperation):
+            self._driver.scan(operation)
+        else:
+            self._driver.submit([operation])
+
+    def completed(self, token: tuple[Operation, Callable[[Result], None]], result: Result) -> bool:
+        operation, then = token
+        operation.reply = None  # Break the reference cycle.
+        then(result)
+        return False
+
+    def flush(self) -> None:
+        """Do nothing: results are not buffered."""

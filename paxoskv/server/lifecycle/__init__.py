@@ -1,0 +1,1 @@
+"""Startup and shutdown of a node process, and the files that it opens."""

@@ -1,0 +1,74 @@
+"""A node's data directory. The node reaches its disk only through this class, which the simulator replaces."""
+
+import contextlib
+import os
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TypeVar
+
+from msgspec import Struct
+
+from paxoskv.core.cluster.membership import Identity
+from paxoskv.server.lifecycle import node_files
+from paxoskv.storage import datafile, locking
+from paxoskv.storage.contract import Storage
+from paxoskv.storage.errors import refusal_of_error
+from paxoskv.storage.sqlite import SqliteStorage
+
+FileT = TypeVar("FileT", bound=Struct)
+
+
+class DataDirectory:
+    """The database and the small files of `node_files`. Methods raise StorageError."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def has(self, name: str) -> bool:
+        """Whether an entry of this name exists, even as a broken link."""
+        return os.path.lexists(self.path / name)
+
+    def read(self, name: str, kind: type[FileT]) -> FileT | None:
+        """Return a small file's contents, or None if it does not exist."""
+        return node_files.read(self.path / name, kind)
+
+    def write(self, name: str, contents: Struct) -> None:
+        """Replace a small file atomically and durably."""
+        node_files.write(self.path / name, contents)
+
+    def delete(self, name: str) -> None:
+        """Delete a small file durably, if it exists."""
+        try:
+            (self.path / name).unlink(missing_ok=True)
+            datafile.sync(self.path)
+        except OSError as error:
+            raise refusal_of_error(self.path, error) from error
+
+    def sync_parent(self) -> None:
+        """Make the existence of the directory itself durable."""
+        with contextlib.suppress(OSError):  # The parent may be unreadable.
+            datafile.sync(self.path.absolute().parent)
+
+    @contextlib.contextmanager
+    def locked(self) -> Iterator[None]:
+        """Create the directory if needed, and keep other processes out. Open storage holds the same lock."""
+        lock = locking.lock(self.path)
+        try:
+            yield
+        finally:
+            locking.unlock(lock)
+
+    def set_aside_database(self) -> None:
+        """Move a database that has never voted out of the way. It is kept, in case an operator has put it there."""
+        try:
+            if leftovers := [*self.path.glob(f"{datafile.FILE}*"), *self.path.glob(datafile.JOURNAL)]:
+                aside = Path(tempfile.mkdtemp(prefix="unused-", dir=self.path))
+                for path in leftovers:
+                    path.rename(aside / path.name)
+        except OSError as error:
+            raise refusal_of_error(self.path, error) from error
+
+    async def open_storage(self, identity: Identity, fault_injection: bool = False) -> Storage:
+        """Open or create the database."""
+        return await SqliteStorage.open(self.path, identity, fault_injection=fault_injection)

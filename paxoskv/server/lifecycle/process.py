@@ -1,0 +1,96 @@
+"""The operating system's process around a node: signals, standard error, memory management and the HTTP port."""
+
+import asyncio
+import os
+import sys
+import time
+from typing import Any, Final, NoReturn
+
+from paxoskv.core.engine import Engine
+from paxoskv.server.config import Options
+from paxoskv.server.lifecycle import resources, run
+from paxoskv.server.lifecycle.signals import shutdown_signals
+from paxoskv.server.lifecycle.startup import Startup
+from paxoskv.server.membership import join
+from paxoskv.server.modes import MODES, Mode
+from paxoskv.server.monitoring.logs import Log, NodeLog
+from paxoskv.server.node import Node
+from paxoskv.storage.contract import Storage
+from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.wire.net import loops
+from paxoskv.wire.net.collector import Collector, trim_heap
+
+_COLLECT_S: Final = 0.5
+_IDLE_S: Final = 20.0
+
+
+async def serve(startup: Startup, options: Options, ask: join.Ask) -> int:
+    """Run one node in this process, and return the exit code. Raises PaxosKVError."""
+    # Install the handlers first, so that startup can be interrupted.
+    process = _RealProcess(options)
+    resources.check_threads()
+    await run.serve(startup, options, ask, process)
+    return 0
+
+
+class _RealProcess:
+    """Implements `run.Process`. A signal, or the end of standard input, requests a shutdown."""
+
+    def __init__(self, options: Options) -> None:
+        self.stop_wanted = asyncio.Event()
+        self._options = options
+        self._loop = asyncio.get_running_loop()
+        for number in shutdown_signals():
+            self._loop.add_signal_handler(number, self.stop_wanted.set)
+        if options.stop_with_stdin:
+            self._loop.add_reader(sys.stdin.fileno(), self._on_stdin)
+
+    def _on_stdin(self) -> None:
+        if not os.read(sys.stdin.fileno(), 4096):
+            self._loop.remove_reader(sys.stdin.fileno())
+            self.stop_wanted.set()
+
+    def open_log(self, node: int) -> Log:
+        return NodeLog(node, self._options.log_level)
+
+    def exit(self, code: int) -> NoReturn:
+        os._exit(code)
+
+    async def attach(self, node: Node, storage: Storage) -> None:
+        context, engine, options = node.context, node.driver.engine, self._options
+        if options.listen_http is not None:
+            from paxoskv.server.monitoring.http import start_http
+
+            assert isinstance(storage, SqliteStorage)
+            await start_http(node, storage, options.listen_http)
+        context.spawn(_collect_garbage(Collector(engine.health().cached_bytes), engine))
+        context.spawn(_trim_heap())
+        _warn_of_low_memory(context.log, options.cache_bytes, MODES[context.config.mode])
+        if reason := loops.fallback_reason():
+            context.log.warning("runs on asyncio's own event loop, which is slower", reason=reason)
+
+
+def _warn_of_low_memory(log: Log, cache_bytes: int, mode: Mode) -> None:
+    limit, needed = resources.memory_limit(), mode.memory_needed(cache_bytes)
+    if limit is not None and limit < needed:
+        log.warning(
+            "too little memory",
+            limit_mib=limit >> 20,
+            needed_mib=needed >> 20,
+            effect="the kernel kills this node when its cache is full; give a smaller --cache-bytes, or more memory",
+        )
+
+
+async def _collect_garbage(collector: Collector, engine: Engine[Any]) -> None:
+    while True:
+        await asyncio.sleep(_COLLECT_S)
+        collector.collect(engine.health().cached_bytes)
+
+
+async def _trim_heap() -> None:
+    """Trim the heap when idle. Under load it would delay requests, and the memory would be needed again."""
+    while True:
+        used_s = time.process_time()
+        await asyncio.sleep(_IDLE_S)
+        if time.process_time() - used_s < _IDLE_S / 10:
+            trim_heap()

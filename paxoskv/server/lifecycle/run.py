@@ -1,0 +1,237 @@
+"""The life of a node: joining, recovery, serving and shutdown. `process` and the simulator both run this."""
+
+import asyncio
+from functools import partial
+from typing import Any, Final, NoReturn, Protocol
+
+from paxoskv.core.address import Address
+from paxoskv.core.cluster.membership import Identity
+from paxoskv.core.errors import StorageError
+from paxoskv.server.config import ClusterConfig, Options
+from paxoskv.server.context import TASK_FAILED
+from paxoskv.server.lifecycle import node_files
+from paxoskv.server.lifecycle.data_directory import DataDirectory
+from paxoskv.server.lifecycle.exits import Admitted, Exit, Relisted, Removed, Superseded
+from paxoskv.server.lifecycle.listening import is_hidden, listen
+from paxoskv.server.lifecycle.settings_file import SettingsFile
+from paxoskv.server.lifecycle.startup import Startup
+from paxoskv.server.membership import join
+from paxoskv.server.membership.cluster_state import enable_founding_features, store_cluster_state
+from paxoskv.server.modes import MODES
+from paxoskv.server.monitoring.logs import Log
+from paxoskv.server.monitoring.tracing import TracedNode
+from paxoskv.server.node import Node
+from paxoskv.storage.contract import Storage
+from paxoskv.wire.net.machine import current_machine
+
+DRAIN_S_MAX: Final = 10.0
+_CLOSE_S_MAX: Final = 5.0
+# A blocked log must not delay a fatal exit.
+_EXIT_LOG_TIMEOUT_S: Final = 0.5
+EXIT_FAILED_COMMIT: Final = 70
+
+
+class Process(Protocol):
+    """The process in which a node runs."""
+
+    stop_wanted: asyncio.Event
+    """Set to request a graceful shutdown."""
+
+    def open_log(self, node: int) -> Log:
+        """Return the log for a node id, or for 0 before the node has one."""
+
+    def exit(self, code: int) -> NoReturn:
+        """End the process at once, without sending or writing anything more."""
+
+    async def attach(self, node: Node, storage: Storage) -> None:
+        """Add the process's own services to a node that is about to start. Raises ConfigurationError."""
+
+
+async def serve(startup: Startup, options: Options, ask: join.Ask, process: Process) -> None:
+    """Run one node until it is stopped or removed. Raises PaxosKVError."""
+    while not process.stop_wanted.is_set():
+        if startup.must_join():
+            await _join(startup, ask, process)
+            continue
+        config, settings = startup.resolve()
+        log = process.open_log(settings.node)
+        if startup.file and settings.node != startup.node and settings.node in startup.file.nodes:
+            log.warning(
+                "node id in use",
+                reason=f"node {startup.node} rejoined as node {settings.node}, but cluster.toml lists both",
+                effect="the other entry is ignored; give it an unused id",
+            )
+        try:
+            if isinstance(await _serve_with(log, startup.directory, config, settings, options, process), Removed):
+                break
+        finally:
+            log.flush()
+
+
+async def _join(startup: Startup, ask: join.Ask, process: Process) -> None:
+    log = process.open_log(0)
+    joining = asyncio.ensure_future(join.join(startup, ask, log))
+    try:
+        if await _finishes_before_stop(process, joining):
+            await joining
+        else:
+            joining.cancel()
+            await asyncio.wait([joining])
+            log.warning("join interrupted", effect="the cluster may count on this node; repeat the command to finish")
+    finally:
+        log.flush()
+
+
+async def _serve_with(
+    log: Log,
+    directory: DataDirectory,
+    config: ClusterConfig,
+    settings: node_files.SavedSettings,
+    options: Options,
+    process: Process,
+) -> Exit | None:
+    started = current_machine().monotonic()
+    number = settings.node
+    own = config.node(number)
+    identity = Identity(config.cluster, number, config.mode, tuple(sorted(config.nodes)), config.epoch)
+    opening = asyncio.ensure_future(directory.open_storage(identity, options.fault_injection))
+    if not await _finishes_before_stop(process, opening):
+        try:
+            # Do not cancel it: storage may be writing and must be closed cleanly.
+            async with asyncio.timeout(_CLOSE_S_MAX):
+                await asyncio.wait([opening])
+        except TimeoutError:
+            _die(process, log, "stopped before it was ready: the disk hangs", path=own.data)
+    storage = await opening
+
+    def failed(error: BaseException) -> NoReturn:
+        # The disk's contents are unknown after a failed commit (D2). Only a restart and recovery are safe.
+        _die(process, log, "commit failed, the process ends", error=repr(error), path=own.data)
+
+    storage.on_failed = failed
+    try:
+        saved = SettingsFile(directory, settings, log)
+        await saved.save()
+        left, cause = await _serve_from(storage, config, number, options, log, process, started, saved)
+        await _record_exit(cause, storage, directory, log)
+    finally:
+        try:
+            async with asyncio.timeout(_CLOSE_S_MAX):
+                await storage.close()
+        except TimeoutError:
+            reason = "is full" if storage.disk_full else "hangs"
+            _die(process, log, f"stopped without a last commit: the disk {reason}", path=own.data)
+    log.info("stopped", operations_unfinished=left)
+    return cause
+
+
+async def _record_exit(cause: Exit | None, storage: Storage, directory: DataDirectory, log: Log) -> None:
+    """Prepare the data directory of a stopped node for its next start."""
+    match cause:
+        case Superseded():
+            assert storage.membership.joining
+            log.warning("rejoining", reason="this id belongs to a lost data directory")
+            join.issue_ticket(directory)
+        case Admitted(first_map, source):
+            log.info("restarting", reason=f"node {source.node} has supplied the cluster map")
+            await store_cluster_state(storage, source.cluster_id, source.features)
+            await storage.remember(lambda membership: membership.admitted(first_map.encode(), source.nodes))
+        case Relisted(first_map, peer):
+            log.info("restarting", reason=f"node {peer} has supplied the cluster's node list")
+            await storage.remember(lambda membership: membership.relisted(first_map.ids, first_map.encode(), peer))
+
+
+def _die(process: Process, log: Log, event: str, **fields: Any) -> NoReturn:
+    """Log a fatal error and exit without sending or writing anything more."""
+    log.error(event, **fields)
+    log.flush(_EXIT_LOG_TIMEOUT_S)
+    process.exit(EXIT_FAILED_COMMIT)
+
+
+async def _serve_from(
+    storage: Storage,
+    config: ClusterConfig,
+    number: int,
+    options: Options,
+    log: Log,
+    process: Process,
+    started: float,
+    saved: SettingsFile,
+) -> tuple[int, Exit | None]:
+    """Serve until shutdown. Return the number of unfinished operations, and the cause if the node stopped itself."""
+    own = config.node(number)
+    mode = MODES[config.mode]
+    await enable_founding_features(storage)
+    engine = mode.build(config, number, options, storage)
+    make = Node if options.trace is None else TracedNode
+    node = make(config, number, options, storage, engine, mode.codec, log)
+    recovering = asyncio.ensure_future(node.recover())
+    if not await _finishes_before_stop(process, recovering):
+        recovering.cancel()
+        await asyncio.wait([recovering])
+        log.info("stopping before it is ready")
+        return 0, None
+    rows = await recovering
+
+    def on_exception(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        if isinstance(context.get("exception"), OSError) and context.get("message") != TASK_FAILED:
+            # A transient error, such as running out of file descriptors.
+            log.warning("network trouble", message=context.get("message"), error=str(context["exception"]))
+            return
+        if isinstance(context.get("exception"), StorageError):
+            # A corrupt page in a file that was too large to check at startup.
+            _die(process, log, "storage failed, the process ends", error=str(context["exception"]), path=own.data)
+        # After a failed assertion or unexpected error the state may be wrong, so stop sending.
+        log.traceback(context.get("exception"))
+        _die(
+            process, log, "bug, the process ends", message=context.get("message"), error=repr(context.get("exception"))
+        )
+
+    asyncio.get_running_loop().set_exception_handler(on_exception)
+    tls, clients = node.context.tls, node.clients
+    servers = [
+        await listen(own.listen_client, lambda: tls.accept_client(clients.accept, clients.free_connections), "client"),
+        await listen(own.listen_peer, lambda: tls.accept_peer(node.peers.listener.accept), "peer"),
+    ]
+    bound = [[Address(*each.getsockname()[:2]) for each in server.sockets] for server in servers]
+    tls.warn_if_exposed(bound[0] + bound[1], "login" in node.cluster.features)
+    if is_hidden(config, number, bound[1]):
+        log.warning(
+            "listens on loopback alone",
+            name=own.listen_peer.host,
+            effect="other machines cannot connect; take the name off 127.x in /etc/hosts, or give --listen-peer and "
+            "--listen-client",
+        )
+    await process.attach(node, storage)
+    node.start()
+    node.context.spawn(tls.reload_on_change())
+    node.context.spawn(saved.follow(node.context))
+    log_ready = partial(
+        log.info,
+        "ready",
+        client=own.client,
+        peer=own.peer,
+        bound=",".join([str(address) for addresses in bound for address in addresses]),
+        data=own.data,
+        incarnation=storage.incarnation,
+        replayed_rows=rows,
+        start_s=current_machine().monotonic() - started,
+    )
+    node.context.spawn(node.monitor.report_readiness(log_ready))
+    await _finishes_before_stop(process, node.context.exit)
+    log.info("stopping", operations_in_flight=engine.health().operations_in_flight)
+    servers[0].close()
+    left = await node.drain(DRAIN_S_MAX)
+    servers[1].close()
+    await node.stop()
+    cause = node.context.exit.result() if node.context.exit.done() else None
+    await saved.record_departures(node.context, is_removed=isinstance(cause, Removed))
+    return left, cause
+
+
+async def _finishes_before_stop(process: Process, work: "asyncio.Future[Any]") -> bool:
+    """Wait for `work`. Return False, leaving it running, if shutdown is requested first."""
+    wanted = asyncio.ensure_future(process.stop_wanted.wait())
+    await asyncio.wait({work, wanted}, return_when=asyncio.FIRST_COMPLETED)
+    wanted.cancel()
+    return not process.stop_wanted.is_set()

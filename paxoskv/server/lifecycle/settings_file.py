@@ -1,0 +1,50 @@
+"""Keeps a running node's node.json up to date."""
+
+import asyncio
+from typing import Final
+
+from msgspec.structs import replace
+
+from paxoskv.core.errors import StorageError
+from paxoskv.server.context import NodeContext
+from paxoskv.server.lifecycle import node_files
+from paxoskv.server.lifecycle.data_directory import DataDirectory
+from paxoskv.server.monitoring.logs import Log
+
+_INTERVAL_S: Final = 1.0
+
+
+class SettingsFile:
+    """A failure to write is only logged: a full disk is no reason not to serve."""
+
+    def __init__(self, directory: DataDirectory, settings: node_files.SavedSettings, log: Log) -> None:
+        self._directory = directory
+        self._settings = settings
+        self._log = log
+        self._writing = asyncio.Lock()
+
+    async def save(self) -> None:
+        """Write the settings. A write that has begun finishes even if the caller is cancelled."""
+        await asyncio.shield(self._write())
+
+    async def _write(self) -> None:
+        try:
+            async with self._writing:
+                await asyncio.to_thread(self._directory.write, node_files.SETTINGS, self._settings)
+        except StorageError as error:
+            self._log.warning("settings not saved", error=str(error), effect="the next start needs the same options")
+
+    async def follow(self, context: NodeContext) -> None:
+        """Record departures until cancelled."""
+        while True:
+            await asyncio.sleep(_INTERVAL_S)
+            await self.record_departures(context, is_removed=False)
+
+    async def record_departures(self, context: NodeContext, is_removed: bool) -> None:
+        """Record which nodes of cluster.toml have left, so that they are not started again."""
+        current = context.cluster_map
+        gone = [node for node in context.config.nodes if node <= current.last_id and node not in current.ids]
+        departed = tuple([node for node in gone if is_removed or node != context.id])
+        if departed != self._settings.departed:
+            self._settings = replace(self._settings, departed=departed)
+            await self.save()

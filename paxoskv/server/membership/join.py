@@ -1,0 +1,111 @@
+"""`serve --join`: gets an empty data directory admitted to a running cluster.
+
+1. Store a ticket with a random name for the directory.
+2. Ask until a chosen map lists that name. Asking again after a crash yields the same member.
+3. Create the database with that map, and save the node's settings.
+4. Delete the ticket. Only then may the node connect to its peers, who from then on know it by its storage UUID
+   and refuse a restored copy of the ticket.
+"""
+
+import asyncio
+import contextlib
+import uuid
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from paxoskv.core.cluster.membership import Identity
+from paxoskv.core.errors import PaxosKVError
+from paxoskv.server.auth.tls import NodeTls
+from paxoskv.server.config import NodeConfig
+from paxoskv.server.lifecycle import node_files
+from paxoskv.server.lifecycle.data_directory import DataDirectory
+from paxoskv.server.lifecycle.listening import listen
+from paxoskv.server.lifecycle.node_files import SavedSettings, Ticket
+from paxoskv.server.lifecycle.startup import Startup
+from paxoskv.server.membership.cluster_state import store_cluster_state
+from paxoskv.server.membership.standby import StandbyProtocol
+from paxoskv.server.monitoring.logs import Log
+from paxoskv.wire.members import Admission, Candidate, JoinReply, JoinRequest
+from paxoskv.wire.net.machine import current_machine
+
+_RETRY_S_MIN: Final = 0.2
+_RETRY_S_MAX: Final = 1.0
+
+Ask = Callable[[Sequence[str], JoinRequest], Awaitable[JoinReply]]
+"""Sends a join request to one of these client addresses. Raises PaxosKVError."""
+
+
+def issue_ticket(directory: DataDirectory) -> Ticket:
+    """Return the directory's ticket, creating it if needed. The caller holds its lock. Raises StorageError."""
+    name = uuid.UUID(bytes=current_machine().rng.randbytes(16), version=4)
+    ticket = directory.read(node_files.TICKET, Ticket) or Ticket(str(name))
+    directory.write(node_files.TICKET, ticket)
+    directory.sync_parent()
+    return ticket
+
+
+async def join(startup: Startup, ask: Ask, log: Log) -> None:
+    """Wait for admission and prepare the data directory. Raises PaxosKVError if the request can never succeed."""
+    own, directory = startup.joining_node(), startup.directory
+    tls = NodeTls(own.tls_dir, log)
+    with directory.locked():
+        if not startup.must_join():
+            return  # Another process finished the join before this one had the lock.
+        candidate = Candidate(str(own.client), str(own.peer), own.zone, issue_ticket(directory).disk, own.id)
+        request = JoinRequest(candidate, startup.replaces, startup.standby, startup.rejoin)
+        listed = startup.file.nodes.values() if startup.file else ()
+        endpoints = startup.join or [str(node.client) for node in listed if node.id != startup.node]
+        directory.set_aside_database()
+        # Find an unusable client port now: an admitted node that cannot start costs the cluster a vote.
+        (await listen(own.listen_client, asyncio.Protocol, "client")).close()
+        port = await listen(own.listen_peer, lambda: tls.accept_peer(lambda: StandbyProtocol(candidate)), "peer")
+        with contextlib.closing(port):
+            admission = await _wait_for_admission(ask, endpoints, request, log)
+    await _create_member(directory, own, candidate.disk, admission, startup.node if startup.file else 0)
+    log.info("admitted", id=admission.node, cluster=admission.cluster)
+
+
+async def _wait_for_admission(ask: Ask, endpoints: Sequence[str], request: JoinRequest, log: Log) -> Admission:
+    logged, retry_s = "", _RETRY_S_MIN
+    while True:
+        try:
+            reply = await ask(endpoints, request)
+        except PaxosKVError as error:
+            if error.definite and not error.retryable:
+                raise
+            reply = JoinReply(reason=str(error))
+        if reply.admission is not None:
+            return reply.admission
+        if reply.reason != logged:
+            logged = reply.reason
+            log.warning("waiting to join", reason=reply.reason)
+        await asyncio.sleep(retry_s)
+        retry_s = min(1.5 * retry_s, _RETRY_S_MAX)
+
+
+async def _create_member(
+    directory: DataDirectory, own: NodeConfig, disk: str, admission: Admission, file_id: int
+) -> None:
+    identity = Identity(admission.cluster, admission.node, admission.mode, admission.founders)
+    storage = await directory.open_storage(identity)
+    try:
+        await store_cluster_state(storage, admission.cluster_id, admission.features)
+        await storage.remember(lambda membership: membership.admitted(admission.cluster_map, admission.founders, disk))
+        directory.write(node_files.SETTINGS, _settings(own, admission, file_id))
+        directory.delete(node_files.TICKET)
+    finally:
+        await storage.close()
+
+
+def _settings(own: NodeConfig, admission: Admission, file_id: int) -> SavedSettings:
+    addresses = {name: str(getattr(own, name)) for name in ("client", "peer", "listen_client", "listen_peer")}
+    document = {
+        "cluster": admission.cluster,
+        "mode": admission.mode,
+        "limits": {"key_bytes_max": admission.key_bytes_max, "value_bytes_max": admission.value_bytes_max},
+        "nodes": [{"id": admission.node, **addresses}],
+    }
+    flags = {"tls_dir": str(own.tls_dir.absolute())} if own.tls_dir else {}
+    return SavedSettings(
+        admission.node, document, str(own.data.absolute() / node_files.SETTINGS), flags, file_id=file_id
+    )

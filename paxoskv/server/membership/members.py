@@ -1,0 +1,192 @@
+"""Reports on the members and begins moves. The engines copy the data and finish each move by themselves.
+
+Any member can begin a move, and keeps no state for it: a change is planned again from the newest map until that map
+contains it.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.reconfiguration import MoveProgress
+from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
+from paxoskv.core.slots import SLOTS
+from paxoskv.server.context import NodeContext
+from paxoskv.server.driver import Driver
+from paxoskv.server.membership import move_plan
+from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.membership.move_plan import Busy, Target
+from paxoskv.server.peers.peers import Peers
+from paxoskv.storage.contract import Storage
+from paxoskv.wire.members import MemberInfo, MemberList, MemberState
+
+_POLL_S: Final = 0.01
+_REPEAT_S: Final = 0.1
+_PROPOSAL_S_MAX: Final = 5.0
+_NO_PROGRESS: Final = MoveProgress(-1, False, 0, 0.0, False)
+
+Planner = Callable[[ClusterMap], Target | None]
+
+
+class Members:
+    """One node's view of the members, and its means of changing them."""
+
+    def __init__(
+        self, context: NodeContext, storage: Storage, driver: Driver, peers: Peers, cluster: ClusterState
+    ) -> None:
+        self._context = context
+        self._storage = storage
+        self._driver = driver
+        self._peers = peers
+        self._cluster = cluster
+        self._proposing = asyncio.Lock()
+
+    # Reporting.
+
+    def progress_of(self, node: int) -> MoveProgress:
+        """Return a node's last reported progress."""
+        if node == self._context.id:
+            return self._driver.engine.move_progress()
+        heartbeat = self._peers.heartbeats.get(node)
+        return _NO_PROGRESS if heartbeat is None else MoveProgress(*heartbeat.progress)
+
+    def describe(self) -> MemberList:
+        """Return every member's state."""
+        current = self._context.cluster_map
+        return MemberList(
+            current.epoch,
+            current.replicas,
+            current.move is not None,
+            self._peers.tolerated_failures(),
+            current.shared_zones(),
+            [self._describe_member(member) for member in current.members],
+        )
+
+    def _describe_member(self, member: Member) -> MemberInfo:
+        current, progress = self._context.cluster_map, self.progress_of(member.id)
+        move, is_up = current.move, member.id in self._peers.reachable()
+        if progress.durable_epoch < current.epoch:
+            progress = _NO_PROGRESS
+        state: MemberState
+        if move and member.id in move.leaving:
+            state = "leaving"
+        elif (move and member.id in move.joining) or (is_up and member.id not in self._peers.reachable_voters()):
+            state = "joining"
+        elif move and not progress.synced:
+            state = "syncing"
+        else:
+            state = "purging" if progress.purging else "active"
+        share = current.share(member.id) / SLOTS
+        fraction, copied = (progress.fraction, progress.copied_keys) if move else (1.0, 0)
+        return MemberInfo(member.id, member.client, member.peer, member.zone, share, is_up, state, fraction, copied)
+
+    # Changing.
+
+    def preview(self, planner: Planner) -> ClusterMap | None:
+        """Return the joint map for a change, or None if none is needed. Raises BadRequest, Busy and Unavailable."""
+        current = self._context.cluster_map
+        if (target := planner(current)) is None:
+            return None
+        self._check_idle([member.id for member in target.members])
+        # With the disks in the map, members that join later also refuse a node that has lost its own.
+        disks = {**self._storage.peers, self._context.id: self._storage.uuid}
+        members = [replace(member, disk=disks.get(member.id, member.disk)) for member in target.members]
+        try:
+            joint = current.begin_move(members, target.replicas)
+        except ValueError as error:
+            raise BadRequest(str(error)) from None
+        assert joint.move is not None
+        move_plan.check_quorums(joint, [*self._peers.reachable_voters(), *joint.move.joining])
+        # A change of placement supersedes every cluster.toml in use, which would otherwise undo it.
+        config_epoch = self._peers.newest_config_epoch if placement(joint) != placement(current) else 0
+        return replace(
+            joint,
+            version_floor=max(current.version_floor, target.version_floor),
+            config_epoch=max(current.config_epoch, config_epoch),
+        )
+
+    def _check_idle(self, staying: Collection[int]) -> None:
+        current = self._context.cluster_map
+        if current.move is not None:
+            raise Busy("another move is in progress; `paxoskv member abort` cancels it")
+        if self._storage.membership.joining or not self._cluster.has_stored_id or self._driver.draining:
+            raise Busy(f"node {self._context.id} is starting or stopping")
+        # A node with a stored `joining` state can copy its data only at map epoch 0 (N3).
+        unproven = set(current.ids).intersection(staying) - self._peers.registry.voters - {self._context.id}
+        if unproven and not current.epoch:
+            raise Busy(f"node {min(unproven)} has not joined yet; start it, or remove it")
+        for node in sorted(set(self._peers.reachable()).intersection(staying)):
+            progress = self.progress_of(node)
+            if node not in self._peers.reachable_voters():
+                raise Busy(f"node {node} is still joining")
+            if progress.durable_epoch < current.epoch:
+                raise Busy(f"node {node} has not stored the current cluster map")
+            if progress.purging:
+                raise Busy(f"node {node} is still deleting the keys that it gave away")
+
+    async def begin(self, planner: Planner) -> ClusterMap:
+        """Begin a move unless the map has the change. Return a map that has it. Raises as `preview` does.
+
+        Raises OutcomeUnknown if the proposal is undecided after some seconds.
+        """
+        async with self._proposing:
+            begun = self._context.cluster_map
+            while (joint := self.preview(planner)) is not None:
+                await self._propose(joint)
+                begun = joint
+            return begun
+
+    async def abort(self, epoch: int, dry_run: bool) -> None:
+        """End the move of this epoch, which may still finish first. Raises BadRequest, Busy and OutcomeUnknown."""
+        current = self._context.cluster_map
+        if current.epoch < epoch:
+            raise Busy(f"node {self._context.id} has not learned of the move")
+        if current.epoch > epoch or current.move is None:
+            return
+        if all(each.old == each.new for each in current.ranges):
+            # `raise_version_floor` relies on this: an aborted move keeps the floor in the map without enforcing it.
+            raise BadRequest("this move transfers no slots and cannot be aborted; it finishes by itself")
+        if not dry_run:
+            await self._propose(current.abort_move())
+
+    async def raise_version_floor(self, floor: int) -> None:
+        """Return once all later writes get versions above `floor`. Raises Unavailable if a quorum is missing."""
+        context = self._context
+        while context.cluster_map.version_floor < floor or context.cluster_map.move is not None:
+            try:
+                await self.begin(lambda current: move_plan.with_version_floor(current, floor))
+            except (Busy, OutcomeUnknown) as error:
+                if not self._peers.has_quorum():
+                    raise Unavailable(str(error)) from None
+            await asyncio.sleep(_REPEAT_S)
+
+    async def _propose(self, successor: ClusterMap) -> None:
+        """Propose a map until some map is chosen for its epoch."""
+        context = self._context
+        deadline, repeat_at = context.now() + _PROPOSAL_S_MAX, 0.0
+        self._peers.maps.pin()
+        while context.cluster_map.epoch < successor.epoch:
+            now = context.now()
+            if now > deadline:
+                raise OutcomeUnknown("the cluster has not decided on the change yet; check `paxoskv member list`")
+            if now >= repeat_at and self._has_pinned_majority():
+                repeat_at = now + _REPEAT_S
+                self._driver.engine.propose_map(successor, now)
+                self._driver.wake()
+            await asyncio.sleep(_POLL_S)
+
+    def _has_pinned_majority(self) -> bool:
+        """Whether no other node list can get a quorum any more (N2)."""
+        current = self._context.cluster_map
+        pinned = 1 + sum([heartbeat.pinned for heartbeat in self._peers.heartbeats.values()])
+        return current.epoch > 0 or (self._storage.membership.pinned and 2 * pinned > len(current.members))
+
+
+def placement(cluster_map: ClusterMap) -> tuple[int, dict[int, str]]:
+    """Return the replication factor and the members' zones, after the current move."""
+    leaving = cluster_map.move.leaving if cluster_map.move else ()
+    zones = {member.id: member.zone for member in cluster_map.members if member.id not in leaving}
+    return (cluster_map.move or cluster_map).replicas, zones

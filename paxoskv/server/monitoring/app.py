@@ -1,0 +1,99 @@
+"""The HTTP routes. They are read-only and unauthenticated, so none may reveal keys, values or users."""
+
+import asyncio
+import logging
+from importlib import resources
+from typing import Final, Protocol
+
+import msgspec
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from paxoskv.server.monitoring import metrics
+
+CONNECTIONS_MAX: Final = 32
+"""Keeps HTTP clients from using up the file descriptors that storage and peers need."""
+
+_ASSETS: Final = {
+    "/": ("index.html", "text/html"),
+    "/dashboard.css": ("dashboard.css", "text/css"),
+    "/dashboard.js": ("dashboard.js", "text/javascript"),
+    "/chart.js": ("chart.js", "text/javascript"),
+}
+_HEADERS: Final = {
+    "Cache-Control": "no-store",
+    "Content-Security-Policy": "default-src 'self'; img-src data:; base-uri 'none'; form-action 'none'",
+    "X-Content-Type-Options": "nosniff",
+}
+
+
+class Source(Protocol):
+    """The node, as the routes see it."""
+
+    def scrape(self) -> metrics.Scrape:
+        """Return the current metrics."""
+
+    def overview(self) -> object:
+        """Return the dashboard's data."""
+
+    async def check_readiness(self) -> str | None:
+        """Return why the node is not ready, or None if it is."""
+
+
+class HttpServer:
+    """Serves the routes on the connections that `accept` is asked for."""
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        app = web.Application()
+        app.router.add_get("/metrics", self._serve_metrics)
+        app.router.add_get("/livez", _serve_constant(b"ok\n", "text/plain"))
+        app.router.add_get("/readyz", self._serve_readiness)
+        app.router.add_get("/overview.json", self._serve_overview)
+        static = resources.files("paxoskv.server.monitoring") / "static"
+        for path, (name, content_type) in _ASSETS.items():
+            app.router.add_get(path, _serve_constant((static / name).read_bytes(), content_type))
+        # aiohttp would write a traceback for each malformed request, and block the node if the log is blocked.
+        logger = logging.Logger(__name__)
+        logger.addHandler(logging.NullHandler())
+        self._runner = web.AppRunner(app, access_log=None, logger=logger, shutdown_timeout=0.1, auto_decompress=False)
+
+    async def start(self) -> None:
+        """Prepare to accept connections."""
+        await self._runner.setup()
+
+    def accept(self) -> asyncio.Protocol:
+        """Return the protocol for a new connection. At the limit the oldest is closed, so probes always get through."""
+        server = self._runner.server
+        assert server is not None
+        transports = [each.transport for each in server.connections if each.transport is not None]
+        for transport in transports[: 1 - CONNECTIONS_MAX]:
+            transport.abort()
+        return server()
+
+    async def close(self) -> None:
+        """Close all connections."""
+        await self._runner.cleanup()
+
+    async def _serve_metrics(self, request: web.Request) -> web.Response:
+        return await _respond(self._source.scrape().render(), metrics.CONTENT_TYPE)
+
+    async def _serve_overview(self, request: web.Request) -> web.Response:
+        return await _respond(msgspec.json.encode(self._source.overview()), "application/json")
+
+    async def _serve_readiness(self, request: web.Request) -> web.Response:
+        problem = await self._source.check_readiness()
+        return await _respond(f"{problem or 'ok'}\n".encode(), "text/plain; charset=utf-8", 503 if problem else 200)
+
+
+def _serve_constant(body: bytes, content_type: str) -> Handler:
+    async def serve(request: web.Request) -> web.Response:
+        return await _respond(body, f"{content_type}; charset=utf-8")
+
+    return serve
+
+
+async def _respond(body: bytes, content_type: str, status: int = 200) -> web.Response:
+    # Let the engine run between pipelined requests.
+    await asyncio.sleep(0)
+    return web.Response(body=body, status=status, headers={**_HEADERS, "Content-Type": content_type})

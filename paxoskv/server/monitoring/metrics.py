@@ -1,0 +1,148 @@
+"""Exports a node's plain counters to Prometheus. They are read on the event loop, so each scrape is consistent."""
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass
+from itertools import accumulate
+from typing import Any, Final
+
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
+
+from paxoskv.core.errors import BY_STATUS
+from paxoskv.server.monitoring.health import Health, Status
+from paxoskv.server.monitoring.histogram import BOUNDS_S, Histogram
+from paxoskv.server.monitoring.requests import RequestStats
+
+CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
+
+# Name, path in the status, and help. Names that end in _total are counters. Each mode has only some of the paths.
+SCALARS: Final = (
+    ("clients", "clients", "Open client connections."),
+    ("requests_in_flight", "operations_in_flight", "Operations that have no result yet."),
+    ("keys", "keys", "Approximate number of keys on this node, including tombstones."),
+    ("preemptions_total", "engine.preemptions", "Times that a higher ballot or term displaced this node."),
+    ("forwards_total", "engine.relays_sent", "Forwards to a key's owner or the leader."),
+    ("prepare_retries_total", "engine.prepare_retries", "Repeated Paxos phase 1 rounds."),
+    ("read_retries_total", "engine.read_retries", "Repeated Paxos quorum reads."),
+    ("message_retries_total", "engine.resends", "Requests resent to peers that had not replied."),
+    ("unknown_outcomes_total", "engine.unknown_outcomes", "Writes whose outcome the engine could not determine."),
+    ("overloaded_total", "engine.overloaded", "Operations rejected for lack of capacity."),
+    ("repaired_keys_total", "engine.repaired", "Keys sent to replicas that had missed a write."),
+    ("cache_keys", "cached_keys", "Records in the cache."),
+    ("cache_bytes", "cached_bytes", "Size of the records in the cache."),
+    ("cache_dirty_keys", "dirty_keys", "Records that await a checkpoint."),
+    ("cache_loads_total", "loads", "Loads from disk after cache misses."),
+    ("cache_evictions_total", "evictions", "Records evicted from the cache."),
+    ("journal_bytes", "storage.journal_bytes", "Journal data that a restart would replay."),
+    ("wal_bytes", "storage.wal_bytes", "Size of the SQLite write-ahead log."),
+    ("write_stall_seconds_total", "write_stall_s", "Time that writes have waited for checkpoints."),
+    ("map_epoch", "membership.epoch", "Epoch of the cluster map."),
+    ("move_active", "membership.moving", "Whether a move is in progress."),
+    ("raft_term", "raft.term", "Current Raft term."),
+    ("raft_leader", "raft.leader", "Node id of the Raft leader, or 0 if none is known."),
+    ("raft_commit_index", "raft.commit_index", "Highest log index known to be committed."),
+    ("raft_applied_index", "raft.applied_index", "Highest log index applied on this node."),
+)
+_DISK_STATES: Final = ("ok", "full", "hangs", "behind")
+_BUCKET_LABELS: Final = (*map(floatToGoString, BOUNDS_S), "+Inf")
+
+
+@dataclass(eq=False)
+class Scrape(Collector):
+    """The inputs of one scrape."""
+
+    status: Status
+    health: Health
+    requests: RequestStats
+    commits: Histogram
+    disk_space: tuple[int, int] | None
+    """Total and available bytes of the data directory's file system, if known."""
+
+    def render(self) -> bytes:
+        """Return the node's and the process's metrics in the text format."""
+        registry = CollectorRegistry()
+        registry.register(self)
+        ProcessCollector(registry=registry)
+        return generate_latest(registry)
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield the node's metrics."""
+        names = ("cluster", "node", "mode", "build")
+        yield _labelled("node_info", "The node's identity.", names, {tuple(str(self.status[n]) for n in names): 1})
+        for name, path, text in SCALARS:
+            section, _, field = path.rpartition(".")
+            values = self.status.get(section, {}) if section else self.status
+            if field in values:
+                yield _scalar(name, text, values[field] or 0)
+        yield from self._collect_requests()
+        yield from self._collect_disk()
+        yield from self._collect_cluster()
+        yield from self._collect_clocks()
+
+    def _collect_requests(self) -> Iterator[Metric]:
+        counts: Counter[tuple[str, str]] = Counter()
+        for (operation, status), count in self.requests.counts.items():
+            counts[operation, BY_STATUS[status].code if status in BY_STATUS else "ok"] += count
+        yield _labelled("requests_total", "Answered client operations.", ("operation", "result"), counts)
+        latency = HistogramMetricFamily(
+            "paxoskv_request_duration_seconds", "Time from parsing an operation to its result.", labels=["operation"]
+        )
+        for operation, histogram in self.requests.latency.items():
+            latency.add_metric([operation], _buckets(histogram), histogram.sum_s)
+        yield latency
+
+    def _collect_disk(self) -> Iterator[Metric]:
+        text = "Time to make a batch of journal rows durable."
+        yield HistogramMetricFamily("paxoskv_commit_duration_seconds", text, _buckets(self.commits), self.commits.sum_s)
+        states = {(state,): state == self.status["disk"] for state in _DISK_STATES}
+        yield _labelled("disk_state", "Whether the disk is in this state.", ("state",), states)
+        if self.disk_space is not None:
+            total, available = self.disk_space
+            yield _scalar("disk_size_bytes", "Size of the data directory's file system.", total)
+            yield _scalar("disk_available_bytes", "Free space on the data directory's file system.", available)
+
+    def _collect_cluster(self) -> Iterator[Metric]:
+        text = "Further node failures that every slot survives. Negative without a quorum."
+        yield _scalar("tolerated_failures", text, self.health.tolerated_failures)
+        yield _scalar("members", "Members of the cluster.", len(self.health.members))
+        peers = self.status["peers"].items()
+        up = {(node,): peer["state"] == "up" for node, peer in peers}
+        yield _labelled("peer_up", "Whether the peer is connected and responds.", ("peer",), up)
+        for fate in ("sent", "dropped"):
+            frames = {(node,): peer[f"{fate}_frames"] for node, peer in peers}
+            yield _labelled(f"peer_{fate}_frames_total", f"Frames for the peer that were {fate}.", ("peer",), frames)
+        for own in self.status["membership"]["members"]:
+            if own["id"] == self.status["node"]:
+                yield _scalar("slots_ratio", "Fraction of all slots assigned to this node.", own["share"])
+                yield _scalar("move_progress_ratio", "This node's progress in the current move.", own["progress"])
+                yield _scalar("move_copied_keys", "Keys that this node has copied in this move.", own["copied_keys"])
+
+    def _collect_clocks(self) -> Iterator[Metric]:
+        clock = self.status["clock"]
+        yield _scalar("time_known", "Whether this node knows the cluster time.", clock["known"])
+        own = {} if clock["offset_s"] is None else {(): clock["offset_s"]}
+        yield _labelled("clock_offset_seconds", "This node's system clock minus the cluster time.", (), own)
+        offsets = {(node,): peer["clock_offset_s"] for node, peer in self.status["peers"].items()}
+        known = {labels: offset for labels, offset in offsets.items() if offset is not None}
+        yield _labelled(
+            "peer_clock_offset_seconds", "The peer's system clock minus the cluster time.", ("peer",), known
+        )
+
+
+def _scalar(name: str, text: str, value: float) -> Metric:
+    return _labelled(name, text, (), {(): value})
+
+
+def _labelled(name: str, text: str, labels: tuple[str, ...], values: dict[Any, Any]) -> Metric:
+    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+    family = kind(f"paxoskv_{name}", text, labels=labels)
+    for label_values, value in values.items():
+        family.add_metric(label_values, value)
+    return family
+
+
+def _buckets(histogram: Histogram) -> list[tuple[str, float]]:
+    return list(zip(_BUCKET_LABELS, accumulate(histogram.counts), strict=True))

@@ -1,0 +1,154 @@
+"""Periodic maintenance and health checks. Changes in a node's health are logged here."""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.core.errors import StorageError
+from paxoskv.server.context import NodeContext
+from paxoskv.server.driver import Driver
+from paxoskv.server.peers.peers import Peers
+from paxoskv.server.peers.registry import format_nodes
+from paxoskv.storage.contract import Storage
+from paxoskv.wire.net.output_backlog import make_room
+
+# Disk states.
+OK: Final = "ok"
+FULL: Final = "full"
+HANGS: Final = "hangs"
+BEHIND: Final = "behind"
+
+_INTERVAL_S: Final = 0.5
+_DISK_TIMEOUT_S: Final = 1.0
+_FIRST_HANDSHAKES_S_MAX: Final = 2.0
+# At least one second, which is how long engines wait before they reject operations.
+_NO_QUORUM_CHECKS: Final = 3
+# Fractions of an incarnation's operation numbers: when to reserve the next range, and when that must be durable.
+_RESERVE_AT: Final = 0.5
+_RESERVED_BY: Final = 0.9
+
+
+class Monitor:
+    """Watches one node's disk, peers, clients and clock."""
+
+    def __init__(self, context: NodeContext, storage: Storage, driver: Driver, peers: Peers) -> None:
+        self._context = context
+        self._log = context.log
+        self._storage = storage
+        self._driver = driver
+        self._peers = peers
+        self._logged_disk = OK
+        self._logged_joining = False
+        self._no_quorum_checks = 0
+        self._refused_values = 0
+        self._reserved = self._reserving = 0
+        """Additional ranges of operation numbers that are durably reserved, and that have been requested."""
+
+    async def run(self) -> None:
+        """Run all checks periodically until cancelled."""
+        while True:
+            slept_at = self._context.machine.monotonic()
+            await asyncio.sleep(_INTERVAL_S)
+            # After a process pause, finished commits may not have been collected yet.
+            if self._context.machine.monotonic() - slept_at < 2 * _INTERVAL_S:
+                self._check_disk()
+            self._driver.checkpointer.start_if_needed()
+            self._peers.send_heartbeats()
+            for link in self._peers.links.values():
+                link.check_liveness()
+            if self._storage.membership.joining:
+                self._check_joining()
+            else:
+                self._check_quorum()
+            self._evict_slow_clients()
+            self._reserve_operation_numbers()
+            self._context.clocks.check(self._peers.has_quorum())
+
+    async def report_readiness(self, log_ready: Callable[[], None]) -> None:
+        """Log "ready" or "refused" once every peer has been tried, and again whenever that changes."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_FIRST_HANDSHAKES_S_MAX):
+                for link in self._peers.links.values():
+                    await link.attempted.wait()
+        logged: str | None = None
+        while not self._driver.draining:
+            refusal = self._peers.refusal()
+            if refusal != logged:
+                logged = refusal
+                if refusal:
+                    self._log.error("refused", reason=refusal, effect="this node cannot serve requests")
+                else:
+                    log_ready()
+            await asyncio.sleep(_INTERVAL_S)
+
+    def disk_state(self) -> str:
+        """Return OK, FULL, HANGS or BEHIND."""
+        if self._storage.disk_full:
+            return FULL
+        # The engine notices a hung disk only when memory runs short. Operators need to know sooner.
+        health = self._driver.engine.health()
+        if self._storage.changing_s > _DISK_TIMEOUT_S or health.disk_hangs:
+            return HANGS
+        return BEHIND if health.disk_behind else OK
+
+    def _check_disk(self) -> None:
+        state = self._context.vitals.disk = self.disk_state()
+        if state != self._logged_disk:
+            self._log_disk(self._logged_disk, state)
+            self._logged_disk = state
+
+    def _log_disk(self, previous: str, state: str) -> None:
+        path = self._context.data_path
+        effect = "this node serves requests through its peers and does not vote"
+        if state == FULL:
+            self._log.error("disk full", path=path, effect=f"{effect} until space is freed")
+        elif state == HANGS:
+            self._log.warning("disk hangs", path=path, effect=f"{effect} until the disk responds")
+        elif state == BEHIND:
+            self._log.warning("disk behind", path=path, effect=f"{effect} until checkpoints catch up")
+        else:
+            self._log.info("disk has room again" if previous == FULL else "disk works again")
+
+    def _check_joining(self) -> None:
+        if not self._logged_joining and not self._peers.refusal():
+            self._logged_joining = True
+            self._log.info(
+                "joining",
+                unmet=format_nodes(self._peers.registry.unmet),
+                effect="this node does not vote until it has contacted all peers or copied the data",
+            )
+        self._peers.join_if_ready()
+
+    def _check_quorum(self) -> None:
+        if self._peers.has_quorum():
+            if self._no_quorum_checks >= _NO_QUORUM_CHECKS:
+                self._log.info("majority reached")
+            self._no_quorum_checks = 0
+            return
+        self._no_quorum_checks += 1
+        if self._no_quorum_checks == _NO_QUORUM_CHECKS:
+            missing = format_nodes(self._peers.missing_voters())
+            self._log.error("no majority", missing=missing, effect="operations fail until a majority is reachable")
+
+    def _evict_slow_clients(self) -> None:
+        previous, self._refused_values = self._refused_values, self._driver.engine.health().refused_values
+        budget = self._context.options.capacity.answer_bytes
+        if count := make_room(self._driver.backlogs, budget, self._refused_values > previous):
+            self._log.warning("clients closed", count=count, reason="their unread replies fill the reply buffer")
+
+    def _reserve_operation_numbers(self) -> None:
+        """Reserve the next incarnation's numbers weeks before they are needed (B13)."""
+        used = self._driver.engine.incarnations_used
+        if used > self._reserved + _RESERVED_BY:
+            raise StorageError(
+                f"{self._context.data_path} has not accepted a write for weeks, and the node is running out of "
+                "operation numbers; repair the disk"
+            )
+        if used > self._reserving + _RESERVE_AT:
+            self._reserving += 1
+            self._context.spawn(self._reserve(self._reserving))
+
+    async def _reserve(self, count: int) -> None:
+        await self._storage.reserve(self._storage.incarnation + count)
+        self._reserved = count

@@ -1,0 +1,1 @@
+"""Connections to other nodes, and what travels in their heartbeats: liveness, disk identities and clocks."""

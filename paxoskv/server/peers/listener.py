@@ -1,0 +1,188 @@
+"""The peer port: incoming connections, on which this node receives."""
+
+import asyncio
+from typing import Final, cast
+
+from paxoskv.core.errors import ProtocolError
+from paxoskv.server.context import NodeContext
+from paxoskv.server.peers.host import PeerHost
+from paxoskv.wire import framing, peer
+from paxoskv.wire.net.sockets import keep_alive
+
+_HANDSHAKE_S_MAX: Final = 5.0
+_NO_HANDSHAKE: Final = f"no handshake arrived within {_HANDSHAKE_S_MAX:g} s"
+# Limit on connections without a handshake, to save file descriptors. The oldest one is dropped first.
+_PENDING_MAX: Final = 32
+_LOGGED_REFUSALS_MAX: Final = 1000
+# A frame that takes this long to arrive delays the sender's replies enough for the engine to suspect it.
+_PARTIAL_FRAME_S: Final = 0.005
+
+
+class PeerListener:
+    """Tracks the incoming connections."""
+
+    def __init__(self, context: NodeContext, host: PeerHost) -> None:
+        self.stale_frames = 0
+        """Frames dropped because they were addressed to an earlier incarnation of this node."""
+        self._context = context
+        self._host = host
+        self._connections: dict[PeerConnection, None] = {}
+        self._pending: list[PeerConnection] = []
+        self._logged_refusals: dict[str, str] = {}
+
+    def accept(self) -> "PeerConnection":
+        """Create the protocol for a new connection."""
+        return PeerConnection(self._context, self._host, self)
+
+    def add(self, connection: "PeerConnection") -> None:
+        """Track a new connection, which is pending until its handshake."""
+        self._connections[connection] = None
+        self._pending.append(connection)
+        if self._context.stopped:
+            connection.abort()  # Accepted just before the port was closed.
+        elif len(self._pending) > _PENDING_MAX:
+            self._pending.pop(0).abort()
+
+    def clear_pending(self, connection: "PeerConnection") -> None:
+        """Stop counting a connection against the limit on pending handshakes."""
+        if connection in self._pending:
+            self._pending.remove(connection)
+
+    def remove(self, connection: "PeerConnection") -> None:
+        """Forget a closed connection."""
+        self._connections.pop(connection, None)
+        self.clear_pending(connection)
+
+    def log_refusal(self, sender: str, reason: str) -> None:
+        """Log a refused connection, unless the sender's last one had the same reason."""
+        if self._logged_refusals.get(sender) != reason:
+            if len(self._logged_refusals) > _LOGGED_REFUSALS_MAX:
+                self._logged_refusals.clear()
+            self._logged_refusals[sender] = reason
+            self._context.log.warning("peer refused", peer=sender, reason=reason)
+
+    def disconnect(self, node: int) -> None:
+        """Close the connections of a node that is no longer a peer."""
+        for connection in list(self._connections):
+            if connection.is_from(node):
+                connection.abort()
+
+    def close(self) -> None:
+        """Close all connections."""
+        for connection in list(self._connections):
+            connection.close()
+
+
+class PeerConnection(asyncio.Protocol):
+    """One incoming connection."""
+
+    def __init__(self, context: NodeContext, host: PeerHost, listener: PeerListener) -> None:
+        self._context = context
+        self._host = host
+        self._listener = listener
+        self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
+        self._transport: asyncio.Transport | None = None
+        self._hello: peer.PeerHello | None = None
+        self._valid_header: peer.Header | None = None
+        self._partial_since = 0.0
+        """When the incomplete frame began or was last reported; 0 if there is none."""
+        self._remote_host = "?"
+        self._timer: asyncio.TimerHandle | None = None
+
+    def is_from(self, node: int) -> bool:
+        """Whether this node has completed the handshake."""
+        return self._hello is not None and self._hello.node == node
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+        keep_alive(transport)
+        self._timer = self._context.loop.call_later(_HANDSHAKE_S_MAX, self._refuse, _NO_HANDSHAKE)
+        if peername := transport.get_extra_info("peername"):
+            self._remote_host = peername[0]
+        self._listener.add(self)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._listener.remove(self)
+        if self._frames and self._hello is None:
+            self._log_refusal("the connection ended in the middle of a frame")
+        self._transport = None
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def data_received(self, data: bytes) -> None:
+        if self._hello is not None:
+            self._host.on_data(self._hello.node)
+        try:
+            bodies = self._frames.feed(data)
+            if not bodies:
+                self._report_partial_frame()
+                return
+            self._partial_since = 0.0
+            for body in bodies:
+                if self._hello is None:
+                    self._handshake(body)
+                else:
+                    self._receive(self._hello, body)
+        except ProtocolError as error:
+            self._refuse(str(error), isinstance(error, peer.IdTaken))
+
+    def _report_partial_frame(self) -> None:
+        now = self._context.now()
+        if not self._partial_since:
+            self._partial_since = now
+        elif self._hello is not None and now - self._partial_since > _PARTIAL_FRAME_S:
+            self._partial_since = now
+            self._host.on_partial_frame(self._hello.node)
+
+    def _handshake(self, body: bytes) -> None:
+        _, hello = peer.parse_hello(framing.unpack(body))
+        assert self._transport is not None
+        self._context.check_certificate(self._transport, hello.node)
+        self._host.check_hello(hello)
+        self._hello = hello
+        self._listener.clear_pending(self)
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(peer.pack_hello(self._host.hello()))
+        self._host.on_accepted(hello)
+
+    def _receive(self, hello: peer.PeerHello, body: bytes) -> None:
+        if self._host.incarnation_of(hello.node) != hello.incarnation:
+            raise ProtocolError(f"node {hello.node} has restarted since it opened this connection")
+        frame = peer.parse_frame(body)
+        if not isinstance(frame, peer.Frame):
+            self._host.on_heartbeat(hello, frame)
+            return
+        header = frame.header
+        if header != self._valid_header:
+            if header != hello.header_for(header.recipient_incarnation):
+                raise ProtocolError("the frame header differs from the connection's HELLO")
+            if header.recipient_incarnation != self._host.hello().incarnation:
+                # Replies to requests that this node sent before it restarted (B9).
+                self._listener.stale_frames += 1
+                return
+            self._valid_header = header
+        decode = self._context.codec.decode
+        self._host.on_messages(hello.node, [decode(encoded) for encoded in frame.messages])
+
+    def _log_refusal(self, reason: str) -> None:
+        sender = self._hello.node if self._hello else "unknown"
+        self._listener.log_refusal(f"{sender}@{self._remote_host}", reason)
+
+    def _refuse(self, reason: str, is_id_taken: bool = False) -> None:
+        self._log_refusal(reason)
+        self._frames.clear()
+        if self._transport is not None and not self._transport.is_closing():
+            self._transport.write(framing.pack((peer.GOODBYE, reason, True) if is_id_taken else (peer.GOODBYE, reason)))
+            self._transport.close()
+
+    def close(self) -> None:
+        """Close the connection after flushing its output."""
+        if self._transport is not None:
+            self._transport.close()
+
+    def abort(self) -> None:
+        """Close the connection immediately."""
+        if self._transport is not None:
+            self._transport.abort()

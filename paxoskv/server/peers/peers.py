@@ -1,0 +1,340 @@
+"""A node's peers: handshakes, heartbeats, reachability and joining.
+
+Each node connects to every other node and sends on that connection (`peer_link`). It receives on the connections that
+the others open (`peer_listener`). One connection per direction needs no rule about who dials.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from paxoskv.core.cluster.quorum import majority
+from paxoskv.core.errors import ProtocolError
+from paxoskv.server.clients.reservations import Reservations
+from paxoskv.server.context import NodeContext
+from paxoskv.server.driver import Driver
+from paxoskv.server.lifecycle.exits import Superseded
+from paxoskv.server.membership.cluster_state import ClusterState
+from paxoskv.server.membership.first_map import layout_digest
+from paxoskv.server.membership.map_exchange import MapExchange
+from paxoskv.server.peers.link import PeerLink
+from paxoskv.server.peers.links import PeerLinks
+from paxoskv.server.peers.listener import PeerListener
+from paxoskv.server.peers.registry import PeerRegistry
+from paxoskv.storage.contract import Storage
+from paxoskv.wire import framing, peer
+
+_COMMITS: Final = "peer_commits"
+_STORE_COMMITS_S: Final = 10.0
+_SWEEP_S: Final = 1.0
+
+
+class Peers:
+    """Owns the peer connections and reports their events to the engine. Implements `PeerHost`."""
+
+    def __init__(
+        self,
+        context: NodeContext,
+        storage: Storage,
+        driver: Driver,
+        cluster: ClusterState,
+        on_map_change: Callable[[], None],
+    ) -> None:
+        config = context.config
+        self._context = context
+        self._storage = storage
+        self._driver = driver
+        self._cluster = cluster
+        self._on_map_change = on_map_change
+        self.maps = MapExchange(context, storage, driver, cluster, self.send_heartbeats)
+        self.reservations = Reservations(context.id, self.send_heartbeats)
+        self.heartbeats: dict[int, peer.Heartbeat] = {}
+        """Each peer's latest heartbeat."""
+        self.newest_config_epoch = config.epoch
+        """The highest epoch in the cluster.toml of this node or a peer."""
+        self._waiting_to_join = storage.membership.joining
+        self._hello = peer.PeerHello(
+            mode=config.mode,
+            cluster=config.cluster,
+            epoch=config.epoch,
+            node=context.id,
+            incarnation=storage.incarnation,
+            process_nonce=context.machine.rng.getrandbits(63),
+            storage_uuid=storage.uuid,
+            ticket=storage.membership.disk,
+            commits=storage.boundary(),
+            founding=storage.membership.founding,
+            nodes=storage.membership.nodes,
+            key_bytes_max=config.limits.key_bytes_max,
+            value_bytes_max=config.limits.value_bytes_max,
+            capabilities=cluster.capabilities,
+            address=str(config.node(context.id).peer),
+            layout=layout_digest(context.cluster_map),
+        )
+        self.registry = PeerRegistry(self._hello, storage.peers, storage.membership.voters)
+        self.registry.restore_commits(storage.metadata.get(_COMMITS, "[]"))
+        self.listener = PeerListener(context, self)
+        self._links = PeerLinks(context, self)
+        self._apply_map()
+
+    @property
+    def links(self) -> dict[int, PeerLink]:
+        """The outgoing links, including those to removed nodes that are still running."""
+        return self._links.by_node
+
+    def member_links(self) -> dict[int, PeerLink]:
+        """Return the links to the current members."""
+        return {node: self.links[node] for node in self._context.cluster_map.ids if node in self.links}
+
+    def follow_map(self) -> None:
+        """Catch up with the engine's cluster map."""
+        context, current = self._context, self._driver.engine.cluster_map
+        if current.epoch > context.cluster_map.epoch:
+            context.cluster_map = current
+            self.maps.pin()
+            self._apply_map()
+            self.send_heartbeats()
+            self._on_map_change()
+
+    def _apply_map(self) -> None:
+        current = self._context.cluster_map
+        if current.epoch:
+            self._hello = replace(self._hello, map_epoch=current.epoch, cluster_map=current.encode())
+        self.registry.follow(current)
+        self._links.follow_map()
+
+    def start(self) -> None:
+        """Start connecting to all peers."""
+        self._links.start()
+        self._context.spawn(self._forget_departed())
+        self._context.spawn(self._store_commits())
+        self._enable_features()
+
+    async def _store_commits(self) -> None:
+        while True:
+            await asyncio.sleep(_STORE_COMMITS_S)
+            encoded = self.registry.encode_commits()
+            if encoded != self._storage.metadata.get(_COMMITS, "[]"):
+                await self._storage.save_metadata({_COMMITS: encoded})
+
+    async def _forget_departed(self) -> None:
+        while True:
+            await asyncio.sleep(_SWEEP_S)
+            for node in self._links.close_departed():
+                self.listener.disconnect(node)
+                self.heartbeats.pop(node, None)
+
+    def close(self) -> None:
+        """Close all connections."""
+        self.listener.close()
+        for link in self.links.values():
+            link.close()
+
+    def send_heartbeats(self) -> None:
+        """Send this node's current state to every connected peer."""
+        membership, cluster = self._storage.membership, self._cluster
+        progress, members = self._driver.engine.move_progress(), self._context.cluster_map.ids
+        for node, link in self.links.items():
+            system_ms, clock = self._context.clocks.report_for(node)
+            heartbeat = peer.Heartbeat(
+                commits=self._storage.boundary(),
+                votes=not membership.joining,
+                founder=membership.founding and not membership.joining,
+                wall_ms=system_ms,
+                clock=clock,
+                hears_recipient=link.up,
+                cluster_id=cluster.id,
+                id_vote=cluster.vote,
+                features=cluster.features,
+                pinned=membership.pinned,
+                progress=progress,
+                vitals=self._context.vitals,
+                reserved_keys=self.reservations.announced_keys(),
+                cluster_map=b"" if node in members else self._hello.cluster_map,
+            )
+            link.send_heartbeat(framing.pack(heartbeat))
+
+    def _enable_features(self) -> None:
+        self._cluster.enable_common_features([link.capabilities for link in self.member_links().values() if link.up])
+
+    # Reachability.
+
+    def reachable(self) -> list[int]:
+        """List this node and the peers that respond."""
+        return [self._context.id, *[node for node, link in self.links.items() if link.up]]
+
+    def reachable_voters(self) -> list[int]:
+        """List the reachable nodes that are known to vote."""
+        own = [] if self._storage.membership.joining else [self._context.id]
+        return own + [node for node, link in self.links.items() if link.up and node in self.registry.voters]
+
+    def is_isolated(self) -> bool:
+        """Whether too few peers are connected to finish an operation on any key."""
+        up = set(self.reachable())
+        return all([2 * len(up.intersection(each.old)) <= len(each.old) for each in self._context.cluster_map.ranges])
+
+    def missing_voters(self) -> list[int]:
+        """List the other members that are unreachable or not known to vote."""
+        present = [self._context.id, *self.reachable_voters()]
+        return [node for node in self._context.cluster_map.ids if node not in present]
+
+    def tolerated_failures(self) -> int:
+        """Return how many more voters may fail before some key has no quorum. Negative if one has none already."""
+        up = set(self.reachable_voters())
+        return min(len(up.intersection(nodes)) - majority(nodes) for nodes in self._driver.engine.required_majorities())
+
+    def has_quorum(self) -> bool:
+        """Whether this node reaches a quorum for every key, or follows a leader that it reaches."""
+        voters, leader = self.reachable_voters(), self._driver.engine.leader_hint
+        return self.tolerated_failures() >= 0 or (leader in self.links and leader in voters)
+
+    def refusal(self) -> str:
+        """If a peer refuses this node and the rest are no quorum, return the reason and remedy; else nothing."""
+        for node, link in self.member_links().items():
+            if link.refusal and not self.has_quorum():
+                return f"refused by node {node}: {link.refusal}"
+        return ""
+
+    # Joining.
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether this node adds no fault tolerance yet: it does not vote, or the move that adds it is unfinished."""
+        move = self._context.cluster_map.move
+        return self._storage.membership.joining or (move is not None and self._context.id in move.joining)
+
+    def join_if_ready(self) -> None:
+        """Become a voter once the membership rules allow it."""
+        if not self._waiting_to_join:
+            return
+        # The cluster id is part of the state that a new member must copy; see `core.cluster.id_agreement`.
+        caught_up = self._driver.engine.caught_up and self._cluster.has_stored_id
+        if self.registry.may_vote(caught_up, self._context.uptime_s()):
+            self._waiting_to_join = False
+            self._context.spawn(self._join())
+
+    async def _join(self) -> None:
+        founding = self.registry.is_new_cluster
+        first = self.maps.first_map.encode()
+        await self._storage.remember(lambda membership: membership.joined(founding).pin(first))
+        self._driver.engine.joined(founding, self._context.now())
+        self._driver.wake()
+        self._cluster.wake()
+        self.send_heartbeats()
+        self._context.log.info("joined", seconds=self._context.uptime_s())
+
+    # PeerHost.
+
+    def hello(self) -> peer.PeerHello:
+        """Return this node's current handshake."""
+        membership = self._storage.membership
+        return replace(
+            self._hello,
+            cluster_id=self._cluster.id,
+            features=self._cluster.features,
+            joining=membership.joining,
+            pinned=membership.pinned,
+        )
+
+    def check_hello(self, hello: peer.PeerHello, expected: int | None = None) -> None:
+        """Learn a peer's map and address, and check its cluster, configuration and disk. Raises ProtocolError."""
+        self._cluster.check_peer(hello, hello.cluster_id, hello.features)
+        self.registry.check_cluster(hello)
+        # Before its map or node list is taken: copies of a majority's disks can choose maps of their own.
+        self.registry.check_disk(hello)
+        if not self._context.stopped:
+            self.maps.record_hello(hello)
+            self.follow_map()
+        self.registry.own = self.hello()
+        self.registry.check(hello, expected)
+        self._links.open(hello.node, hello.address, overrides_file=bool(hello.ticket))
+        if hello.node not in self.links:
+            raise ProtocolError(f"node {hello.node} advertises no valid peer address")
+
+    def incarnation_of(self, node: int) -> int:
+        """Return a peer's latest known incarnation, or 0."""
+        return self.registry.incarnations.get(node, 0)
+
+    def can_skip(self, node: int) -> bool:
+        """Paxos can skip a peer while a majority keeps up. A Raft log cannot have gaps."""
+        context = self._context
+        others = [number for number, link in self.links.items() if number != node and link.is_writable]
+        return context.config.mode == "paxos" and context.cluster_map.tolerated_failures([context.id, *others]) >= 0
+
+    def on_id_taken(self) -> None:
+        """Give up the id if that is allowed and loses no votes."""
+        if self._context.options.rejoin and self._waiting_to_join:
+            self._waiting_to_join = False
+            self._context.request_exit(Superseded())
+
+    def on_connected(self, hello: peer.PeerHello) -> None:
+        """Record that a peer has accepted this node."""
+        self.registry.record_connection(hello)
+        self._record_hello(hello)
+        if self.links[hello.node].up:
+            self.on_reachable(hello.node)
+        self.send_heartbeats()
+        self._driver.wake()
+
+    def on_accepted(self, hello: peer.PeerHello) -> None:
+        """Record that this node has accepted a peer."""
+        if not self._context.stopped:
+            self._record_hello(hello)
+            self.on_data(hello.node)
+
+    def _record_hello(self, hello: peer.PeerHello) -> None:
+        self.maps.pin()
+        is_new_disk, is_new_incarnation = self.registry.record_hello(hello)
+        self.newest_config_epoch = max(self.newest_config_epoch, hello.epoch)
+        if is_new_disk:
+            self._context.spawn(self._storage.remember_peer(hello.node, hello.storage_uuid))
+        link = self.links[hello.node]
+        if is_new_incarnation:
+            link.record_restart(hello.incarnation)
+            self._driver.discard_messages(hello.node)
+            self.on_reachable(hello.node)
+            if not link.up:
+                self.on_unreachable(hello.node)
+        link.wake()
+
+    def on_reachable(self, node: int) -> None:
+        """Tell the engine that a peer is up."""
+        self._driver.engine.peer_up(node, self.registry.incarnations[node], self._context.now())
+        self._driver.wake()
+
+    def on_unreachable(self, node: int) -> None:
+        """Tell the engine that a peer is down."""
+        self._driver.engine.peer_lost(node, self._context.now())
+        self._driver.wake()
+
+    def on_data(self, node: int) -> None:
+        """Reset a peer's failure detector."""
+        link = self.links[node]
+        if link.silent_checks:
+            link.record_activity()
+
+    def on_partial_frame(self, node: int) -> None:
+        """Tell the engine that a peer is alive although no message has arrived."""
+        self._driver.engine.record_peer_activity(node, self._context.now())
+        self._driver.wake()
+
+    def on_heartbeat(self, hello: peer.PeerHello, heartbeat: peer.Heartbeat) -> None:
+        """Record a peer's state. Raises ProtocolError if the peer is incompatible."""
+        if self._context.stopped:
+            return
+        node = hello.node
+        self._cluster.record_heartbeat(hello, heartbeat)
+        self.heartbeats[node] = heartbeat
+        self.maps.record_heartbeat(heartbeat)
+        self.reservations.update(node, heartbeat.reserved_keys)
+        self._enable_features()
+        self.links[node].record_heartbeat(heartbeat.hears_recipient)
+        self._context.clocks.record_heartbeat(node, heartbeat.wall_ms, heartbeat.clock)
+        if self.registry.record_heartbeat(node, heartbeat.commits, heartbeat.votes, heartbeat.founder):
+            self._context.spawn(self._storage.remember(lambda membership: membership.with_voter(node)))
+
+    def on_messages(self, node: int, messages: list[Any]) -> None:
+        """Queue a peer's messages for the engine."""
+        self._driver.receive(node, messages)

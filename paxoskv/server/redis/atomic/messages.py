@@ -1,0 +1,74 @@
+"""Messages between a node and its worker process: MessagePack, preceded by its length."""
+
+from typing import Final
+
+import msgspec
+from msgspec import Struct
+
+HEADER_BYTES: Final = 4
+CPU_S_MAX: Final = 1.0
+"""The kernel kills the worker when one request has used this much CPU time."""
+ONE_KEY_ONLY: Final = (
+    "ERR a transaction or script over several keys is not supported: use one for each key, "
+    "or send the commands without MULTI (in redis-py, pipeline(transaction=False))"
+)
+
+
+class Script(Struct, frozen=True):
+    """One call of a Lua script."""
+
+    source: bytes
+    keys: list[bytes]
+    arguments: list[bytes]
+    read_only: bool = False
+    compile_only: bool = False
+
+
+Step = Script | list[bytes] | bytes
+"""A script, a command, or a reply that is already known."""
+
+
+class Program(Struct):
+    """The steps of one EVAL or EXEC."""
+
+    steps: list[Step]
+    protocol: int
+    is_transaction: bool = False
+    watched_version: int | None = None
+    may_write: bool = True
+    may_delete: bool = True
+    """False while a deletion could overtake earlier commands of the connection; see `server.redis.order`."""
+
+
+class KeyState(Struct, frozen=True):
+    """The worker's copy of a key."""
+
+    value: bytes | None
+    expires_at: int
+    version: int | None
+    """None after a write, whose version is not known until it commits."""
+
+
+class Request(Struct, frozen=True):
+    """Programs to evaluate in order. The key is empty if they have none."""
+
+    key: bytes
+    state: KeyState
+    programs: list[Program]
+    now_ms: int
+    value_bytes_max: int
+    knows_time: bool = True
+
+
+class Response(Struct, frozen=True):
+    """The outcome of the first programs of a request, at least one."""
+
+    replies: list[bytes | None]
+    """None for a program that had no effect because it may not delete the key yet."""
+    written: KeyState | None
+
+
+def frame(message: Request | Response) -> bytes:
+    """Encode a message with its length."""
+    body = msgspec.msgpack.encode(message)
+    return len(body).to_bytes(HEADER_BYTES, "big") + body

@@ -1,0 +1,107 @@
+"""Starts the worker process on demand, sends it requests, and replaces it when it dies."""
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections import deque
+from typing import Final
+
+import msgspec
+
+from paxoskv.server.redis.atomic.messages import CPU_S_MAX, HEADER_BYTES, Request, Response, frame
+
+_MAIN: Final = "import sys; sys.path[:] = sys.argv[1:]; from paxoskv.server.redis.atomic.worker import main; main()"
+_IN_FLIGHT_MAX: Final = 32
+
+
+class WorkerFailed(Exception):
+    """The worker did not finish a request. The message is an error reply."""
+
+
+class WorkerProcess:
+    """Requests are pipelined and answered in order, so the oldest one is the cause if the worker dies."""
+
+    def __init__(self) -> None:
+        self._unsent: deque[tuple[Request, asyncio.Future[Response]]] = deque()
+        self._sent: deque[tuple[Request, asyncio.Future[Response]]] = deque()
+        self._writer: asyncio.StreamWriter | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    def evaluate(self, request: Request) -> "asyncio.Future[Response]":
+        """Queue a request. The future may fail with WorkerFailed, and may be cancelled."""
+        future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
+        self._unsent.append((request, future))
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._supervise())
+        self._send()
+        return future
+
+    async def close(self) -> None:
+        """Kill the worker and wait for its exit."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait([self._task])
+
+    def _send(self) -> None:
+        writer = self._writer
+        while writer is not None and not writer.is_closing() and self._unsent and len(self._sent) < _IN_FLIGHT_MAX:
+            request, future = self._unsent.popleft()
+            if not future.done():
+                self._sent.append((request, future))
+                writer.write(frame(request))
+
+    async def _supervise(self) -> None:
+        while self._unsent:
+            try:
+                reason = _explain_exit(await self._run_worker())
+            except OSError as error:
+                reason = f"TRYAGAIN cannot start the script worker: {error}"
+                self._sent, self._unsent = self._sent + self._unsent, deque()
+            if self._sent:
+                future = self._sent.popleft()[1]
+                if not future.done():
+                    future.set_exception(WorkerFailed(reason))
+            self._sent, self._unsent = deque(), self._sent + self._unsent
+
+    async def _run_worker(self) -> int:
+        """Serve requests with one process, and return its exit status."""
+        ours, theirs = socket.socketpair()
+        with theirs:
+            reader, writer = await asyncio.open_connection(sock=ours)
+            with contextlib.closing(writer), _spawn(theirs) as process:
+                theirs.close()
+                self._writer = writer
+                try:
+                    await self._exchange(reader)
+                finally:
+                    process.kill()
+        return process.wait()
+
+    async def _exchange(self, reader: asyncio.StreamReader) -> None:
+        with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
+            while True:
+                self._send()
+                header = await reader.readexactly(HEADER_BYTES)
+                body = await reader.readexactly(int.from_bytes(header, "big"))
+                future = self._sent.popleft()[1]
+                if not future.done():
+                    future.set_result(msgspec.msgpack.decode(body, type=Response))
+
+
+def _spawn(channel: socket.socket) -> "subprocess.Popen[bytes]":
+    # The node's settings may include credentials. In its own session, the worker does not get a terminal's Ctrl-C.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("PAXOSKV_")}
+    command = [sys.executable, "-c", _MAIN, *sys.path]
+    return subprocess.Popen(
+        command, stdin=channel.fileno(), stdout=subprocess.DEVNULL, env=environment, start_new_session=True
+    )
+
+
+def _explain_exit(status: int) -> str:
+    if status == -signal.SIGPROF:
+        return f"ERR the script or transaction exceeded its CPU time limit of {CPU_S_MAX:g} s"
+    return f"ERR the script worker exited with status {status}, possibly at its memory limit"

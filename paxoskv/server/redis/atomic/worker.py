@@ -1,0 +1,199 @@
+"""The worker process. It evaluates programs on a copy of their key, and exits when its node does."""
+
+import contextlib
+import resource
+import signal
+import socket
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Final, cast
+
+import msgspec
+
+from paxoskv.core.operations import Operation, evaluate
+from paxoskv.core.results import Result
+from paxoskv.server.redis import replies
+from paxoskv.server.redis.atomic.messages import (
+    CPU_S_MAX,
+    HEADER_BYTES,
+    ONE_KEY_ONLY,
+    KeyState,
+    Program,
+    Request,
+    Response,
+    Script,
+    Step,
+    frame,
+)
+from paxoskv.server.redis.commands.expiry import TimeUnknown
+from paxoskv.server.redis.commands.table import (
+    REPLY_BYTES_MAX,
+    Command,
+    CommandError,
+    Plan,
+    SingleCall,
+    find,
+    look_up,
+    printable,
+)
+from paxoskv.server.redis.commands.transactions import VERSIONED
+from paxoskv.server.redis.host import Host
+from paxoskv.server.redis.script_cache import digest_of
+from paxoskv.server.redis.scripting.sandbox import Aborted, check_syntax, run_script
+from paxoskv.server.redis.session import Session, Sessions
+from paxoskv.server.redis.validation import Validator
+
+_ADDRESS_SPACE_BYTES: Final = 768 * 1024 * 1024
+_BATCH_CPU_S: Final = 0.02
+"""After this much CPU time, a request's remaining programs are left for the next request."""
+_KEYLESS_IN_SCRIPTS: Final = frozenset(("ping", "echo", "time"))
+
+
+class _FrozenHost:
+    """The part of `Host` that the handlers of key commands use. Time stands still during a program."""
+
+    def __init__(self, request: Request) -> None:
+        self.stopping = False
+        self._knows_time = request.knows_time
+        self.key_bytes_max = len(request.key)
+        self.value_bytes_max = request.value_bytes_max
+        # The key had not expired when it was read.
+        expires_at = request.state.expires_at
+        self._now_ms = min(request.now_ms, expires_at - 1) if expires_at else request.now_ms
+
+    def wall_ms(self) -> int:
+        return self._now_ms
+
+    def knows_time(self) -> bool:
+        return self._knows_time
+
+
+class Draft:
+    """A key with uncommitted changes."""
+
+    def __init__(self, request: Request) -> None:
+        self.state = request.state
+        self._key = request.key
+        self._host = cast(Host, _FrozenHost(request))
+        self._session = Session(self._host, Sessions(), address="", local_address="")
+        self._validator = Validator(self._host)
+
+    def run(self, program: Program) -> bytes | None:
+        """Apply a program and return its reply, or None if it must wait before it deletes the key."""
+        before = self.state
+        if program.watched_version is not None and program.watched_version != before.version:
+            return replies.null_array(program.protocol)
+        try:
+            reply = self._run_steps(program)
+        except Aborted as error:
+            self.state = before
+            return replies.error(f"{error}; nothing was changed")
+        if before.value is not None and self.state.value is None and not program.may_delete:
+            self.state = before
+            return None
+        return reply
+
+    def _run_steps(self, program: Program) -> bytes:
+        parts: list[bytes] = []
+        size = 0
+        for step in program.steps:
+            parts.append(self._run_step(step, program))
+            size += len(parts[-1])
+            if size > REPLY_BYTES_MAX:
+                raise Aborted(f"ERR the reply exceeds the limit of {REPLY_BYTES_MAX} bytes")
+        return replies.array(parts) if program.is_transaction else parts[0]
+
+    def _run_step(self, step: Step, program: Program) -> bytes:
+        if isinstance(step, bytes):
+            return step
+        if isinstance(step, list):
+            return self._run_command(find(step), step, program, program.protocol)
+        script: Script = step
+        if script.compile_only:
+            return check_syntax(script.source) or replies.bulk(digest_of(script.source))
+        call = partial(self._call_from_script, script, program)
+        return run_script(script.source, script.keys, script.arguments, call, program.protocol)
+
+    def _call_from_script(self, script: Script, program: Program, command: list[bytes]) -> bytes:
+        try:
+            spec = look_up(command)
+        except CommandError:
+            # Redis may know the command, so the script's author has not planned for a failure halfway.
+            raise Aborted(f"ERR Unknown Redis command called from script: '{printable(command[0], 128)}'") from None
+        if not spec.fits(len(command)):
+            return replies.error("ERR Wrong number of args calling Redis command from script")
+        if spec.covers_all:
+            raise Aborted(ONE_KEY_ONLY)
+        is_supported = spec.name not in VERSIONED if spec.first_key else spec.name in _KEYLESS_IN_SCRIPTS
+        if "noscript" in spec.flags or not is_supported:
+            return replies.error("ERR This Redis command is not allowed from script")
+        if script.read_only and "write" in spec.flags:
+            return replies.error("ERR Write commands are not allowed from read-only scripts.")
+        return self._run_command(spec, command, program, 2)
+
+    def _run_command(self, spec: Command, command: list[bytes], program: Program, protocol: int) -> bytes:
+        arguments = command[spec.words :]
+        for key in spec.keys(arguments):
+            if not self._key:
+                raise Aborted("ERR a script must declare its key: pass it as KEYS[1]")
+            if key != self._key:
+                raise Aborted(ONE_KEY_ONLY)
+        if "write" in spec.flags and not program.may_write:
+            raise Aborted("NOPERM this user has no write right for the key")
+        try:
+            outcome = spec.handler(self._session, arguments)
+        except CommandError as error:
+            if isinstance(error, TimeUnknown):
+                # Committing the other commands could leave a key without its TTL.
+                raise Aborted(str(error)) from None
+            return replies.error(str(error))
+        if isinstance(outcome, SingleCall):
+            return outcome.finish(self._apply(outcome.operation), protocol)
+        while isinstance(outcome, Plan):
+            outcome = outcome.finish([self._apply(operation) for operation in outcome.operations], protocol)
+        assert isinstance(outcome, bytes)
+        return outcome
+
+    def _apply(self, operation: Operation) -> Result:
+        try:
+            self._validator.check_operation(operation)
+        except CommandError as error:
+            raise Aborted(str(error)) from None
+        state = self.state
+        # Without the VERSIONED commands, a version only tells whether the key exists.
+        version = 0 if state.value is None else 1
+        done = evaluate(operation, state.value, version, state.expires_at, self._host.value_bytes_max)
+        if done.effect:
+            has_expired = 0 < done.expires_at <= self._host.wall_ms()
+            self.state = KeyState(None, 0, None) if has_expired else KeyState(done.value, done.expires_at, None)
+        return Result(done.status, done.result, 0, self.state.expires_at)
+
+
+def respond(request: Request, cpu_time: Callable[[], float] = time.process_time) -> Response:
+    """Evaluate the request's programs in order, each on the state that the previous one left."""
+    draft = Draft(request)
+    finished: list[bytes | None] = []
+    stop_at = cpu_time() + _BATCH_CPU_S
+    for program in request.programs:
+        finished.append(draft.run(program))
+        if cpu_time() > stop_at:
+            break
+    return Response(finished, draft.state if draft.state.version is None else None)
+
+
+def main() -> None:
+    """Serve requests from the socket that is standard input."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    with contextlib.suppress(ValueError, OSError):  # The limit is already lower, or the platform has none.
+        resource.setrlimit(resource.RLIMIT_AS, (_ADDRESS_SPACE_BYTES, _ADDRESS_SPACE_BYTES))
+    signal.signal(signal.SIGPROF, signal.SIG_DFL)
+    with contextlib.suppress(ConnectionError), socket.socket(fileno=0) as node, node.makefile("rb") as requests:
+        while size := int.from_bytes(requests.read(HEADER_BYTES), "big"):
+            body = requests.read(size)
+            if len(body) < size:
+                break
+            signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
+            response = respond(msgspec.msgpack.decode(body, type=Request))
+            signal.setitimer(signal.ITIMER_PROF, 0)
+            node.sendall(frame(response))

@@ -1,0 +1,33 @@
+"""Command handlers. Each validates its arguments as Redis does, and returns a reply or the operations to run."""
+
+from paxoskv.server.redis.commands import (
+    client,
+    cluster,
+    counters,
+    expiry,
+    keys,
+    keyspace,
+    scripts,
+    server,
+    strings,
+    transactions,
+    versions,
+)
+from paxoskv.server.redis.commands.table import TABLE, Command, find
+
+__all__ = [
+    "TABLE",
+    "Command",
+    "client",
+    "cluster",
+    "counters",
+    "expiry",
+    "find",
+    "keys",
+    "keyspace",
+    "scripts",
+    "server",
+    "strings",
+    "transactions",
+    "versions",
+]

@@ -1,0 +1,271 @@
+"""SCAN and the commands built on it. Each key is read at some moment during the command; there is no snapshot."""
+
+import random
+import re
+from collections import OrderedDict, deque
+from collections.abc import Callable
+from typing import Final
+
+from paxoskv.core.operations import DELETE, OK
+from paxoskv.core.results import Result
+from paxoskv.core.scan import PAGE_KEYS_MAX, ScanOperation, next_limit
+from paxoskv.server.redis import replies
+from paxoskv.server.redis.commands.globs import matcher, prefix_of
+from paxoskv.server.redis.commands.table import (
+    NO_KEY,
+    REPLY_BYTES_MAX,
+    REPLY_TOO_LARGE,
+    SYNTAX_ERROR,
+    Arguments,
+    CommandError,
+    Plan,
+    check_flush_mode,
+    command,
+    each_key,
+    failure,
+    in_windows,
+    integer,
+    write_failure,
+)
+from paxoskv.server.redis.session import Session
+
+_CURSORS_MAX: Final = 10_000
+_PAGES_MAX: Final = 64
+_CURSOR: Final = re.compile(rb"(?:([+-]?)0*([0-9]{1,20}))?")
+_CURSOR_MAX: Final = 2**64 - 1
+
+
+class Cursors:
+    """Maps SCAN cursors to resume positions. A cursor has 64 bits, too few to hold a key."""
+
+    def __init__(self) -> None:
+        self._scans: OrderedDict[int, tuple[bytes, int]] = OrderedDict()
+        # A random start makes it unlikely that a cursor from another node or process is accepted. Cursors stay below
+        # 2^53, so JavaScript clients represent them exactly.
+        self._next = random.getrandbits(52)
+
+    def begin(self, key: bytes, count: int) -> int:
+        """Return a new cursor for a start key and page size, evicting the oldest cursor if the table is full."""
+        self._next += 1
+        self._scans[self._next] = key, count
+        if len(self._scans) > _CURSORS_MAX:
+            self._scans.popitem(last=False)
+        return self._next
+
+    def find(self, number: int) -> tuple[bytes, int] | None:
+        """Return a cursor's start key and page size, or None if it is unknown or was evicted."""
+        return self._scans.get(number)
+
+
+_CURSORS: Final = Cursors()
+
+
+def _every_page(start: bytes, end: bytes | None, take: "PageConsumer") -> Plan:
+    """Return a plan that passes each page of keys to `take` until that returns a reply."""
+    scan = ScanOperation(start, end, keys_only=True)
+
+    def finish(results: list[Result], protocol: int) -> bytes | Plan:
+        failed = take.failure(results[0])
+        if failed is not None:
+            return failed
+        return take([item.key for item in scan.items], scan.following, protocol)
+
+    return Plan([scan], finish)
+
+
+class PageConsumer:
+    """Consumes the pages of a scan and builds the reply."""
+
+    def __init__(self, end: bytes | None) -> None:
+        self.end = end
+
+    def __call__(self, keys: list[bytes], following: bytes | None, protocol: int) -> bytes | Plan:
+        self.page(keys)
+        if following is None or self.is_too_large:
+            return self.reply(protocol)
+        return _every_page(following, self.end, self)
+
+    def failure(self, result: Result) -> bytes | None:
+        """Return the error reply if reading a page failed."""
+        return failure(result)
+
+    @property
+    def is_too_large(self) -> bool:
+        """Whether the reply is over its size limit, which ends the scan."""
+        return False
+
+    def page(self, keys: list[bytes]) -> None:
+        """Consume one page."""
+        raise NotImplementedError
+
+    def reply(self, protocol: int) -> bytes:
+        """The reply, after the last page."""
+        raise NotImplementedError
+
+
+class _Count(PageConsumer):
+    found = 0
+
+    def page(self, keys: list[bytes]) -> None:
+        self.found += len(keys)
+
+    def reply(self, protocol: int) -> bytes:
+        return replies.integer(self.found)
+
+
+class _Match(PageConsumer):
+    def __init__(self, matches: Callable[[bytes], bool], end: bytes | None) -> None:
+        super().__init__(end)
+        self._matches = matches
+        self._found: list[bytes] = []
+        self._size = 0
+
+    def page(self, keys: list[bytes]) -> None:
+        found = replies.each_bulk(filter(self._matches, keys))
+        self._size += sum(map(len, found))
+        self._found += found
+
+    @property
+    def is_too_large(self) -> bool:
+        return self._size > REPLY_BYTES_MAX
+
+    def reply(self, protocol: int) -> bytes:
+        return replies.error(f"{REPLY_TOO_LARGE}, with SCAN") if self.is_too_large else replies.array(self._found)
+
+
+class _RandomKey(PageConsumer):
+    """Chooses a key uniformly by reservoir sampling."""
+
+    seen = 0
+    chosen: bytes | None = None
+
+    def page(self, keys: list[bytes]) -> None:
+        if keys and random.randrange(self.seen + len(keys)) >= self.seen:
+            self.chosen = random.choice(keys)
+        self.seen += len(keys)
+
+    def reply(self, protocol: int) -> bytes:
+        return replies.bulk_or_null(self.chosen, protocol)
+
+
+@command("dbsize", 1, "readonly fast", NO_KEY, "server", "1.0.0", "Counts the keys, by reading all of them.")
+def dbsize(session: Session, arguments: Arguments) -> Plan:
+    return _every_page(b"", None, _Count(None))
+
+
+@command("randomkey", 1, "readonly", NO_KEY, "generic", "1.0.0", "Returns a random key, after reading all of them.")
+def randomkey(session: Session, arguments: Arguments) -> Plan:
+    return _every_page(b"", None, _RandomKey(None))
+
+
+@command("keys", 2, "readonly", NO_KEY, "generic", "1.0.0", "Returns the keys that match a pattern.", "pattern")
+def keys(session: Session, arguments: Arguments) -> Plan:
+    start, end = prefix_of(arguments[0])
+    return _every_page(start, end, _Match(matcher(arguments[0], session.host.key_bytes_max), end))
+
+
+@command(
+    "scan",
+    -2,
+    "readonly",
+    NO_KEY,
+    "generic",
+    "2.8.0",
+    "Iterates over the keys, a page at a time.",
+    "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+)
+def scan(session: Session, arguments: Arguments) -> bytes | Plan:
+    options = deque(arguments)
+    text = options.popleft()
+    # Like strtoul, accept a sign and an empty string.
+    match = _CURSOR.fullmatch(text)
+    number = _CURSOR_MAX + 1 if match is None else int((match[1] or b"") + (match[2] or b"0"))
+    if abs(number) > _CURSOR_MAX:
+        raise CommandError("ERR invalid cursor")
+    pattern, wanted = b"*", b"string"
+    count = 10
+    while options:
+        option = options.popleft().upper()
+        if option not in (b"MATCH", b"COUNT", b"TYPE") or not options:
+            raise CommandError(SYNTAX_ERROR)
+        value = options.popleft()
+        if option == b"MATCH":
+            pattern = value
+        elif option == b"TYPE":
+            wanted = value.lower()
+        else:
+            count = integer(value)
+            if count < 1:
+                raise CommandError(SYNTAX_ERROR)
+    start, end = prefix_of(pattern)
+    if number:
+        known = _CURSORS.find(number)
+        if known is None:
+            raise CommandError("ERR invalid cursor: it has expired or belongs to another node; scan again from 0")
+        start = max(start, known[0])
+        count = max(count, known[1])
+    matches = matcher(pattern, session.host.key_bytes_max)
+    return _Scan(end, count, matches if wanted == b"string" else None).page(start, min(count, PAGE_KEYS_MAX))
+
+
+class _Scan:
+    """One SCAN call: examines `count` keys and returns those that match. If `matches` is None, none do."""
+
+    def __init__(self, end: bytes | None, count: int, matches: Callable[[bytes], object] | None) -> None:
+        self._end = end
+        self._count = self._left = count
+        self._matches = matches
+        self._pages_left = _PAGES_MAX
+        self._shown: list[bytes] = []
+
+    def page(self, start: bytes, limit: int) -> Plan:
+        operation = ScanOperation(start, self._end, keys_only=True, limit=limit)
+        return Plan([operation], lambda results, _: failure(results[0]) or self._take(operation, limit))
+
+    def _take(self, operation: ScanOperation, limit: int) -> bytes | Plan:
+        keys = [item.key for item in operation.items]
+        following = operation.following
+        left = self._left = self._left - len(keys)
+        if left < 0:
+            following = keys[left]
+            keys = keys[:left]
+        if self._matches is not None:
+            # Match page by page, because a slow pattern blocks the event loop.
+            self._shown += filter(self._matches, keys)
+        if left > 0 and following is not None and self._pages_left:
+            # The page had too few live keys, so read another.
+            self._pages_left -= 1
+            return self.page(following, next_limit(limit, len(keys), left))
+        # A page costs a quorum round trip whatever its size, and COUNT is only a hint, so the size doubles on each
+        # call.
+        cursor = _CURSORS.begin(following, min(2 * self._count, PAGE_KEYS_MAX)) if following is not None else 0
+        return replies.array([replies.bulk(b"%d" % cursor), replies.bulks(self._shown)])
+
+
+class _Flush(PageConsumer):
+    """Deletes the keys of each page before reading the next."""
+
+    deleted = 0
+
+    def failure(self, result: Result) -> bytes | None:
+        return write_failure([result], self.deleted > 0)
+
+    def __call__(self, keys: list[bytes], following: bytes | None, protocol: int) -> bytes | Plan:
+        def take(results: list[Result], protocol: int) -> bytes | None:
+            failed = write_failure(results, self.deleted > 0)
+            self.deleted += sum([result.status == OK for result in results])
+            return failed
+
+        def next_page(protocol: int) -> bytes | Plan:
+            return replies.OK if following is None else _every_page(following, self.end, self)
+
+        return in_windows(keys, each_key(DELETE), take, next_page) if keys else next_page(protocol)
+
+
+def _flush(session: Session, arguments: Arguments) -> Plan:
+    check_flush_mode(arguments, SYNTAX_ERROR)
+    return _every_page(b"", None, _Flush(None))
+
+
+command("flushall", -1, "write", NO_KEY, "server", "1.0.0", "Deletes all keys, not atomically.", "[ASYNC|SYNC]")(_flush)
+command("flushdb", -1, "write", NO_KEY, "server", "1.0.0", "Deletes all keys, not atomically.", "[ASYNC|SYNC]")(_flush)

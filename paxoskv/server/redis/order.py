@@ -1,0 +1,190 @@
+"""Ordering rules for the commands of one connection.
+
+Redis runs commands serially. Here that would cost a quorum round trip each, so they run concurrently under three rules:
+
+- Commands on one key keep their order, so a client reads its own writes. Unconditional writes are still submitted
+  together, because the engine applies them in submission order. Consecutive blocked reads share one operation.
+- Commands on different keys with the same hash tag run one after another.
+- A deletion waits for all earlier commands except deletions, because it may release a lock that guards them. It stops
+  waiting if an unconditional write to its key follows, since locks are not acquired that way. A script or
+  transaction that turns out to delete its key is deferred without effect, and runs again as a deletion.
+
+Commands on other keys may overtake a blocked single-key command. No command waits for a later one.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from paxoskv.core.operations import EXPIRE, EXPIRY_MAX, GET, RENEW, Operation
+from paxoskv.core.results import Result
+from paxoskv.core.slots import hash_tag
+from paxoskv.server.redis.atomic.executor import Job
+from paxoskv.server.redis.commands.expiry import FIRST_MS
+from paxoskv.server.redis.commands.table import Call, Plan, SingleCall
+from paxoskv.server.redis.host import Host
+
+OPERATION_S_MAX: Final = 3.0
+"""Operation timeout. It is below five seconds, after which redis-py resends a command."""
+EXCLUSIVE: Final = -1
+_SHARED_BYTES: Final = 1024 * 1024
+IN_FLIGHT: Final = Operation(GET, b"")
+"""Placeholder for a call's operation after it has started."""
+
+
+class Order:
+    """Decides when each of `calls` starts. Results are addressed to `connection`."""
+
+    def __init__(self, connection: object, calls: deque[Call], host: Host) -> None:
+        self.busy: dict[bytes, int] = {}
+        """For each key in use, the number of unconditional writes in flight, or EXCLUSIVE."""
+        self.blocked: dict[bytes, deque[SingleCall]] = {}
+        """Calls waiting for a busy key, oldest first."""
+        self.deletions: dict[bytes, SingleCall] = {}
+        """Deletions that have acquired their key and wait for earlier commands."""
+        self.ready: list[Operation] = []
+        """Operations to submit to the host."""
+        self.ready_jobs: list[Job] = []
+        """Scripts and transactions to submit to the executor."""
+        self.tagged: dict[bytes, set[bytes]] = {}
+        """The busy keys that have a hash tag, by tag."""
+        self._connection = connection
+        self._calls = calls
+        self._host = host
+        self._waiting_since_ms: dict[SingleCall, int] = {}
+        """Wall-clock time at which each call with a relative expiry was blocked."""
+
+    def add(self, call: SingleCall, now: float) -> None:
+        """Start the newest call, or block it on its key."""
+        self._add_tag(call.key)
+        if call.key in self.blocked or not self._try_acquire(call, now):
+            self.blocked.setdefault(call.key, deque()).append(call)
+            if call.has_ttl:
+                self._waiting_since_ms[call] = self._host.wall_ms()
+
+    def defer(self, call: SingleCall) -> None:
+        """Run a job again when it may delete its key. It keeps the key meanwhile."""
+        call.deletes = True
+        if self._connection is not None:
+            self.deletions[call.key] = call
+
+    def is_tag_busy(self, keys: Iterable[bytes]) -> bool:
+        """Whether one of the keys shares its hash tag with a different key that is in use."""
+        for key in keys:
+            tag = hash_tag(key)
+            sharing = self.tagged.get(tag)
+            if (sharing and (len(sharing) > 1 or key not in sharing)) or (tag != key and tag in self.busy):
+                return True
+        return False
+
+    def _add_tag(self, key: bytes) -> None:
+        tag = hash_tag(key)
+        if tag != key:
+            self.tagged.setdefault(tag, set()).add(key)
+
+    def _remove_tag(self, key: bytes) -> None:
+        tag = hash_tag(key)
+        if tag != key:
+            self.tagged[tag].remove(key)
+            if not self.tagged[tag]:
+                del self.tagged[tag]
+
+    def is_any_busy(self, keys: Sequence[bytes]) -> bool:
+        return not self.busy.keys().isdisjoint(keys)
+
+    def try_reserve(self, plan: Plan, keys: Sequence[bytes]) -> bool:
+        """Reserve the keys of a plan. Return False, reserving none, if the plan must wait."""
+        if self.busy and (self.is_any_busy(keys) or (plan.deletes and not self._may_delete())):
+            return False
+        # A repeated key is reserved once. Releasing it twice would drop the next command's reservation.
+        reserved = dict.fromkeys(keys, EXCLUSIVE)
+        plan.keys = tuple(reserved)
+        self.busy.update(reserved)
+        for key in reserved:
+            self._add_tag(key)
+        return True
+
+    def _try_acquire(self, call: SingleCall, now: float) -> bool:
+        operation = call.operation
+        count = self.busy.get(call.key, 0)
+        is_change = operation.condition is None and operation.kind != GET and not call.deletes
+        if is_change and count >= 0:
+            self.busy[call.key] = count + 1
+        elif count:
+            sets_anew = is_change and operation.kind not in (EXPIRE, RENEW)
+            if sets_anew and (deletion := self.deletions.pop(call.key, None)) is not None:
+                self._start(deletion, deletion, now)
+            return False
+        else:
+            self.busy[call.key] = EXCLUSIVE
+            if call.deletes:
+                self.deletions[call.key] = call
+                return True
+        self._start(call, call, now)
+        return True
+
+    def _start(self, call: SingleCall, waiting: SingleCall | list[SingleCall], now: float) -> None:
+        operation = call.operation
+        if call.has_ttl and call in self._waiting_since_ms:
+            assert operation.expiry is not None
+            waited_ms = self._host.wall_ms() - self._waiting_since_ms.pop(call)
+            operation.expiry = min(max(operation.expiry + waited_ms, FIRST_MS), EXPIRY_MAX)
+        operation.deadline = now + OPERATION_S_MAX
+        operation.reply = (self._connection, waiting)
+        if isinstance(operation, Job):
+            operation.program.may_delete = call.deletes or self._calls[0] is call
+            self.ready_jobs.append(operation)
+            return
+        # Breaks a reference cycle. Collecting these cycles would take a tenth of the CPU time under load.
+        call.operation = IN_FLIGHT
+        self.ready.append(operation)
+
+    def share(self, reads: list[SingleCall], result: Result) -> list[SingleCall]:
+        """Return the reads that get this result. Each reply copies the value, so large values serve fewer reads."""
+        value = result.value
+        count = max(1, _SHARED_BYTES // len(value)) if type(value) is bytes and value else len(reads)
+        if count < len(reads) and self._connection is not None:
+            self.blocked.setdefault(reads[0].key, deque()).extendleft(reversed(reads[count:]))
+        return reads[:count]
+
+    def release(self, key: bytes) -> None:
+        """Release one call's hold on a key, and start the calls that this unblocks."""
+        count = self.busy.pop(key)
+        if count > 1:
+            self.busy[key] = count - 1
+        elif key in self.blocked:
+            self._start_blocked(key, self.blocked[key], self._host.now())
+        if self.tagged and key not in self.busy:
+            self._remove_tag(key)
+
+    def _start_blocked(self, key: bytes, waiting: deque[SingleCall], now: float) -> None:
+        reads: list[SingleCall] = []
+        while waiting and waiting[0].operation.kind == GET:
+            reads.append(waiting.popleft())
+        if reads:
+            self.busy[key] = EXCLUSIVE
+            self._start(reads[0], reads, now)
+        while waiting and self._try_acquire(waiting[0], now):
+            waiting.popleft()
+        if not waiting:
+            del self.blocked[key]
+
+    def _may_delete(self) -> bool:
+        """Whether every unfinished call is a deletion."""
+        return all([call.deletes or call.reply is not None for call in self._calls])
+
+    def start_deletions(self) -> None:
+        """Start the deletions that no longer wait for an earlier command."""
+        now = self._host.now()
+        for call in self._calls:
+            if not call.deletes and call.reply is None:
+                return
+            if type(call) is SingleCall and self.deletions.get(call.key) is call:
+                del self.deletions[call.key]
+                self._start(call, call, now)
+
+    def close(self) -> None:
+        """Drop the calls that have not started, because the client has disconnected."""
+        self.blocked.clear()
+        self.deletions.clear()
+        self._connection = None  # Breaks a reference cycle.

@@ -1,0 +1,30 @@
+"""Which commands a connection may run.
+
+The dispatcher checks each operation on a key. This module covers the commands that have no key, and refuses a command
+as a whole before part of it could run.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from paxoskv.server.redis.commands.table import Command, CommandError
+from paxoskv.server.redis.session import Session
+
+CHANGES_USER: Final = frozenset(("auth", "hello", "reset"))
+"""These wait for earlier commands, which must run with the rights that they were sent under."""
+_ADMIN_ONLY: Final = frozenset(("flushall", "flushdb", "script|flush", "function|flush"))
+
+
+def check_command(session: Session, spec: Command) -> None:
+    """Raise CommandError if the command needs a login or the admin right that the session lacks."""
+    access = session.access
+    if not access.is_authenticated and "no_auth" not in spec.flags:
+        raise CommandError("NOAUTH Authentication required.")
+    if not access.is_admin and ("admin" in spec.flags or spec.name in _ADMIN_ONLY):
+        raise CommandError(f"NOPERM the '{spec.name}' command needs the admin right")
+
+
+def check_writes(session: Session, spec: Command, keys: Sequence[bytes]) -> None:
+    """Raise CommandError if the command writes to a key without the write right."""
+    if "write" in spec.flags and not all([session.access.may_write(key) for key in keys]):
+        raise CommandError("NOPERM this user has no write right for one of the keys")

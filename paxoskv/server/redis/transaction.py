@@ -1,0 +1,19 @@
+"""What a connection collects between WATCH or MULTI and EXEC."""
+
+from paxoskv.server.redis.atomic.messages import Program
+
+
+class Transaction:
+    """A transaction that has not been executed."""
+
+    def __init__(self) -> None:
+        self.program = Program([], 2, is_transaction=True)
+        """A pipelined WATCH may fill in its version after EXEC was parsed, but always before EXEC runs."""
+        self.keys: set[bytes] = set()
+        """The watched and used keys. More than one is an error."""
+        self.commands: list[list[bytes]] = []
+        self.size = 0
+        self.slow_commands = 0
+        """Number of queued commands, such as INFO, that EXEC runs on the event loop."""
+        self.failed = False
+        """Whether a command was refused, so that EXEC must abort."""
