@@ -175,8 +175,8 @@ def explore(
             "this is the compiled build, whose engines cannot be copied; explore with the "
             "interpreted one, as `make test` or `pip install` make it"
         )
-    from paxoskv.sim.explore import explore as run
-    from paxoskv.sim.world import Bounds
+    from paxoskv.sim.explore.search import explore as run
+    from paxoskv.sim.explore.world import Bounds
 
     for node, _ in operations:
         if not 1 <= node <= nodes:

@@ -18,7 +18,7 @@ from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
-    from paxoskv.sim.run import Report, Simulations, Totals
+    from paxoskv.sim.engine.run import Report, Simulations, Totals
     from paxoskv.sim.system.seeds import SystemSimulations
 
 _FAILURES_MAX = 10
@@ -123,7 +123,7 @@ def simulate(
     turn_s, cache_bytes and journal_bytes. faults=0,1 keeps only the first two faults, and faults= removes all. With
     --system the parameters differ; an unknown name lists them.
     """
-    from paxoskv.sim import run
+    from paxoskv.sim.engine import run
 
     check_asserts()
     if system and (trace or swarm):
@@ -195,9 +195,9 @@ def simulate(
 def _reports(
     simulations: "Simulations | SystemSimulations", seeds: range, jobs: int, record: Path | None
 ) -> "Iterator[Report]":
-    from paxoskv.sim import run
-    from paxoskv.sim.configuration import Configuration
-    from paxoskv.sim.trace import Trace
+    from paxoskv.sim.engine import run
+    from paxoskv.sim.engine.configuration import Configuration
+    from paxoskv.sim.engine.trace import Trace
 
     # Validate the options on the first seed before anything runs or is written.
     first = simulations.configuration(seeds[0])

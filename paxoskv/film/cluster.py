@@ -13,15 +13,15 @@ from paxoskv.core import errors, operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.sim import configuration as configurations
-from paxoskv.sim.configuration import Configuration, Fault, Wire, draw
-from paxoskv.sim.modes import mode_of
-from paxoskv.sim.network import Network
-from paxoskv.sim.replica import Replica
-from paxoskv.sim.simulation import FAILED, OK, UNKNOWN, Call
-from paxoskv.sim.timeline import Timeline
-from paxoskv.sim.trace import Trace
-from paxoskv.workload import Request
+from paxoskv.sim.engine import configuration as configurations
+from paxoskv.sim.engine.configuration import Configuration, Fault, Wire, draw
+from paxoskv.sim.engine.modes import mode_of
+from paxoskv.sim.engine.network import Network
+from paxoskv.sim.engine.replica import Replica
+from paxoskv.sim.engine.simulation import FAILED, OK, UNKNOWN, Call
+from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.engine.trace import Trace
+from paxoskv.sim.workload import Request
 
 MS: Final = 0.001
 """One millisecond, in seconds."""

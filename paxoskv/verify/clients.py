@@ -10,7 +10,7 @@ import paxoskv
 from paxoskv.check.history import History, Operation
 from paxoskv.core import operations
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
-from paxoskv.workload import Request, Workload
+from paxoskv.sim.workload import Request, Workload
 
 _TIMEOUTS_S: Final = (0.3, 2.0)
 _THINK_S: Final = 0.01

@@ -41,7 +41,7 @@ def test_what_failed_comes_back_from_another_process() -> None:
     """It could not be unpickled there, and the run never ended."""
     code = """
 import multiprocessing
-from paxoskv.sim.simulation import Failure
+from paxoskv.sim.engine.simulation import Failure
 if __name__ == "__main__":
     with multiprocessing.get_context("spawn").Pool(1) as pool:
         print(pool.apply(Failure, ("liveness", "stuck")))

@@ -9,8 +9,8 @@ from harness.browser import Page, page_or_skip
 
 from paxoskv.film import Reel, make_reel, write_html
 from paxoskv.film.scenarios import SCENARIOS, perform
-from paxoskv.sim import run
-from paxoskv.sim.trace import Trace
+from paxoskv.sim.engine import run
+from paxoskv.sim.engine.trace import Trace
 from paxoskv.wire.trace import reading
 from paxoskv.wire.trace.reading import Event
 

@@ -2,9 +2,9 @@
 
 import hashlib
 
-from paxoskv.sim.configuration import draw
-from paxoskv.sim.simulation import Simulation
-from paxoskv.sim.trace import Trace
+from paxoskv.sim.engine.configuration import draw
+from paxoskv.sim.engine.simulation import Simulation
+from paxoskv.sim.engine.trace import Trace
 
 
 def digest(seed: int, mode: str) -> str:

@@ -215,7 +215,7 @@ RAFT = (
     Mutant(
         "journal replay that skips the last frame",
         "3.8",
-        "paxoskv.sim.replica:Replica.start",
+        "paxoskv.sim.engine.replica:Replica.start",
         "for row in [(), *rows]:",
         "for row in [(), *rows[:-1]]:",
     ),

@@ -13,7 +13,7 @@ from paxoskv.core.operations import APPEND, DELETE, INCR, OK, PUT, Operation
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import MAP_KEY, is_system_key
 from paxoskv.paxos.messages import Accepted, GcRequest, SyncRequest
-from paxoskv.sim.run import Simulations, Totals
+from paxoskv.sim.engine.run import Simulations, Totals
 
 KEYS = sorted(b"key %d" % number for number in range(70))
 

@@ -28,11 +28,11 @@ from paxoskv.local.launcher import prepare
 from paxoskv.server import config
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.membership.standby import StandbyProtocol
+from paxoskv.sim.workload import Workload
 from paxoskv.verify.clients import CallRecorder
 from paxoskv.wire import users
 from paxoskv.wire.members import Candidate, JoinRequest, Remove, SetReplicas
 from paxoskv.wire.security.users import Rights
-from paxoskv.workload import Workload
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 

@@ -14,9 +14,9 @@ from harness.raft_mutants import RAFT, RAFT_RARE
 from paxoskv.core import operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.results import Result
-from paxoskv.sim.canonical import Naming
-from paxoskv.sim.explore import begin, explore, steps
-from paxoskv.sim.world import Bounds, World
+from paxoskv.sim.explore.canonical import Naming
+from paxoskv.sim.explore.search import begin, explore, steps
+from paxoskv.sim.explore.world import Bounds, World
 
 # Nobody asks at node 3, where this key has its home.
 INCR = (operations.INCR, b"b", 1, None)

@@ -4,7 +4,7 @@ import random
 from dataclasses import fields
 
 from paxoskv.core.limits import Capacity
-from paxoskv.sim.limits import draw_capacity
+from paxoskv.sim.engine.limits import draw_capacity
 
 
 def test_each_drawn_limit_is_tiny_in_some_runs_and_the_default_in_others() -> None:

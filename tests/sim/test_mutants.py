@@ -26,8 +26,8 @@ from harness.mutants import (
 )
 from harness.raft_mutants import RAFT
 
-from paxoskv.sim import run
-from paxoskv.sim.configuration import Configuration, add_moves, draw
+from paxoskv.sim.engine import run
+from paxoskv.sim.engine.configuration import Configuration, add_moves, draw
 
 # By mode and mutant: a seed (default 0), or separate seeds for the configuration and the schedule.
 SEEDS = Path(__file__).with_name("mutant_seeds.json")

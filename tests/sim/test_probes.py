@@ -6,8 +6,8 @@ from itertools import count, islice
 import pytest
 
 from paxoskv.core.probes import probe_counts
-from paxoskv.sim import run
-from paxoskv.sim.configuration import Configuration
+from paxoskv.sim.engine import run
+from paxoskv.sim.engine.configuration import Configuration
 
 RUNS_MAX = 150
 

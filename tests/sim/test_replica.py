@@ -8,11 +8,11 @@ from unittest.mock import Mock
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Effects
 from paxoskv.paxos.messages import Message
-from paxoskv.sim.configuration import draw
-from paxoskv.sim.modes import mode_of
-from paxoskv.sim.network import Network
-from paxoskv.sim.replica import Replica
-from paxoskv.sim.timeline import Timeline
+from paxoskv.sim.engine.configuration import draw
+from paxoskv.sim.engine.modes import mode_of
+from paxoskv.sim.engine.network import Network
+from paxoskv.sim.engine.replica import Replica
+from paxoskv.sim.engine.timeline import Timeline
 
 _TICKS = 10_000
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 from harness.mutants import Mutant, planted
 
-from paxoskv.sim import run
-from paxoskv.sim.configuration import draw
+from paxoskv.sim.engine import run
+from paxoskv.sim.engine.configuration import draw
 
 pytestmark = pytest.mark.parametrize("mode", ["paxos", "raft"])
 

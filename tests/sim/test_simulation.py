@@ -9,10 +9,10 @@ import pytest
 from harness.digests import digest
 from harness.mutants import Mutant, planted
 
-from paxoskv.sim import run
-from paxoskv.sim.configuration import Fault, draw, fault_kinds
-from paxoskv.sim.simulation import Simulation
-from paxoskv.sim.trace import Trace
+from paxoskv.sim.engine import run
+from paxoskv.sim.engine.configuration import Fault, draw, fault_kinds
+from paxoskv.sim.engine.simulation import Simulation
+from paxoskv.sim.engine.trace import Trace
 
 MODES = ("paxos", "raft")
 

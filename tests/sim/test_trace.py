@@ -4,9 +4,9 @@ import json
 
 from harness.mutants import PAXOS, planted
 
-from paxoskv.sim import run
-from paxoskv.sim.configuration import draw
-from paxoskv.sim.trace import Trace
+from paxoskv.sim.engine import run
+from paxoskv.sim.engine.configuration import draw
+from paxoskv.sim.engine.trace import Trace
 from paxoskv.wire.trace import reading
 
 SEEDS_MAX = 100

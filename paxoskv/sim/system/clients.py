@@ -11,7 +11,7 @@ from paxoskv.core import operations
 from paxoskv.core.errors import ConditionFailed, PaxosKVError
 from paxoskv.sim.system.history import LEDGER_PREFIX
 from paxoskv.sim.system.world import World, new_client
-from paxoskv.workload import Request, Workload
+from paxoskv.sim.workload import Request, Workload
 
 DATA_PREFIX: Final = b"data/"
 COLD_PREFIX: Final = b"cold/"

@@ -8,7 +8,7 @@ from typing import Final
 
 from paxoskv import check
 from paxoskv.check.history import Answer, Argument, Operation
-from paxoskv.sim.simulation import Failure
+from paxoskv.sim.engine.simulation import Failure
 from paxoskv.sim.system.loop import Scheduler
 
 LEDGER_PREFIX: Final = b"ledger/"

@@ -9,7 +9,7 @@ from paxoskv.core import operations
 from paxoskv.core.address import Address
 from paxoskv.sim.system.clients import LEDGERS
 from paxoskv.sim.system.nodes import Cluster
-from paxoskv.workload import Request, Workload
+from paxoskv.sim.workload import Request, Workload
 
 _KEY_PREFIX: Final = b"redis/"
 _CONNECT_S: Final = 0.5

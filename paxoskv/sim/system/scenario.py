@@ -5,8 +5,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from paxoskv.core.limits import Capacity
-from paxoskv.sim.limits import draw_capacity
-from paxoskv.workload import MIXES
+from paxoskv.sim.engine.limits import draw_capacity
+from paxoskv.sim.workload import MIXES
 
 # Relative frequencies. `faults.Nemesis` and `commands.Operator` have a method for each.
 FAULTS: Final = {

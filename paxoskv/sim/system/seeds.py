@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from paxoskv.sim.run import Report, keep_faults
+from paxoskv.sim.engine.run import Report, keep_faults
 from paxoskv.sim.system.scenario import OPERATIONS, Scenario, draw
 from paxoskv.sim.system.simulation import simulate
 

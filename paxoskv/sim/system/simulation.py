@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from paxoskv.client.client import Client
 from paxoskv.core.probes import probe_counts
-from paxoskv.sim.run import Report
+from paxoskv.sim.engine.run import Report
 from paxoskv.sim.system import redis_client
 from paxoskv.sim.system.branches import RARE_BRANCHES
 from paxoskv.sim.system.clients import DATA_PREFIX, NativeWorkload, draw_client
@@ -23,7 +23,7 @@ from paxoskv.sim.system.nodes import Cluster
 from paxoskv.sim.system.recovery import Recovery, Stalled
 from paxoskv.sim.system.scenario import FAULTS, Fault, Scenario
 from paxoskv.sim.system.world import World
-from paxoskv.workload import Workload
+from paxoskv.sim.workload import Workload
 
 _FORMATION_S_MAX: Final = 10.0
 _CLIENTS_END_S_MAX: Final = 60.0

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from paxoskv.client.client import Client, connect
-from paxoskv.sim.simulation import Failure
+from paxoskv.sim.engine.simulation import Failure
 from paxoskv.sim.system.history import History
 from paxoskv.sim.system.loop import Host, ProcessLoop, Scheduler
 from paxoskv.sim.system.network import Network

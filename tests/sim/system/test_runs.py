@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from paxoskv.cli import main
-from paxoskv.sim import run
+from paxoskv.sim.engine import run
 from paxoskv.sim.system.branches import RARE_BRANCHES
 from paxoskv.sim.system.scenario import Fault, draw
 from paxoskv.sim.system.seeds import SystemSimulations

@@ -21,19 +21,19 @@ from paxoskv.core.probes import probe_counts
 from paxoskv.core.results import Result
 from paxoskv.core.scan import Item, ScanOperation, after
 from paxoskv.core.slots import key_slot
-from paxoskv.sim import configuration as configurations
-from paxoskv.sim.configuration import Configuration, Fault
-from paxoskv.sim.members import Members
-from paxoskv.sim.mode import State
-from paxoskv.sim.modes import mode_of
-from paxoskv.sim.moves import Moves
-from paxoskv.sim.network import Network
-from paxoskv.sim.replica import Replica
-from paxoskv.sim.retries import RetryableCall, RetryingClients
-from paxoskv.sim.timeline import Timeline
-from paxoskv.sim.trace import Trace
-from paxoskv.sim.watchers import Watcher, WatchHost
-from paxoskv.workload import Request, Workload
+from paxoskv.sim.engine import configuration as configurations
+from paxoskv.sim.engine.configuration import Configuration, Fault
+from paxoskv.sim.engine.members import Members
+from paxoskv.sim.engine.mode import State
+from paxoskv.sim.engine.modes import mode_of
+from paxoskv.sim.engine.moves import Moves
+from paxoskv.sim.engine.network import Network
+from paxoskv.sim.engine.replica import Replica
+from paxoskv.sim.engine.retries import RetryableCall, RetryingClients
+from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.engine.trace import Trace
+from paxoskv.sim.engine.watchers import Watcher, WatchHost
+from paxoskv.sim.workload import Request, Workload
 
 OK: Final = "ok"
 FAILED: Final = "failed"

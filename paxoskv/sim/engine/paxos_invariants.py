@@ -16,7 +16,7 @@ from paxoskv.paxos.messages import GcRequest, Message, Proposals, Purged, SyncPa
 from paxoskv.paxos.records import Record, Records
 from paxoskv.paxos.recovery import FLOOR_KEY
 from paxoskv.paxos.register import is_tombstone
-from paxoskv.sim.disk import Disk
+from paxoskv.sim.engine.disk import Disk
 from paxoskv.wire import paxos
 
 _SAMPLED_CHANGES: Final = 64

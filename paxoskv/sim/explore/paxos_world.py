@@ -9,8 +9,8 @@ from paxoskv.paxos import describe
 from paxoskv.paxos.context import Timing
 from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.register import is_tombstone
-from paxoskv.sim import paxos_canonical
-from paxoskv.sim.world import FIRST, HELD, SETTLE_TICKS, Bounds, Ignored, Step, World
+from paxoskv.sim.explore import paxos_canonical
+from paxoskv.sim.explore.world import FIRST, HELD, SETTLE_TICKS, Bounds, Ignored, Step, World
 from paxoskv.wire import paxos, peer
 
 _TICK_S: Final = 0.25

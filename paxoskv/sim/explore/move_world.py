@@ -10,10 +10,10 @@ from paxoskv.core.system_keys import MAP_KEY
 from paxoskv.paxos.ballot import round_of
 from paxoskv.paxos.messages import MapStatus, Reads, Versions
 from paxoskv.paxos.register import user_view
-from paxoskv.sim.canonical import namings
-from paxoskv.sim.paxos_world import PaxosWorld
-from paxoskv.sim.raft_world import RaftWorld
-from paxoskv.sim.world import SETTLE_TICKS, Bounds, Node, Step, World
+from paxoskv.sim.explore.canonical import namings
+from paxoskv.sim.explore.paxos_world import PaxosWorld
+from paxoskv.sim.explore.raft_world import RaftWorld
+from paxoskv.sim.explore.world import SETTLE_TICKS, Bounds, Node, Step, World
 from paxoskv.wire import peer
 
 

@@ -50,11 +50,11 @@ from paxoskv.paxos.propose.rounds import Rounds
 from paxoskv.paxos.read.reader import KeyRead, ReadBatch, Reader
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Record
-from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
+from paxoskv.sim.explore.canonical import Naming, Walk, attribute_names, digest, history
 from paxoskv.wire import paxos, peer
 
 if TYPE_CHECKING:
-    from paxoskv.sim.world import World
+    from paxoskv.sim.explore.world import World
 
 _REQUESTS: Final = (Proposals, Reads, Fetches, Forwards, GcRequest)
 _ANSWERS: Final = (Accepted, Promised, Refused, Versions, Registers, ForwardReplies, GcReply)

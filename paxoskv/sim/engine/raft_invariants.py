@@ -101,7 +101,7 @@ class _Node:
 
 
 class Properties:
-    """Checks a cluster of Raft engines. Implements `sim.mode.Watch`."""
+    """Checks a cluster of Raft engines. Implements `sim.engine.mode.Watch`."""
 
     def __init__(self) -> None:
         self._nodes: dict[int, _Node] = {}

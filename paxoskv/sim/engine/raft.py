@@ -9,10 +9,10 @@ from paxoskv.core.limits import Flow
 from paxoskv.raft import describe, records
 from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.sim.configuration import Configuration
-from paxoskv.sim.disk import Disk
-from paxoskv.sim.mode import VALUE_BYTES_MAX, Mode
-from paxoskv.sim.properties import Properties
+from paxoskv.sim.engine.configuration import Configuration
+from paxoskv.sim.engine.disk import Disk
+from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
+from paxoskv.sim.engine.raft_invariants import Properties
 from paxoskv.wire import raft
 
 

@@ -1,6 +1,6 @@
 """Bounded model checking: explores every interleaving of a few operations on the production engine.
 
-A state is a `sim.world.World`, identified by its canonical form (`sim.canonical`). Most steps change one engine and
+A state is a `sim.explore.world.World`, identified by its canonical form (`sim.explore.canonical`). Most steps change one engine and
 share the others with the parent state. The search is breadth-first, so it finds a shortest counterexample.
 """
 
@@ -17,13 +17,13 @@ from paxoskv.core import errors, operations
 from paxoskv.core.operations import Argument
 from paxoskv.core.results import Result
 from paxoskv.core.text import shown
-from paxoskv.sim.history import outcome_of
-from paxoskv.sim.move_world import PaxosMoveWorld, RaftMoveWorld, RivalsWorld
-from paxoskv.sim.paxos_world import PaxosWorld
-from paxoskv.sim.raft_world import RaftWorld
-from paxoskv.sim.world import HELD, Bounds, Step, World
+from paxoskv.sim.engine.history import outcome_of
+from paxoskv.sim.explore.move_world import PaxosMoveWorld, RaftMoveWorld, RivalsWorld
+from paxoskv.sim.explore.paxos_world import PaxosWorld
+from paxoskv.sim.explore.raft_world import RaftWorld
+from paxoskv.sim.explore.world import HELD, Bounds, Step, World
+from paxoskv.sim.workload import Request
 from paxoskv.wire import peer
-from paxoskv.workload import Request
 
 _OK_MAX: Final = operations.ERROR_STATUS_MIN
 

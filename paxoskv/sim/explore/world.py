@@ -1,6 +1,6 @@
 """One state of the model checker: a cluster's engines and disks, and the frames in flight.
 
-`sim.paxos_world` and `sim.raft_world` supply the engine-specific parts.
+`sim.explore.paxos_world` and `sim.explore.raft_world` supply the engine-specific parts.
 """
 
 import copy
@@ -17,10 +17,10 @@ from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.engine import Engine
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.sim.canonical import Naming, namings
-from paxoskv.sim.mode import Watch
+from paxoskv.sim.engine.mode import Watch
+from paxoskv.sim.explore.canonical import Naming, namings
+from paxoskv.sim.workload import Request
 from paxoskv.wire import peer
-from paxoskv.workload import Request
 
 _CLUSTER: Final = "explored"
 _FRAME_BYTES_MAX: Final = 1 << 20
@@ -56,7 +56,7 @@ class Bounds:
     symmetric: bool = True
     """Symmetry reduction: merge states that differ only by a permutation of the nodes without clients."""
     begin: str = "elected"
-    """Raft: the initial state, one of `sim.raft_world.BEGINNINGS`."""
+    """Raft: the initial state, one of `sim.explore.raft_world.BEGINNINGS`."""
     move_to: tuple[int, ...] = ()
     """Start near the end of a move to these members. The ids of those that join continue from `nodes`."""
     aborts: int = 1

@@ -13,9 +13,9 @@ from paxoskv.core.limits import Flow
 from paxoskv.raft import describe
 from paxoskv.raft.context import Timing
 from paxoskv.raft.engine import RaftEngine
-from paxoskv.sim import raft_canonical
-from paxoskv.sim.properties import Properties
-from paxoskv.sim.world import FIRST, SETTLE_TICKS, Bounds, Ignored, Step, World
+from paxoskv.sim.engine.raft_invariants import Properties
+from paxoskv.sim.explore import raft_canonical
+from paxoskv.sim.explore.world import FIRST, SETTLE_TICKS, Bounds, Ignored, Step, World
 from paxoskv.wire import peer, raft
 
 HEARTBEAT_S: Final = 1.0

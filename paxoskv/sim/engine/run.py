@@ -12,10 +12,18 @@ from dataclasses import dataclass, fields, replace
 from multiprocessing import resource_tracker
 from typing import Any, Final, Protocol, TypeVar
 
-from paxoskv.sim import history
-from paxoskv.sim.configuration import Configuration, Wire, add_moves, add_rare_paths, add_retries, draw, draw_swarm
-from paxoskv.sim.simulation import Failure, Simulation
-from paxoskv.sim.trace import Trace
+from paxoskv.sim.engine import history
+from paxoskv.sim.engine.configuration import (
+    Configuration,
+    Wire,
+    add_moves,
+    add_rare_paths,
+    add_retries,
+    draw,
+    draw_swarm,
+)
+from paxoskv.sim.engine.simulation import Failure, Simulation
+from paxoskv.sim.engine.trace import Trace
 
 FaultT = TypeVar("FaultT")
 

@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from paxoskv.core.limits import Capacity, Retention
-from paxoskv.sim.limits import draw_capacity
-from paxoskv.workload import MIXES
+from paxoskv.sim.engine.limits import draw_capacity
+from paxoskv.sim.workload import MIXES
 
 OPERATIONS_DEFAULT: Final = 300
 

@@ -17,13 +17,13 @@ from paxoskv.raft import messages
 from paxoskv.raft.election import CANDIDATE, PRE_CANDIDATE, Election
 from paxoskv.raft.engine import RaftEngine
 from paxoskv.raft.entry import Batch, Entry
-from paxoskv.sim.canonical import Naming, Walk, attribute_names, digest, history
-from paxoskv.sim.properties import Properties
-from paxoskv.sim.world import FIRST
+from paxoskv.sim.engine.raft_invariants import Properties
+from paxoskv.sim.explore.canonical import Naming, Walk, attribute_names, digest, history
+from paxoskv.sim.explore.world import FIRST
 from paxoskv.wire import peer, raft
 
 if TYPE_CHECKING:
-    from paxoskv.sim.raft_world import RaftWorld
+    from paxoskv.sim.explore.raft_world import RaftWorld
 
 # The election timeout is the longest, so all older times are equivalent.
 _PAST_S: Final = 4.0

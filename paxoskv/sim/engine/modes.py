@@ -2,8 +2,8 @@
 
 from collections.abc import Callable, Mapping
 
-from paxoskv.sim import paxos, raft
-from paxoskv.sim.mode import Mode
+from paxoskv.sim.engine import paxos, raft
+from paxoskv.sim.engine.mode import Mode
 
 _MODES: Mapping[str, Callable[[], Mode]] = {"paxos": paxos.mode, "raft": raft.mode}
 

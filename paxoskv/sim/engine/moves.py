@@ -5,10 +5,10 @@ from math import inf
 from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap, Member
-from paxoskv.sim.configuration import Configuration
-from paxoskv.sim.members import Members
-from paxoskv.sim.replica import Replica
-from paxoskv.sim.timeline import Timeline
+from paxoskv.sim.engine.configuration import Configuration
+from paxoskv.sim.engine.members import Members
+from paxoskv.sim.engine.replica import Replica
+from paxoskv.sim.engine.timeline import Timeline
 
 _NODES_MAX: Final = 7
 _POLL_S: Final = 0.02

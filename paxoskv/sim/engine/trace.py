@@ -6,15 +6,15 @@ from typing import TYPE_CHECKING, Any
 from paxoskv.core.engine import Engine
 from paxoskv.core.operations import KIND_NAMES
 from paxoskv.core.text import shown, text
-from paxoskv.sim.configuration import Configuration, Fault
-from paxoskv.sim.mode import Mode
-from paxoskv.sim.timeline import Timeline
+from paxoskv.sim.engine.configuration import Configuration, Fault
+from paxoskv.sim.engine.mode import Mode
+from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.workload import key_names
 from paxoskv.wire import peer
 from paxoskv.wire.trace.events import VERSION, Events
-from paxoskv.workload import key_names
 
 if TYPE_CHECKING:
-    from paxoskv.sim.simulation import Call
+    from paxoskv.sim.engine.simulation import Call
 
 
 class Trace(Events):

@@ -14,11 +14,11 @@ from paxoskv.paxos.engine import PaxosEngine
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import is_tombstone
-from paxoskv.sim.configuration import Configuration
-from paxoskv.sim.disk import Disk
-from paxoskv.sim.join_invariants import JoinInvariants
-from paxoskv.sim.mode import VALUE_BYTES_MAX, Mode
-from paxoskv.sim.paxos_invariants import RecoveryCheck, SyncInvariant
+from paxoskv.sim.engine.configuration import Configuration
+from paxoskv.sim.engine.disk import Disk
+from paxoskv.sim.engine.join_invariants import JoinInvariants
+from paxoskv.sim.engine.mode import VALUE_BYTES_MAX, Mode
+from paxoskv.sim.engine.paxos_invariants import RecoveryCheck, SyncInvariant
 from paxoskv.wire import paxos
 
 

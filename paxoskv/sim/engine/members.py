@@ -3,8 +3,8 @@
 from collections.abc import Callable
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.sim.configuration import Configuration
-from paxoskv.sim.replica import Replica
+from paxoskv.sim.engine.configuration import Configuration
+from paxoskv.sim.engine.replica import Replica
 
 
 class Members:

@@ -15,12 +15,12 @@ from paxoskv.core.interests import Interest
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import ScanOperation
-from paxoskv.sim.configuration import Configuration
-from paxoskv.sim.disk import Disk
-from paxoskv.sim.mode import Mode
-from paxoskv.sim.network import Network
-from paxoskv.sim.timeline import Timeline
-from paxoskv.sim.trace import Trace
+from paxoskv.sim.engine.configuration import Configuration
+from paxoskv.sim.engine.disk import Disk
+from paxoskv.sim.engine.mode import Mode
+from paxoskv.sim.engine.network import Network
+from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.engine.trace import Trace
 from paxoskv.wire import framing, peer
 
 CLUSTER: Final = "universe"

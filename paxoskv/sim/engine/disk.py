@@ -8,7 +8,7 @@ from typing import Any
 
 from paxoskv.core.engine import Scan
 from paxoskv.core.limits import HEAD_BYTES
-from paxoskv.sim.timeline import Timeline
+from paxoskv.sim.engine.timeline import Timeline
 
 _CHECKSUM_BYTES = 4
 

@@ -15,10 +15,10 @@ from paxoskv.core import errors, operations, retry
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.retry import Verdict, WriteCopies, WriteIds
-from paxoskv.sim.configuration import Configuration
-from paxoskv.sim.members import Members
-from paxoskv.sim.timeline import Timeline
-from paxoskv.workload import Request
+from paxoskv.sim.engine.configuration import Configuration
+from paxoskv.sim.engine.members import Members
+from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.workload import Request
 
 _COPIES_MAX: Final = 3
 _IDS_MAX: Final = 3

@@ -14,8 +14,8 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import Item
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
 from paxoskv.core.watch.view import Batch, View
-from paxoskv.sim.replica import Replica
-from paxoskv.sim.timeline import Timeline
+from paxoskv.sim.engine.replica import Replica
+from paxoskv.sim.engine.timeline import Timeline
 
 # Small enough for prefix watches to overflow.
 _DIRTY_KEYS_MAX: Final = 3
