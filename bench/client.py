@@ -10,7 +10,7 @@ from typing import Final
 import paxoskv
 from bench.measuring import Figures, command, in_turns, median_ratio, show
 from bench.scale_out import local_cluster, result_of, write_load
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire.net import loops
 
 _TASKS: Final = 256

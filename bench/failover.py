@@ -20,9 +20,9 @@ from typing import Final
 import paxoskv
 from bench.measuring import Figures, command, show
 from paxoskv.client.connection import Connection
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.server.monitoring.health import assess
-from paxoskv.verify import proxy
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.tools.verify import proxy
 from paxoskv.wire.net import collector
 
 FAULTS: Final = ("SIGKILL", "SIGSTOP", "hung disk", "partition")

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Final
 
 from bench.measuring import Figures, command, in_turns, show
-from paxoskv.compare import processes
-from paxoskv.compare.load import Load
-from paxoskv.compare.modes import Leaderless
-from paxoskv.compare.system import Layout
+from paxoskv.tools.compare import processes
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.modes import Leaderless
+from paxoskv.tools.compare.system import Layout
 
 _MB: Final = 1e6
 

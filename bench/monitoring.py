@@ -4,7 +4,7 @@ from functools import partial
 
 from bench.measuring import Figures, command, in_turns, median_ratio, show
 from bench.scale_out import _throughput, local_cluster
-from paxoskv.local.launcher import free_base_port
+from paxoskv.tools.local.launcher import free_base_port
 
 
 def measure(quick: bool) -> Figures:

@@ -8,7 +8,7 @@ import paxoskv
 from bench.measuring import Figures, command, show
 from bench.scale_out import local_cluster, result_of, write_load
 from paxoskv.client import members
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 
 def _replace(cluster: LocalCluster, old: int, new: int) -> tuple[float, float]:

@@ -32,10 +32,10 @@ from rich.table import Table
 from comparison.install import BUILD
 from comparison.systems.etcd import Etcd
 from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft
-from paxoskv.compare.load import Load, LoadFailed
-from paxoskv.compare.modes import Leaderless, Raft
-from paxoskv.compare.processes import Missing
-from paxoskv.compare.system import Layout, System
+from paxoskv.tools.compare.load import Load, LoadFailed
+from paxoskv.tools.compare.modes import Leaderless, Raft
+from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.system import Layout, System
 
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 _READY_S_MAX: Final = 10.0

@@ -13,7 +13,7 @@ from typing import Final
 
 import click
 
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 _CLIENTS: Final = 24
 _SCRIPT: Final = "EVAL \"return redis.call('incr', KEYS[1])\" 1 "

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.measuring import Figures, command, in_turns, median_ratio, show
-from paxoskv.local.launcher import LocalCluster, free_base_port, own_python, prepare
 from paxoskv.storage import datafile
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, own_python, prepare
 
 _CLUSTERS: Final = {
     "3 nodes, unsharded": (3, "paxos", None),

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from bench.measuring import Figures, command, in_turns, median_ratio, show
-from paxoskv.local.launcher import free_base_port, own_python
+from paxoskv.tools.local.launcher import free_base_port, own_python
 
 
 @contextlib.contextmanager

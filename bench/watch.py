@@ -9,7 +9,7 @@ from functools import partial
 import paxoskv
 from bench.measuring import Figures, command, in_turns, median_ratio, show
 from bench.scale_out import _throughput, local_cluster
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 
 async def _relative_delay(cluster: LocalCluster, writes: int) -> float:

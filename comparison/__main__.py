@@ -12,10 +12,10 @@ from comparison.install import BUILD
 from comparison.scenarios import ALL as SCENARIOS
 from comparison.systems import ALL as SYSTEMS
 from paxoskv.cli.ending import ended_by_sigterm
-from paxoskv.compare.report import content
-from paxoskv.compare.results import Results
-from paxoskv.compare.runner import Plan
-from paxoskv.compare.scenario import Pace
+from paxoskv.tools.compare.report import content
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.runner import Plan
+from paxoskv.tools.compare.scenario import Pace
 
 HERE: Final = Path(__file__).parent
 RESULTS: Final = HERE / "results" / "results.json"

@@ -11,7 +11,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from paxoskv.compare.processes import Missing
+from paxoskv.tools.compare.processes import Missing
 
 _BYTES: Final = 3 << 30
 

@@ -4,7 +4,7 @@ import statistics
 from typing import Any, Final
 
 from comparison.systems import ALL as SYSTEMS
-from paxoskv.compare.results import Results
+from paxoskv.tools.compare.results import Results
 
 _MEASURED_NODES: Final = 9
 _MACHINES: Final = (9, 30, 99)

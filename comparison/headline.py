@@ -4,8 +4,8 @@ import statistics
 from typing import Any, Final
 
 from comparison.report import table
-from paxoskv.compare.results import Results
-from paxoskv.compare.tables import format_number
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.tables import format_number
 
 _SYSTEMS: Final = {"leaderless": "Paxos mode", "raft": "Raft mode", "etcd": "etcd 3.4"}
 _WRITES: Final = {"mix": "writes", "connections": "shared"}

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from paxoskv.compare.load import Load
-from paxoskv.compare.processes import Missing, output
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.processes import Missing, output
 
 REPOSITORY: Final = Path(__file__).parents[1]
 BUILD: Final = REPOSITORY / "comparison" / ".build"

@@ -6,9 +6,9 @@ from typing import Final
 
 from comparison import extrapolation
 from comparison.scenarios import ALL
-from paxoskv.compare.report import content, svg, verdict
-from paxoskv.compare.results import Results
-from paxoskv.compare.tables import format_number
+from paxoskv.tools.compare.report import content, svg, verdict
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.tables import format_number
 
 _COMMANDS: Final = """\
     make compare                                                # everything, in about an hour

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Any
 
 from comparison.install import REPOSITORY
-from paxoskv.compare import processes, runner
-from paxoskv.compare.results import Results
-from paxoskv.compare.runner import Plan
+from paxoskv.tools.compare import processes, runner
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.runner import Plan
 
 
 def run(plan: Plan, path: Path, show: Callable[[str], None], *, resume: bool = False, again: bool = False) -> Results:

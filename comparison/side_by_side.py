@@ -22,10 +22,10 @@ from rich.table import Table
 from comparison.__main__ import Names
 from comparison.install import BUILD
 from comparison.systems import ALL as SYSTEMS
-from paxoskv.compare.load import Load, LoadFailed
-from paxoskv.compare.modes import Leaderless, Raft
-from paxoskv.compare.processes import Missing
-from paxoskv.compare.system import Layout, System
+from paxoskv.tools.compare.load import Load, LoadFailed
+from paxoskv.tools.compare.modes import Leaderless, Raft
+from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.system import Layout, System
 
 _FRESH_KEYS: Final = 1_000_000
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from paxoskv.local import launcher
+from paxoskv.tools.local import launcher
 
 _SLOW_FOLDERS = ("bench", "cli", "comparison", "compat", "server", "sim", "storage", "verify")
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
-from paxoskv.local.launcher import free_base_port
+from paxoskv.tools.local.launcher import free_base_port
 
 ROOT = Path(__file__).resolve().parents[1]
 

@@ -9,8 +9,8 @@ from multiprocessing.connection import Client, Connection
 from typing import Final
 
 from comparison.drivers.pysyncobj_node import Share
-from paxoskv.compare.load import Load
-from paxoskv.load.plan import Outcome
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.load.plan import Outcome
 
 _START_S: Final = 0.1
 _RESULT_S: Final = 3.0

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, replicated
 
-from paxoskv.compare.load import Load
-from paxoskv.load.plan import Outcome
-from paxoskv.load.timeline import Timeline
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.load.plan import Outcome
+from paxoskv.tools.load.timeline import Timeline
 
 _RETRY_S: Final = 0.005
 _EXPIRE_S: Final = 0.1

@@ -8,7 +8,7 @@ from comparison.scenarios.open_loop import Jitter, OfferedLoad
 from comparison.scenarios.recovery import Recovery
 from comparison.scenarios.slow_replica import SlowReplica
 from comparison.scenarios.ycsb import Ycsb
-from paxoskv.compare import scenarios
+from paxoskv.tools.compare import scenarios
 
 ALL: Final = scenarios.ALL | {
     each.name: each

@@ -3,10 +3,10 @@
 from pathlib import Path
 from typing import Final
 
-from paxoskv.compare.load import Load
-from paxoskv.compare.results import Results
-from paxoskv.compare.scenario import Scenario, Trial
-from paxoskv.compare.tables import Column, Table
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenario import Scenario, Trial
+from paxoskv.tools.compare.tables import Column, Table
 
 _KEYS: Final = 1000
 

@@ -4,10 +4,10 @@ import os
 from typing import Final
 
 from comparison import disks
-from paxoskv.compare.results import Results
-from paxoskv.compare.scenario import Trial
-from paxoskv.compare.scenarios.failure import CLOSED_LOOP_TIMEOUT_S, Failure
-from paxoskv.compare.system import Layout
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenario import Trial
+from paxoskv.tools.compare.scenarios.failure import CLOSED_LOOP_TIMEOUT_S, Failure
+from paxoskv.tools.compare.system import Layout
 
 _NO_OPEN_LOOP: Final = (
     f"has no open-loop driver, and shows only its outage, with a {CLOSED_LOOP_TIMEOUT_S:g} s timeout."

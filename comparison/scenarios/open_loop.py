@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from paxoskv.compare.load import Load
-from paxoskv.compare.results import Results
-from paxoskv.compare.scenario import Scenario, Trial
-from paxoskv.compare.tables import Column, Table
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenario import Scenario, Trial
+from paxoskv.tools.compare.tables import Column, Table
 
 _SUSTAINED_SHARE: Final = 0.9
 _JITTER_RATE: Final = 1000

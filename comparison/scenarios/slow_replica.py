@@ -3,12 +3,12 @@
 from typing import Final
 
 from comparison import disks
-from paxoskv.compare import machine
-from paxoskv.compare.load import Load
-from paxoskv.compare.results import Results
-from paxoskv.compare.scenario import Scenario, Trial
-from paxoskv.compare.system import Layout
-from paxoskv.compare.tables import Column, Table
+from paxoskv.tools.compare import machine
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenario import Scenario, Trial
+from paxoskv.tools.compare.system import Layout
+from paxoskv.tools.compare.tables import Column, Table
 
 _LINK_S: Final = 0.05
 _CASES: Final = {

@@ -8,8 +8,8 @@ from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft, Threade
 from comparison.systems.pysyncobj import PySyncObj
 from comparison.systems.redis import Redis
 from comparison.systems.zookeeper import ZooKeeper
-from paxoskv.compare.modes import Leaderless, Raft
-from paxoskv.compare.system import System
+from paxoskv.tools.compare.modes import Leaderless, Raft
+from paxoskv.tools.compare.system import System
 
 ALL: Final[dict[str, type[System]]] = {
     kind.name: kind

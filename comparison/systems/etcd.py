@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from comparison.install import apt, go_driver, go_load_command
-from paxoskv.compare import processes
-from paxoskv.compare.load import Load
-from paxoskv.compare.processes import output
-from paxoskv.compare.system import Layout, System
+from paxoskv.tools.compare import processes
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.processes import output
+from paxoskv.tools.compare.system import Layout, System
 
 _FLAGS: Final = ("--quota-backend-bytes=8589934592", "--log-level=error", "--logger=zap")
 _LEADER_S_MAX: Final = 10.0

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from comparison.install import BUILD, apt, driver
 from comparison.systems import redis
-from paxoskv.compare import processes
-from paxoskv.compare.load import Load
-from paxoskv.compare.processes import Missing, output
-from paxoskv.compare.system import Layout, System
+from paxoskv.tools.compare import processes
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.processes import Missing, output
+from paxoskv.tools.compare.system import Layout, System
 
 _FOLDER: Final = BUILD / "gryadka"
 

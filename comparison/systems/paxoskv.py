@@ -4,8 +4,8 @@ import subprocess
 import sys
 
 from comparison.install import REPOSITORY
-from paxoskv.compare.modes import Leaderless, Mode, Raft
-from paxoskv.compare.processes import Missing
+from paxoskv.tools.compare.modes import Leaderless, Mode, Raft
+from paxoskv.tools.compare.processes import Missing
 
 
 class ThreadedLeaderless(Leaderless):

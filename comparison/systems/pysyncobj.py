@@ -12,10 +12,10 @@ from multiprocessing.connection import Client
 from typing import Any, Final
 
 from comparison.install import REPOSITORY
-from paxoskv.compare import processes
-from paxoskv.compare.load import Load
-from paxoskv.compare.processes import Missing
-from paxoskv.compare.system import Layout, System
+from paxoskv.tools.compare import processes
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.system import Layout, System
 
 # With the defaults, a single write waits for several 50 ms ticks, and all data is rewritten every 5,000 entries.
 _SETTINGS: Final = {

@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from comparison.install import apt, go_driver, go_load_command
-from paxoskv.compare import processes
-from paxoskv.compare.load import Load
-from paxoskv.compare.processes import output
-from paxoskv.compare.system import Layout, System
+from paxoskv.tools.compare import processes
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.processes import output
+from paxoskv.tools.compare.system import Layout, System
 
 _JAR: Final = "/usr/share/java/zookeeper.jar"
 _SETTINGS: Final = {

@@ -10,10 +10,6 @@ import click
 import msgspec
 
 from paxoskv import Client, connect
-from paxoskv.backup.export import export
-from paxoskv.backup.file import Header
-from paxoskv.backup.restore import Restore, Restored
-from paxoskv.backup.versions import EXACT_DOUBLE_MAX
 from paxoskv.cli import DEFINITE_ERROR, json_option, to_write
 from paxoskv.cli.data import endpoints_option, timeout_option
 from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
@@ -22,6 +18,10 @@ from paxoskv.client.calls import call
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.errors import BadRequest, PaxosKVError, PermissionDenied
 from paxoskv.core.slots import SLOTS
+from paxoskv.tools.backup.export import export
+from paxoskv.tools.backup.file import Header
+from paxoskv.tools.backup.restore import Restore, Restored
+from paxoskv.tools.backup.versions import EXACT_DOUBLE_MAX
 from paxoskv.wire import backup as wire
 
 _PROGRESS_INTERVAL_S: Final = 2.0
@@ -175,7 +175,7 @@ def salvage(directories: tuple[Path, ...], out: Path, as_json: bool) -> None:
         paxoskv salvage data/node-1 data/node-4 --out salvaged.backup
     """
     # Imported here because it loads both engines.
-    from paxoskv.backup.salvage import salvage as salvage_directories
+    from paxoskv.tools.backup.salvage import salvage as salvage_directories
 
     if out.exists():
         raise click.UsageError(f"{out} exists and may be the better backup; give another --out")

@@ -21,9 +21,9 @@ from paxoskv.cli.params import Keyword
 from paxoskv.cli.workload import plan_of, workload_options
 from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.core.errors import PaxosKVError
-from paxoskv.load.plan import Outcome, Plan
-from paxoskv.load.processes import Show
-from paxoskv.load.processes import run as run_load
+from paxoskv.tools.load.plan import Outcome, Plan
+from paxoskv.tools.load.processes import Show
+from paxoskv.tools.load.processes import run as run_load
 
 
 @click.command(short_help="Measure throughput and latency.")

@@ -18,8 +18,8 @@ from paxoskv.cli.params import Keyword, Size, UserPath
 from paxoskv.cli.streams import do_not_wait_for_output, warn
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
-from paxoskv.local import launcher, roster
 from paxoskv.server import config
+from paxoskv.tools.local import launcher, roster
 
 _POLL_S = 0.1
 _ENVIRONMENT_NAME = "client.env"
@@ -162,7 +162,7 @@ def cluster(
         _create_directory(trace)  # It may be inside the cluster directory, which had to be empty until now.
     environment, setup = folder / _ENVIRONMENT_NAME, None
     if secure or (os.path.exists(environment) and all(node.tls_dir for node in local.config.nodes.values())):
-        from paxoskv.local.secure import SecureSetup  # Importing `cryptography` is slow.
+        from paxoskv.tools.local.secure import SecureSetup  # Importing `cryptography` is slow.
 
         setup = SecureSetup(local.config, environment)
         setup.issue_certificates()

@@ -12,13 +12,13 @@ from paxoskv.cli.ending import ended_by_sigterm
 from paxoskv.cli.params import Keyword
 from paxoskv.cli.streams import say
 from paxoskv.cli.workload import plan_of, workload_options
-from paxoskv.compare import runner, scenarios
-from paxoskv.compare.load import Load
-from paxoskv.compare.modes import Leaderless, Raft
-from paxoskv.compare.report import content, page, terminal, verdict
-from paxoskv.compare.results import Results
-from paxoskv.compare.scenario import Pace
 from paxoskv.core.limits import Limits
+from paxoskv.tools.compare import runner, scenarios
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.modes import Leaderless, Raft
+from paxoskv.tools.compare.report import content, page, terminal, verdict
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenario import Pace
 
 _PARTIAL: Final = 1
 

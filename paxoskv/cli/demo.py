@@ -18,8 +18,8 @@ from paxoskv.cli.ending import ended_by_sigterm, run_until_sigterm
 from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.local import demo as demonstration
-from paxoskv.local import launcher
+from paxoskv.tools.local import demo as demonstration
+from paxoskv.tools.local import launcher
 
 _SENTENCES_MAX = 10
 _OUT = "paxoskv-demo"

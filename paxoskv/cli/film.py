@@ -14,7 +14,7 @@ from paxoskv.cli.params import Keyword, UserPath
 from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
-    from paxoskv.film import Cut, Reel
+    from paxoskv.tools.film import Cut, Reel
 
 _BOTH = "both"
 _MODES = (*MODE_NAMES, _BOTH)
@@ -89,8 +89,8 @@ def film(
         raise click.UsageError(f"--from {start:g} is not before --to {end:g}")
     for trace in traces:
         check_not_input(target, trace, "--html")
-    from paxoskv.film import REELS_MAX, Cut, write_html
-    from paxoskv.film.footage import make_reels
+    from paxoskv.tools.film import REELS_MAX, Cut, write_html
+    from paxoskv.tools.film.footage import make_reels
     from paxoskv.wire.trace.reading import NotATrace
 
     cut = Cut(start, end, frozenset(keys) if keys else None)
@@ -114,9 +114,9 @@ def film(
 
 
 def _play(name: str, mode: str, cut: "Cut") -> "list[Reel]":
-    from paxoskv.film import make_reel
-    from paxoskv.film.footage import why_empty
-    from paxoskv.film.scenarios import SCENARIOS, perform
+    from paxoskv.tools.film import make_reel
+    from paxoskv.tools.film.footage import why_empty
+    from paxoskv.tools.film.scenarios import SCENARIOS, perform
     from paxoskv.wire.trace.reading import NotATrace
 
     if name not in SCENARIOS:
@@ -129,7 +129,7 @@ def _play(name: str, mode: str, cut: "Cut") -> "list[Reel]":
 
 
 def _list(as_json: bool) -> None:
-    from paxoskv.film.scenarios import SCENARIOS
+    from paxoskv.tools.film.scenarios import SCENARIOS
 
     if as_json:
         scenarios = [{"name": each.name, "title": each.title, "text": each.sentence} for each in SCENARIOS.values()]

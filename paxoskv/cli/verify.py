@@ -20,7 +20,7 @@ from paxoskv.client.endpoints import parse_endpoints
 from paxoskv.core.engine import MODE_NAMES
 
 if TYPE_CHECKING:
-    from paxoskv.verify.run import Report
+    from paxoskv.tools.verify.run import Report
 
 # Above this CPU utilization, this process distorts the latencies that it measures.
 _BUSY = 0.7
@@ -121,8 +121,8 @@ def verify(
     kill is SIGKILL followed by a restart, and pause is SIGSTOP. Proxies between the nodes add delays, resets and
     one-way or two-way partitions. A seed fixes the faults and operations, but not their exact timing.
     """
-    from paxoskv.verify.nemesis import WITHOUT_PROCESSES
-    from paxoskv.verify.run import HISTORY_NAME, Plan, judge, record
+    from paxoskv.tools.verify.nemesis import WITHOUT_PROCESSES
+    from paxoskv.tools.verify.run import HISTORY_NAME, Plan, judge, record
 
     if endpoints:
         for name in ("nodes", "replicas", "mode", "base_port"):
@@ -198,8 +198,8 @@ def _show(report: "Report") -> None:
     from rich.table import Table
 
     from paxoskv.check.sentences import describe, quote
-    from paxoskv.verify.availability import SEVERAL
-    from paxoskv.verify.run import REPORT_NAME
+    from paxoskv.tools.verify.availability import SEVERAL
+    from paxoskv.tools.verify.run import REPORT_NAME
 
     console, recording = make_console(), report.recording
     outcomes = sorted({outcome for counts in report.outcomes.values() for outcome in counts})

@@ -6,7 +6,7 @@ import click
 
 from paxoskv.cli import F, Number
 from paxoskv.cli.params import Keyword, Size
-from paxoskv.load.plan import Plan
+from paxoskv.tools.load.plan import Plan
 
 # The scan ratio and maximum scan length of YCSB workload E.
 _SCANS: Final = 0.95

@@ -12,9 +12,9 @@ from harness.manual import code_blocks
 from harness.processes import running_cluster
 
 import paxoskv.sync
-from paxoskv.backup import export, restore, retrying
 from paxoskv.client.calls import call
 from paxoskv.core.system_keys import USERS_KEY
+from paxoskv.tools.backup import export, restore, retrying
 from paxoskv.wire import backup as wire
 
 YEAR_9999_MS = 253402300799000

@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 from harness.processes import running_cluster
 
 from paxoskv.cli import main
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 PROGRAM = [sys.executable, "-m", "paxoskv"]
 

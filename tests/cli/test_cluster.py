@@ -21,10 +21,10 @@ from harness.processes import running_cluster, started
 import paxoskv.sync
 from paxoskv.core.address import Address
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.local.launcher import BEGUN_NAME, LocalCluster, answers, free_base_port, prepare
-from paxoskv.local.roster import Roster
-from paxoskv.local.secure import SecureSetup
 from paxoskv.server import config
+from paxoskv.tools.local.launcher import BEGUN_NAME, LocalCluster, answers, free_base_port, prepare
+from paxoskv.tools.local.roster import Roster
+from paxoskv.tools.local.secure import SecureSetup
 
 
 class Running:

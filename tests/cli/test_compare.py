@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from harness.processes import started
 
 from paxoskv.cli import main
-from paxoskv.compare import scenarios
+from paxoskv.tools.compare import scenarios
 
 SHORT = [*PROGRAM, "compare", "--quick", "--duration", "0.3", "--clients", "4", "--keys", "100", "--html", "out.html"]
 

@@ -17,7 +17,7 @@ from cli.conftest import PROGRAM, Call, program
 from client.fake_node import FakeNode, threaded_nodes
 from harness.processes import started
 
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 DONE, NOT_THERE, BAD_USAGE, DEFINITE, UNKNOWN, IO_ERROR, INTERRUPTED = 0, 1, 2, 3, 4, 74, 130
 NOBODY = "127.0.0.1:1"

@@ -14,9 +14,9 @@ import paxoskv
 from paxoskv.check import History, Operation, Recorder, check, read
 from paxoskv.check import Verdict as Judgement
 from paxoskv.cli.demo import list_problems
-from paxoskv.local import demo
-from paxoskv.local.demo import Ledger, Verdict
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.tools.local import demo
+from paxoskv.tools.local.demo import Ledger, Verdict
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 
 @pytest.mark.slow

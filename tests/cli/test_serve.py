@@ -19,7 +19,6 @@ from harness.processes import started
 import paxoskv.sync
 from paxoskv.cli.serve import serve
 from paxoskv.core.cluster.membership import Identity
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.messages import Proposals
 from paxoskv.paxos.records import Record
@@ -27,6 +26,7 @@ from paxoskv.server import config
 from paxoskv.server.redis.commands.table import WINDOW
 from paxoskv.storage import datafile
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import paxos
 
 

@@ -6,7 +6,7 @@ from cli.conftest import Call
 from click.testing import CliRunner
 
 from paxoskv.cli import main
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 DOCUMENTED = [
     "up",

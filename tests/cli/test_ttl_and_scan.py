@@ -19,7 +19,7 @@ import paxoskv
 from paxoskv.cli import main
 from paxoskv.client.connection import Connection
 from paxoskv.core.errors import BY_STATUS
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 
 @pytest.fixture(scope="module", params=["paxos", "raft"])

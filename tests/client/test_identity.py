@@ -6,8 +6,8 @@ import pytest
 from client.fake_node import FakeNode
 
 import paxoskv
-from paxoskv.load.generator import Generator
-from paxoskv.load.plan import Plan
+from paxoskv.tools.load.generator import Generator
+from paxoskv.tools.load.plan import Plan
 
 Pair = tuple[FakeNode, FakeNode]
 OTHER_ID = "b" * 32

@@ -11,8 +11,8 @@ from click.testing import CliRunner
 import paxoskv.sync
 from paxoskv.cli import BAD_USAGE, main
 from paxoskv.client import routing
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.server import config
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 
 @contextlib.contextmanager

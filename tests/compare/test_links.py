@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from paxoskv.compare.links import Links
+from paxoskv.tools.compare.links import Links
 
 DELAY_S = 0.15
 

@@ -4,11 +4,11 @@ from xml.etree import ElementTree
 
 import pytest
 
-from paxoskv.compare import runner, scenarios
-from paxoskv.compare.report import content, page, svg, verdict
-from paxoskv.compare.scenario import Pace
-from paxoskv.compare.scenarios.failure import measure_outage
-from paxoskv.compare.tables import Cell
+from paxoskv.tools.compare import runner, scenarios
+from paxoskv.tools.compare.report import content, page, svg, verdict
+from paxoskv.tools.compare.scenario import Pace
+from paxoskv.tools.compare.scenarios.failure import measure_outage
+from paxoskv.tools.compare.tables import Cell
 
 WRITES = {"mix": "writes", "connections": "shared", "clients": 16}
 

@@ -10,7 +10,7 @@ from harness.manual import REPOSITORY, assert_generated
 from comparison import headline, report
 from comparison.__main__ import RESULTS, main
 from comparison.scenarios import ALL
-from paxoskv.compare.results import Results
+from paxoskv.tools.compare.results import Results
 
 
 def test_the_published_run_is_one_complete_run_of_a_clean_commit():

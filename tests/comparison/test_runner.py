@@ -7,12 +7,12 @@ from click.testing import CliRunner
 
 from comparison import saved_run
 from comparison.__main__ import main, new_defaults
-from paxoskv.compare import runner
-from paxoskv.compare.load import Load, LoadFailed
-from paxoskv.compare.processes import Missing
-from paxoskv.compare.results import Results
-from paxoskv.compare.scenario import Pace, Scenario
-from paxoskv.compare.system import System
+from paxoskv.tools.compare import runner
+from paxoskv.tools.compare.load import Load, LoadFailed
+from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenario import Pace, Scenario
+from paxoskv.tools.compare.system import System
 
 PRINT_RESULT = """echo '{"ops_per_s": 1.0, "operations": 1}'"""
 

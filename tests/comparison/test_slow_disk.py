@@ -10,7 +10,7 @@ from harness.processes import started
 
 import paxoskv.sync
 from comparison import disks
-from paxoskv.local.launcher import free_base_port, prepare
+from paxoskv.tools.local.launcher import free_base_port, prepare
 
 SLOW_MS = 20
 

@@ -10,12 +10,12 @@ import pytest
 
 from comparison.systems import ALL
 from paxoskv import sync
-from paxoskv.compare import processes
-from paxoskv.compare.load import Load
-from paxoskv.compare.processes import Missing
-from paxoskv.compare.system import Layout, System
 from paxoskv.server import config
 from paxoskv.storage.durable import ThreadedFile
+from paxoskv.tools.compare import processes
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.system import Layout, System
 
 LOAD = Load(7, 1.5, 0.25, "rmw", "zipf", keys=123, value_size=9, timeout_s=2.0, prefix="p/", route="any")
 

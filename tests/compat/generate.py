@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 
 from compat.release import DATA, FIRST, MODES, SCENARIOS, Release, command
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 # Certificates expire, so the tests issue their own.
 PACKED = ("expected.json", "cluster.toml", "backup", "node-?/*")

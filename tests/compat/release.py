@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 FIRST = "2b23b98"
 """Version 0.1.0, which cannot peer with later ones."""

@@ -20,7 +20,6 @@ import paxoskv.sync
 from compat.release import FIRST, LATEST, MODES, SCENARIOS, command, unpack_data
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
-from paxoskv.local.launcher import PEER_PORT_OFFSET, LocalCluster, free_base_port
 from paxoskv.server import config
 from paxoskv.storage import (
     datafile,
@@ -28,6 +27,7 @@ from paxoskv.storage import (
     integrity,
     sqlite,
 )
+from paxoskv.tools.local.launcher import PEER_PORT_OFFSET, LocalCluster, free_base_port
 
 
 def cluster_on_free_ports(directory):

@@ -12,8 +12,8 @@ from harness.processes import running_cluster, started
 import paxoskv.sync
 from compat.release import FIRST, LATEST, MODES, command
 from paxoskv import check
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.storage import datafile, formats, integrity
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.wire import peer
 
 

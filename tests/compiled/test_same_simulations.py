@@ -51,7 +51,7 @@ if __name__ == "__main__":
 
 def test_a_process_that_a_compiled_one_starts_is_compiled_too() -> None:
     """Though ``python -m paxoskv`` would find the sources in this folder."""
-    code = "import subprocess; from paxoskv.local.launcher import own_python\n"
+    code = "import subprocess; from paxoskv.tools.local.launcher import own_python\n"
     code += "subprocess.run([*own_python(), '-m', 'paxoskv', '--version'], check=True)"
     assert words(begun(code))[-1] == "(compiled)"
     command = [sys.executable, "-c", code]

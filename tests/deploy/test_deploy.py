@@ -19,7 +19,7 @@ import yaml
 from harness.monitoring import fetch, require_program, wait_until
 
 import paxoskv.sync
-from paxoskv.local.launcher import free_base_port
+from paxoskv.tools.local.launcher import free_base_port
 
 DEPLOY = Path(__file__).parents[2] / "deploy"
 BIN = Path(sys.executable).parent

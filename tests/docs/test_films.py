@@ -5,8 +5,8 @@ from pathlib import Path
 
 from harness.manual import assert_generated, read_page
 
-from paxoskv import film
-from paxoskv.film.scenarios import SCENARIOS
+from paxoskv.tools import film
+from paxoskv.tools.film.scenarios import SCENARIOS
 
 GUIDE = "docs/guides/animate-a-trace.md"
 

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from harness.browser import Page, page_or_skip
 
-from paxoskv.film import Reel, make_reel, write_html
-from paxoskv.film.scenarios import SCENARIOS, perform
 from paxoskv.sim.engine import run
 from paxoskv.sim.engine.trace import Trace
+from paxoskv.tools.film import Reel, make_reel, write_html
+from paxoskv.tools.film.scenarios import SCENARIOS, perform
 from paxoskv.wire.trace import reading
 from paxoskv.wire.trace.reading import Event
 

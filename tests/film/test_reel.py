@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from paxoskv.film import Cut, Reel, make_reel
-from paxoskv.film.scenarios import perform
+from paxoskv.tools.film import Cut, Reel, make_reel
+from paxoskv.tools.film.scenarios import perform
 from paxoskv.wire.trace.reading import Event
 
 BEGIN: Event = {"t": 0.0, "e": "begin", "version": 1, "source": "simulation", "mode": "paxos", "nodes": [1, 2, 3]}

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from paxoskv.film.scenarios import SCENARIOS, perform
+from paxoskv.tools.film.scenarios import SCENARIOS, perform
 from paxoskv.wire.trace.reading import Event
 
 MODES = ("paxos", "raft")

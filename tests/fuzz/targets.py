@@ -9,12 +9,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from paxoskv.backup import file as backup
 from paxoskv.check import Unreadable, check, read, write
 from paxoskv.check.formats import edn
 from paxoskv.check.formats.jepsen.entries import FIELDS
 from paxoskv.core.errors import ProtocolError, StorageError
 from paxoskv.server.redis.parser import Parser, RespError
+from paxoskv.tools.backup import file as backup
 from paxoskv.wire import client, framing, paxos, peer, raft
 
 CHECK_TESTS = Path(__file__).parents[1] / "check"

@@ -9,8 +9,8 @@ import sys
 import paxoskv
 from harness.processes import wait_until_all_vote
 from paxoskv.client.members import list_members
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.server import config
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 TIMEOUT_S = 120
 

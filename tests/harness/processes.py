@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import paxoskv.sync
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 
 @contextmanager

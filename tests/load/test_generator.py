@@ -13,12 +13,12 @@ import paxoskv
 from paxoskv.client.connection import LOST, UNSENT
 from paxoskv.core import errors, operations
 from paxoskv.core.address import Address
-from paxoskv.load import generator as generator_module
-from paxoskv.load.calls import error_class
-from paxoskv.load.generator import Generator
-from paxoskv.load.plan import Outcome, Plan
-from paxoskv.load.processes import run
-from paxoskv.load.timeline import Timeline
+from paxoskv.tools.load import generator as generator_module
+from paxoskv.tools.load.calls import error_class
+from paxoskv.tools.load.generator import Generator
+from paxoskv.tools.load.plan import Outcome, Plan
+from paxoskv.tools.load.processes import run
+from paxoskv.tools.load.timeline import Timeline
 
 ENDLESS = 600.0
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from paxoskv.load.histogram import Histogram
+from paxoskv.tools.load.histogram import Histogram
 
 PERCENTS = (0.001, 1, 25, 50, 90, 99, 99.9, 99.99, 100)
 latencies = st.lists(st.integers(0, 10**9), min_size=1, max_size=300)

@@ -7,8 +7,8 @@ import pytest
 
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.core.cluster.placement import Placement
-from paxoskv.load.keys import Keys
-from paxoskv.load.plan import Plan
+from paxoskv.tools.load.keys import Keys
+from paxoskv.tools.load.plan import Plan
 
 
 def keys(distribution: str, part: int = 0) -> Keys:

@@ -13,7 +13,7 @@ from harness.processes import running_cluster, started
 
 import paxoskv.sync
 from paxoskv.cli import main
-from paxoskv.local.launcher import free_base_port
+from paxoskv.tools.local.launcher import free_base_port
 
 
 @pytest.fixture(scope="module")

@@ -22,9 +22,9 @@ from paxoskv.cli.health import health
 from paxoskv.cli.status import status
 from paxoskv.client.connection import Connection
 from paxoskv.core.address import Address
-from paxoskv.local.launcher import free_base_port
 from paxoskv.server.monitoring.app import CONNECTIONS_MAX
 from paxoskv.server.monitoring.metrics import SCALARS
+from paxoskv.tools.local.launcher import free_base_port
 
 PROMETHEUS = Path(__file__).parents[2] / "deploy/prometheus"
 PAXOS_ONLY = {"prepare_retries_total", "read_retries_total", "repaired_keys_total"}

@@ -20,9 +20,9 @@ from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.slots import key_slot
 from paxoskv.core.system_keys import USERS_KEY
-from paxoskv.local import launcher
 from paxoskv.server import config
 from paxoskv.server.auth.user_store import UserStore
+from paxoskv.tools.local import launcher
 from paxoskv.wire import client as wire
 from paxoskv.wire import users
 from paxoskv.wire.security.tls import client_context

@@ -11,7 +11,7 @@ import pytest
 from harness.processes import running_cluster
 
 import paxoskv
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
 

@@ -10,7 +10,7 @@ from harness.processes import ask_everything, fill, move_data, running_cluster, 
 
 import paxoskv
 from paxoskv.client.connection import Connection
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 
 @pytest.fixture(scope="module")

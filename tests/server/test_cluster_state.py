@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from paxoskv.core import errors, operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.membership import Identity
-from paxoskv.local.launcher import free_base_port, prepare
 from paxoskv.server.config import Options
 from paxoskv.server.membership import move_plan
 from paxoskv.server.membership.map_exchange import MapExchange
@@ -23,6 +22,7 @@ from paxoskv.server.modes import MODES
 from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.node import Node
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.tools.local.launcher import free_base_port, prepare
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing, peer
 

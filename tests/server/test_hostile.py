@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 import paxoskv
 from paxoskv.core import errors, operations
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire import client, framing, peer
 from paxoskv.wire.net import partial_requests
 

@@ -15,11 +15,11 @@ from harness.processes import compiled_shim, fill, running_cluster, small_disk
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.local import launcher
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
 from paxoskv.server import config
 from paxoskv.storage import datafile
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.tools.local import launcher
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 
 def refusal(folder: Path, nodes: int | None = None, base_port: int | None = None) -> str:
@@ -152,7 +152,9 @@ def test_a_power_cut_while_a_node_is_replaced_leaves_the_old_configuration_or_th
     path = with_data(root, 3, 1, 3).path
     before = path.read_text()
     disk = Disk(root)
-    program = "import sys, pathlib; from paxoskv.local.launcher import replace; replace(pathlib.Path(sys.argv[1]), [2])"
+    program = (
+        "import sys, pathlib; from paxoskv.tools.local.launcher import replace; replace(pathlib.Path(sys.argv[1]), [2])"
+    )
     shim = compiled_shim(power_cut.SOURCE.read_text(), tmp_path)
     assert disk.run(shim, [sys.executable, "-c", program, str(root)]) == 0
     after = path.read_text()

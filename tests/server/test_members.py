@@ -23,13 +23,13 @@ import paxoskv
 from paxoskv import check
 from paxoskv.client import members
 from paxoskv.client.calls import call
-from paxoskv.local import launcher
-from paxoskv.local.launcher import prepare
 from paxoskv.server import config
 from paxoskv.server.lifecycle import node_files
 from paxoskv.server.membership.standby import StandbyProtocol
 from paxoskv.sim.workload import Workload
-from paxoskv.verify.clients import CallRecorder
+from paxoskv.tools.local import launcher
+from paxoskv.tools.local.launcher import prepare
+from paxoskv.tools.verify.clients import CallRecorder
 from paxoskv.wire import users
 from paxoskv.wire.members import Candidate, JoinRequest, Remove, SetReplicas
 from paxoskv.wire.security.users import Rights

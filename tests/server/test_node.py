@@ -18,7 +18,6 @@ from paxoskv.core.address import Address
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
 from paxoskv.core.results import Result
-from paxoskv.local.launcher import free_base_port
 from paxoskv.paxos import ballot, register
 from paxoskv.paxos.context import NUMBERS
 from paxoskv.paxos.engine import PaxosEngine
@@ -36,6 +35,7 @@ from paxoskv.server.node import Node
 from paxoskv.server.peers import link as peer_link
 from paxoskv.server.peers.link import PeerLink, PeerTarget
 from paxoskv.storage.sqlite import SqliteStorage
+from paxoskv.tools.local.launcher import free_base_port
 from paxoskv.wire import client as wire
 from paxoskv.wire import framing
 from paxoskv.wire import peer as peer_wire

@@ -14,7 +14,7 @@ from harness.processes import ask_everything, fill, move_data, running_cluster, 
 import paxoskv
 from paxoskv.client.connection import Connection
 from paxoskv.core.errors import BadRequest, ConfigurationError
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ from compat.release import FIRST, LATEST, command
 from harness.members import edit_members, exit_code, read_keys, restart, settled, until_logged, write_keys
 
 import paxoskv
-from paxoskv.local.launcher import LocalCluster, free_base_port, prepare
+from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
 
 pytestmark = pytest.mark.slow
 

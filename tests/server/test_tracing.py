@@ -11,10 +11,10 @@ import redis
 from harness.processes import running_cluster
 
 from paxoskv import sync
-from paxoskv.film import make_reel
-from paxoskv.local.launcher import free_base_port, prepare
 from paxoskv.server.monitoring.logs import NodeLog
 from paxoskv.server.monitoring.tracing import TraceFile, TraceRecorder
+from paxoskv.tools.film import make_reel
+from paxoskv.tools.local.launcher import free_base_port, prepare
 from paxoskv.wire.trace import merging, reading
 
 

@@ -2,9 +2,9 @@
 
 import time
 
-from paxoskv.verify.availability import SEVERAL, availability
-from paxoskv.verify.clients import ClientLog
-from paxoskv.verify.nemesis import Incident
+from paxoskv.tools.verify.availability import SEVERAL, availability
+from paxoskv.tools.verify.clients import ClientLog
+from paxoskv.tools.verify.nemesis import Incident
 
 BEGAN = time.monotonic() - 100
 

@@ -8,10 +8,10 @@ import pytest
 from paxoskv.check import Result, Verdict
 from paxoskv.check.history import History
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.local.launcher import LocalCluster
-from paxoskv.verify import nemesis
-from paxoskv.verify.nemesis import Nemesis
-from paxoskv.verify.run import Plan, Recording, Report
+from paxoskv.tools.local.launcher import LocalCluster
+from paxoskv.tools.verify import nemesis
+from paxoskv.tools.verify.nemesis import Nemesis
+from paxoskv.tools.verify.run import Plan, Recording, Report
 
 
 class Cluster:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
 
-from paxoskv.verify.proxy import LinkProxy
+from paxoskv.tools.verify.proxy import LinkProxy
 
 Connect = Callable[[LinkProxy], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
 

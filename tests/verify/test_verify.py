@@ -14,10 +14,10 @@ from harness.processes import running_cluster, started
 
 import paxoskv.sync
 from paxoskv.core.errors import ConfigurationError, NotReached
-from paxoskv.film import make_reel
-from paxoskv.local import launcher
 from paxoskv.server import config
-from paxoskv.verify import run
+from paxoskv.tools.film import make_reel
+from paxoskv.tools.local import launcher
+from paxoskv.tools.verify import run
 from paxoskv.wire.trace import reading
 
 
@@ -85,7 +85,7 @@ import os, signal, sys
 from paxoskv import check
 from paxoskv.check.formats import jsonl
 from paxoskv.cli import main
-from paxoskv.local.launcher import LocalCluster
+from paxoskv.tools.local.launcher import LocalCluster
 
 def signal_in(owner, name, times=1):
     real = getattr(owner, name)

@@ -4,8 +4,8 @@ import pytest
 
 from paxoskv import Entry, Event, check
 from paxoskv.core.operations import PUT
-from paxoskv.verify import watchers
-from paxoskv.verify.clients import CallRecorder
+from paxoskv.tools.verify import watchers
+from paxoskv.tools.verify.clients import CallRecorder
 
 
 class ScriptedClient:

@@ -1,4 +1,4 @@
-"""Builds self-contained HTML files from templates with {{placeholders}}. Also used by `paxoskv.film`."""
+"""Builds self-contained HTML files from templates with {{placeholders}}. Also used by `paxoskv.tools.film`."""
 
 import base64
 import hashlib

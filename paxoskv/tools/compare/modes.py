@@ -1,0 +1,94 @@
+"""paxoskv's two modes as systems to compare."""
+
+import contextlib
+import json
+import subprocess
+from collections.abc import Sequence
+from typing import Any, ClassVar
+
+from paxoskv.raft.context import Timing
+from paxoskv.server import config
+from paxoskv.tools.compare import processes
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.system import Layout, System
+from paxoskv.tools.local.launcher import own_python
+
+
+class Mode(System):
+    """A cluster with default settings, loaded by `paxoskv bench`."""
+
+    program: ClassVar[tuple[str, ...]] = (*own_python(), "-m", "paxoskv")
+    environment: ClassVar[dict[str, str]] = {}
+    mode: ClassVar[str]
+    durability = "on a majority of disks"
+    client = "`paxoskv.connect` (Python, asyncio's loop)"
+
+    def install(self) -> dict[str, str]:
+        return {"paxoskv": processes.output([*self.program, "--version"]).partition("version ")[2]}
+
+    def configuration(self) -> dict[str, Any]:
+        return {"mode": self.mode, **self.environment}
+
+    def prepare(self, layout: Layout) -> None:
+        count = len(layout.folders)
+        ports = processes.free_ports(2 * count)
+        self._clients, self._peers = ports[:count], ports[count:]
+        self._config = layout.folders[0].parent / f"{self.name}.toml"
+        nodes = [
+            (index + 1, f"127.0.0.1:{self._clients[index]}", f"127.0.0.1:{self._peers[index]}", f"{folder.name}/data")
+            for index, folder in enumerate(layout.folders)
+        ]
+        replicas = 3 if self.shards and count > 3 else None
+        self._config.write_text(config.render(f"compare-{self.name}", self.mode, nodes, replicas), encoding="utf-8")
+
+    def command(self, number: int) -> tuple[list[str], dict[str, str]]:
+        command = [*self.program, "serve", "--config", str(self._config), "--node", str(number)]
+        for peer, port in enumerate(self._peers, 1):
+            if self.layout.links is not None and peer != number:
+                relay = self.layout.links.between(number, peer, port)
+                command += ["--peer-route", f"127.0.0.1:{port}", f"127.0.0.1:{relay}"]
+        return command, self.environment
+
+    def is_serving(self, number: int) -> bool:
+        return processes.answers_redis(self._clients[number - 1])
+
+    def endpoints(self, numbers: Sequence[int]) -> str:
+        """Return the nodes' client addresses, separated by commas."""
+        return ",".join(f"127.0.0.1:{self._clients[number - 1]}" for number in numbers)
+
+    def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
+        command = [*self.program, "bench", "--json", "--endpoints", self.endpoints(numbers), *load.options()]
+        command += ["--seed", str(load.seed), "--processes", str(load.processes)]
+        if not load.linger:
+            command.append("--no-linger")
+        return [*command, "--route", load.route] if load.route and load.driver == "generator" else command
+
+
+class Leaderless(Mode):
+    name = "leaderless"
+    title = "Paxos mode"
+    reads = "linearizable (quorum read)"
+    mode = "paxos"
+    shards = True
+
+
+class Raft(Mode):
+    name = "raft"
+    title = "Raft mode"
+    reads = "linearizable (ReadIndex)"
+    mode = "raft"
+    election_s = (Timing().election_s, 2 * Timing().election_s)
+
+    def leader(self) -> int | None:
+        with contextlib.suppress(ValueError, AttributeError):  # The command failed.
+            for node in json.loads(self._run("status", "--json", "--timeout", "2")):
+                if node.get("raft", {}).get("role") == "leader":
+                    return int(node["node"])
+        return None
+
+    def move_leader(self, number: int) -> None:
+        self._run("raft", "transfer", "--to", str(number))
+
+    def _run(self, *arguments: str) -> str:
+        command = [*self.program, *arguments, "--endpoints", self.endpoints(self.numbers())]
+        return subprocess.run(command, capture_output=True, text=True, env=processes.environment(), check=False).stdout

@@ -1,0 +1,145 @@
+"""Starts, probes and measures child processes."""
+
+import contextlib
+import functools
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from paxoskv.tools.local.launcher import describe_exit, last_line
+
+_SETPRIV: Final = ("setpriv", "--pdeathsig", "KILL")
+_READY_S_MAX: Final = 60.0
+_PORTS: Final = range(21_000, 31_000)
+_TICKS: Final = os.sysconf("SC_CLK_TCK")
+
+
+class Missing(Exception):
+    """A system cannot be installed or started."""
+
+
+@dataclass(frozen=True, slots=True)
+class Usage:
+    """A process's resource use since it started."""
+
+    cpu_s: float = 0.0
+    written_bytes: int = 0
+    """`write_bytes` in /proc/PID/io."""
+    resident_bytes: int = 0
+
+
+def usage(pid: int) -> Usage:
+    """Measure a process and its threads. Returns zeros if it has exited, or without /proc."""
+    try:
+        stat = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
+        written = 0
+        for line in Path(f"/proc/{pid}/io").read_text().splitlines():
+            if line.startswith("write_bytes:"):
+                written = int(line.split(":")[1])
+    except OSError:
+        return Usage()
+    return Usage((int(stat[11]) + int(stat[12])) / _TICKS, written, int(stat[21]) * os.sysconf("SC_PAGE_SIZE"))
+
+
+def loopback_bytes() -> int:
+    """Return the bytes that all processes have sent over loopback, or 0 without /proc."""
+    with contextlib.suppress(OSError):
+        for line in Path("/proc/net/dev").read_text().splitlines():
+            name, _, counters = line.partition(":")
+            if name.strip() == "lo":
+                return int(counters.split()[8])
+    return 0
+
+
+def environment() -> dict[str, str]:
+    """Return the environment without paxoskv's variables, which may name a real cluster's data or credentials."""
+    return {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith("PAXOSKV_") or name == "PAXOSKV_IO_URING"
+    }
+
+
+def tied_to_parent(command: Sequence[str]) -> list[str]:
+    """Make the command die with this process, if util-linux's setpriv is available."""
+    return [*_SETPRIV, *command] if _has_setpriv() else list(command)
+
+
+@functools.cache
+def _has_setpriv() -> bool:
+    try:
+        output([*_SETPRIV, "true"])
+    except Missing:
+        return False
+    return True
+
+
+def output(command: Sequence[str]) -> str:
+    """Return what a command prints. Raises Missing if it fails."""
+    try:
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+    except (OSError, subprocess.CalledProcessError) as error:
+        raise Missing(f"{command[0]}: {error}") from None
+
+
+def spawn(command: Sequence[str], log: Path, variables: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
+    """Start a process in its own session, with its output in `log`."""
+    with log.open("ab") as file:
+        return subprocess.Popen(
+            tied_to_parent(command),
+            stdin=subprocess.DEVNULL,
+            stdout=file,
+            stderr=file,
+            env={**environment(), **(variables or {})},
+            start_new_session=True,
+        )
+
+
+def wait_until(is_ready: Callable[[], bool], name: str, process: subprocess.Popen[bytes], log: Path) -> None:
+    """Poll until a process is ready. Raises Missing if it exits or takes too long."""
+    deadline = time.monotonic() + _READY_S_MAX
+    while not is_ready():
+        if (code := process.poll()) is not None or time.monotonic() > deadline:
+            state = "did not become ready" if code is None else describe_exit(code)
+            raise Missing(f"{name} {state}; last in its log: {last_line(log)[-300:]}")
+        time.sleep(0.02)
+
+
+def free_ports(count: int) -> list[int]:
+    """Return unused ports. Raises Missing."""
+    found: list[int] = []
+    # Concurrent runs start at different ports.
+    begin = os.getpid() * 64 % len(_PORTS)
+    for offset in range(len(_PORTS)):
+        port = _PORTS[(begin + offset) % len(_PORTS)]
+        with socket.socket() as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        found.append(port)
+        if len(found) == count:
+            return found
+    raise Missing(f"fewer than {count} of the ports {_PORTS.start} to {_PORTS.stop - 1} are free")
+
+
+def ask(port: int, request: bytes, end: bytes = b"") -> bytes:
+    """Send a request on a new connection, and read up to `end` or until the connection closes."""
+    answer = b""
+    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1.0) as connection:
+        connection.sendall(request)
+        while (data := connection.recv(65_536)) and not (end and end in answer + data):
+            answer += data
+        answer += data
+    return answer
+
+
+def answers_redis(port: int) -> bool:
+    """Whether a Redis GET succeeds."""
+    return ask(port, b"*2\r\n$3\r\nGET\r\n$5\r\nprobe\r\n", b"\r\n").startswith(b"$")

@@ -1,0 +1,70 @@
+"""The sections and explanations that all report formats share."""
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from paxoskv.tools.compare.results import Results
+from paxoskv.tools.compare.scenario import Scenario
+from paxoskv.tools.compare.tables import FilledTable, count_of, fill
+
+
+class Section(NamedTuple):
+    """The results of one scenario."""
+
+    scenario: Scenario
+    tables: list[FilledTable]
+    notes: list[str]
+
+
+def sections(results: Results, scenarios: Iterable[Scenario]) -> list[Section]:
+    """Return a section for each scenario that has records."""
+    found = []
+    for scenario in scenarios:
+        filled = [fill(results, scenario.name, table) for table in scenario.tables(results)]
+        if tables := [each for each in filled if each.rows]:
+            found.append(Section(scenario, tables, _notes(results, scenario)))
+    return found
+
+
+def _notes(results: Results, scenario: Scenario) -> list[str]:
+    notes = scenario.notes(results)
+    errors: Counter[str] = Counter()
+    for record in results.select(scenario.name):
+        counts = [each for name, each in record["data"].items() if name.startswith("errors") and isinstance(each, dict)]
+        if "fault" not in record["point"]:
+            errors[results.title(record["system"])] += sum(sum(each.values()) for each in counts)
+    if +errors:
+        notes.append(
+            "Failed calls in all rounds: " + ", ".join(f"{name} {count:,}" for name, count in (+errors).items()) + "."
+        )
+    if results.about["options"]["repeats"] > 1 and not any(each["repeat"] for each in results.select(scenario.name)):
+        notes.append("This scenario ran for one round only.")
+    return notes
+
+
+def describe_run(results: Results) -> str:
+    """Describe the machine, workload and statistics."""
+    machine, options = results.about["machine"], results.about["options"]
+    text = (
+        f"Nodes and clients share {count_of(machine['processors'], 'core')} ({machine['model']}), one disk "
+        f"(fdatasync: {machine['fdatasync_ms']:g} ms) and loopback, on Python {machine['python']}. Unless noted, a "
+        f"cluster has three nodes, and the workload is {results.workload.describe()}. "
+        f"Samples last {options['seconds']:g} s. "
+    )
+    rounds = 1 + max((record["repeat"] for record in results.records), default=0)
+    if rounds == 1:
+        return text + "There is one round, so the spread is unknown and only large differences count."
+    return text + f"Figures are medians of up to {rounds} interleaved rounds, with the range in parentheses."
+
+
+def problems(results: Results) -> list[str]:
+    """List what a run failed to measure."""
+    found = [f"{name} could not be installed: {why}" for name, why in results.left_out.items()]
+    found += [
+        f"{each['scenario']}, {each['system']}, round {each['repeat'] + 1} failed: {each['text']}"
+        for each in results.failures
+    ]
+    if results.skipped:
+        found.append(f"The run is incomplete: {count_of(len(results.skipped), 'trial')} did not finish.")
+    return found

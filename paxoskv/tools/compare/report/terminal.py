@@ -1,0 +1,31 @@
+"""The report as text. The verdict comes last, where it stays on the screen."""
+
+from collections.abc import Sequence
+
+from rich import box
+from rich.console import Console
+from rich.table import Column, Table
+from rich.text import Text
+
+from paxoskv.tools.compare.report import content, verdict
+from paxoskv.tools.compare.report.content import Section
+from paxoskv.tools.compare.results import Results
+
+
+def render(console: Console, results: Results, sections: Sequence[Section]) -> None:
+    """Print the report."""
+    console.print(Text(content.describe_run(results)))
+    for scenario, tables, notes in sections:
+        console.print(Text(f"\n{scenario.title}", "bold"), Text(" ".join([scenario.method, *notes]), "dim"), sep="\n")
+        for filled in tables:
+            columns = [Column(row.title, justify="right") for row in filled.rows]
+            table = Table(Column(filled.table.title, width=30), *columns, box=box.SIMPLE_HEAD, show_edge=False)
+            for index, label in enumerate(filled.labels):
+                table.add_row(label, *[str(row.cells[index] or "") for row in filled.rows])
+            console.print("", table)
+    console.print(Text(f"\n{verdict.RULE}", "dim"))
+    for heading, lines in verdict.summary(sections).items():
+        bullets = Table.grid(padding=(0, 1))
+        for line in lines:
+            bullets.add_row("-", Text(line))
+        console.print(Text(f"\n{heading}", "bold"), bullets)

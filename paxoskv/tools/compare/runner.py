@@ -1,0 +1,184 @@
+"""Runs every scenario on every system, round after round, and collects the results."""
+
+import dataclasses
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from paxoskv.tools.compare import machine
+from paxoskv.tools.compare.load import Load, LoadFailed
+from paxoskv.tools.compare.processes import Missing
+from paxoskv.tools.compare.results import Point, Results
+from paxoskv.tools.compare.scenario import Pace, Scenario, Trial, WarmClusters
+from paxoskv.tools.compare.system import System
+from paxoskv.tools.compare.tables import count_of
+
+# These end one trial, and the run continues.
+_TRIAL_ERRORS: Final = (Missing, LoadFailed, OSError, subprocess.SubprocessError, ValueError)
+_WORKLOAD: Final = Load(256, fill=True)
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Plan:
+    """What to measure."""
+
+    systems: Sequence[type[System]]
+    scenarios: Sequence[Scenario]
+    repeats: int
+    pace: Pace
+    folder: Path
+    """The nodes' data goes into a temporary directory in here."""
+    workload: Load = _WORKLOAD
+    minutes: float | None = None
+    """No trial starts after this time."""
+    exhaustive: bool = False
+    """Also run the scenarios that a system skips by default."""
+    reuses_clusters: bool = False
+    """Saves start-up time, but lets one trial's data affect the next."""
+
+    def why_excluded(self, scenario: Scenario, system: type[System]) -> str | None:
+        """Return why the scenario does not run on the system, or None if it does."""
+        is_default = system.scenarios is None or scenario.name in system.scenarios
+        return scenario.why_unfit(system) or (None if is_default or self.exhaustive else "skipped by default")
+
+
+class Step(NamedTuple):
+    """A scheduled trial."""
+
+    scenario: Scenario
+    repeat: int
+    system: type[System]
+
+    def __str__(self) -> str:
+        return f"{self.scenario.name}, {self.system.name}, round {self.repeat + 1}"
+
+
+def schedule(plan: Plan, results: Results) -> list[Step]:
+    """Return the trials that have not succeeded yet.
+
+    Systems alternate within a scenario and rotate between rounds, so that slow periods of the machine affect all of
+    them. Every scenario runs before any repeats, so that an interrupted run has some of each.
+    """
+    steps = []
+    for repeat in range(plan.repeats):
+        for scenario in plan.scenarios:
+            systems = [each for each in plan.systems if plan.why_excluded(scenario, each) is None]
+            first = repeat % max(1, len(systems))
+            steps += [
+                Step(scenario, repeat, system)
+                for system in systems[first:] + systems[:first]
+                if repeat < scenario.repeats_max and not results.is_done(scenario.name, system.name, repeat)
+            ]
+    return steps
+
+
+def new_results(plan: Plan) -> Results:
+    """Return empty results that describe the plan and this machine."""
+    options = dataclasses.asdict(plan.pace) | {
+        "repeats": plan.repeats,
+        "minutes": plan.minutes,
+        "exhaustive": plan.exhaustive,
+        "scenarios": [scenario.name for scenario in plan.scenarios],
+        "workload": dataclasses.asdict(plan.workload),
+    }
+    plan.folder.mkdir(parents=True, exist_ok=True)
+    return Results({"began": _now(), "machine": machine.describe(plan.folder), "options": options, "systems": {}})
+
+
+def run(plan: Plan, results: Results, show: Callable[[str], None], save: Callable[[], None] = lambda: None) -> None:
+    """Add the plan's missing trials to `results`, calling `save` after each. They stay valid after an interrupt."""
+    wanted = [each for each in plan.systems if plan.exhaustive or each.scenarios != frozenset()]
+    plan = dataclasses.replace(plan, systems=[each for each in wanted if _install(plan, results, each, show)])
+    steps = schedule(plan, results)
+    minutes = sum(_expected_s(plan, results, step) for step in steps) / 60
+    show(f"{count_of(len(steps), 'trial')}, about {count_of(max(1, round(minutes)), 'minute')}")
+    results.skipped = list(dict.fromkeys([*results.skipped, *map(str, steps)]))
+    began = time.monotonic()
+    try:
+        with ExitStack() as stack:
+            warm = WarmClusters(_temporary_folder(stack, plan.folder), stack, plan.reuses_clusters, {})
+            for index, step in enumerate(steps, 1):
+                save()
+                if plan.minutes is not None and time.monotonic() - began > plan.minutes * 60:
+                    break
+                _run_trial(plan, results, step, warm, show, f"{index}/{len(steps)}")
+                results.skipped.remove(str(step))
+    finally:
+        results.complete = bool(results.records) and not results.failures and not results.skipped
+        results.about["ended"] = _now()
+        save()
+
+
+def _run_trial(
+    plan: Plan, results: Results, step: Step, warm: WarmClusters, show: Callable[[str], None], position: str
+) -> None:
+    system = step.system()
+    identity = {"scenario": step.scenario.name, "system": system.name, "repeat": step.repeat}
+
+    def record(point: Point, data: dict[str, Any]) -> None:
+        results.records.append(identity | {"point": point, "data": _rounded(data)})
+
+    def show_progress(text: str) -> None:
+        show(f"{position} {step.scenario.name}, {system.title}, round {step.repeat + 1}: {text}")
+
+    results.discard(step.scenario.name, system.name, step.repeat)
+    show_progress("starting")
+    began = time.monotonic()
+    try:
+        with ExitStack() as stack:
+            folder = _temporary_folder(stack, warm.folder)
+            stack.callback(system.stop)
+            step.scenario.run(Trial(system, folder, plan.pace, plan.workload, show_progress, record, stack, warm))
+        results.done.append(identity | {"seconds": round(time.monotonic() - began, 1)})
+    except _TRIAL_ERRORS as error:
+        results.failures.append(identity | {"text": str(error) or type(error).__name__})
+        show_progress(f"failed: {error}")
+        warm.running.pop(system.name, system).stop()
+
+
+def _temporary_folder(stack: ExitStack, parent: Path) -> Path:
+    folder = tempfile.TemporaryDirectory(prefix="paxoskv-compare-", dir=parent.absolute(), ignore_cleanup_errors=True)
+    return Path(stack.enter_context(folder))
+
+
+def _expected_s(plan: Plan, results: Results, step: Step) -> float:
+    pair = (step.scenario.name, step.system.name)
+    earlier = [float(each["seconds"]) for each in results.done if (each["scenario"], each["system"]) == pair]
+    return statistics.median(earlier) if earlier else step.scenario.expected_s(plan.pace)
+
+
+def _rounded(data: dict[str, Any]) -> dict[str, Any]:
+    return {name: round(value, 4) if isinstance(value, float) else value for name, value in data.items()}
+
+
+def _install(plan: Plan, results: Results, system: type[System], show: Callable[[str], None]) -> bool:
+    """Install and describe a system. Returns False if it is not available."""
+    try:
+        versions = system().install()
+    except Missing as error:
+        results.left_out[system.name] = str(error)
+        show(f"skipping {system.name}: {error}")
+        return False
+    results.left_out.pop(system.name, None)
+    results.about["systems"][system.name] = {
+        "title": system.title,
+        "versions": versions,
+        "durability": system.durability,
+        "reads": system.reads,
+        "client": system.client,
+        "election_s": system.election_s,
+        "configuration": system().configuration(),
+    }
+    for scenario in plan.scenarios:
+        if reason := plan.why_excluded(scenario, system):
+            results.unfit.setdefault(scenario.name, {})[system.name] = reason
+    return True
+
+
+def _now() -> str:
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime())

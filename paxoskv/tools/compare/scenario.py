@@ -1,0 +1,150 @@
+"""The interface of a scenario, and the context in which it measures one system."""
+
+import secrets
+import tempfile
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, ClassVar, Final, TypeVar
+
+from paxoskv.tools.compare.links import Delays, Links
+from paxoskv.tools.compare.load import Load
+from paxoskv.tools.compare.results import Point, Results
+from paxoskv.tools.compare.system import Layout, System
+from paxoskv.tools.compare.tables import Table
+
+T = TypeVar("T")
+
+_LONG_WARMUP_S: Final = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class Pace:
+    """How thorough a run is."""
+
+    seconds: float = 3.0
+    """Length of one sample."""
+    quick: bool = False
+
+    def pick(self, usual: T, quick: T) -> T:
+        """Return the setting for this kind of run."""
+        return quick if self.quick else usual
+
+
+@dataclass(slots=True)
+class WarmClusters:
+    """Clusters that idle between trials instead of restarting: those with a long warm-up, or all."""
+
+    folder: Path
+    stack: ExitStack
+    keeps_all: bool
+    running: dict[str, System]
+
+
+@dataclass(slots=True)
+class Trial:
+    """One round of one scenario on one system."""
+
+    system: System
+    folder: Path
+    pace: Pace
+    workload: Load
+    """The user's workload, for the scenarios that do not define their own."""
+    show: Callable[[str], None]
+    """Reports progress."""
+    record: Callable[[Point, dict[str, Any]], None]
+    stack: ExitStack
+    """Clean-up that runs when the trial ends."""
+    warm_clusters: WarmClusters
+
+    def folders(self, count: int = 3, parent: Path | None = None) -> list[Path]:
+        """Create directories for `count` nodes, or for as many as the system supports."""
+        place = Path(tempfile.mkdtemp(dir=parent or self.folder))
+        found = [place / f"node-{number}" for number in range(1, min(count, self.system.nodes_max) + 1)]
+        for folder in found:
+            folder.mkdir()
+        return found
+
+    def start(self, layout: Layout | None = None) -> None:
+        """Replace the cluster with a new one, by default of three nodes."""
+        self.system.stop()
+        self.system.start(layout or Layout(self.folders()))
+
+    def start_linked(self, delays: Delays, round_trip_s: float) -> None:
+        """Start a cluster whose peer traffic is delayed."""
+        links = Links(delays)
+        self.stack.callback(links.stop)
+        self.stack.callback(self.system.stop)
+        self.start(Layout(self.folders(), links=links, round_trip_s=round_trip_s))
+
+    def warm_up(self, load: Load, seconds: float | None = None) -> None:
+        """Run the load unmeasured, after preloading its keys if it asks for that."""
+        self.show("warming up")
+        if load.fill:
+            self.system.drive(replace(load, seconds=seconds or self.system.warmup_s, warmup_s=0.0, rate=0.0))
+
+    def start_warm(self, load: Load) -> None:
+        """Provide a warmed-up cluster of three nodes as `system`. It may be reused, so it must not be disturbed."""
+        kind, shared = type(self.system), self.warm_clusters
+        if kind.warmup_s < _LONG_WARMUP_S and not shared.keeps_all:
+            self.start()
+        elif kind.name in shared.running:
+            self.system = shared.running[kind.name]
+        else:
+            self.system = kind()
+            shared.stack.callback(self.system.stop)
+            self.start(Layout(self.folders(parent=shared.folder)))
+            if kind.warmup_s >= _LONG_WARMUP_S:
+                self.warm_up(Load(fill=True, read_ratio=0.25))
+            shared.running[kind.name] = self.system
+        self.warm_up(load, self.pace.pick(System.warmup_s, 0.1))
+
+    def sample(self, point: Point, load: Load, numbers: Sequence[int] = ()) -> dict[str, Any]:
+        """Measure the load for the length of one sample, and record the result."""
+        self.show(" ".join(f"{name}={value}" for name, value in point.items()))
+        inserts = load.fill and (load.op == "scan" or load.distribution == "latest")
+        if inserts or not self.workload.fill:
+            # Otherwise its first writes would overwrite those of the previous sample.
+            load = replace(load, prefix=f"{load.prefix}{secrets.token_hex(2)}/")
+        found = self.system.drive(replace(load, seconds=self.pace.seconds, fill=inserts), numbers)
+        self.record(point, found)
+        return found
+
+
+class Scenario(ABC):
+    """One experiment."""
+
+    name: ClassVar[str]
+    title: ClassVar[str]
+    method: ClassVar[str]
+    """A paragraph for the report."""
+    samples: ClassVar[tuple[int, int]]
+    """Samples in a trial of a full and of a quick run. With `other_s`, this estimates its duration."""
+    other_s: ClassVar[tuple[float, float]]
+    repeats_max: ClassVar[int] = 99
+    needs_replicas: ClassVar[bool] = False
+    needs_open_loop: ClassVar[bool] = False
+
+    def expected_s(self, pace: Pace) -> float:
+        """Estimate the duration of a trial."""
+        return pace.pick(*self.samples) * (pace.seconds + 0.5) + pace.pick(*self.other_s)
+
+    def why_unfit(self, system: type[System]) -> str | None:
+        """Return why the scenario cannot measure a system, or None if it can."""
+        if self.needs_replicas and system.nodes_max == 1:
+            return "not replicated"
+        return "no open-loop driver" if self.needs_open_loop and "open-loop" in system.lacks else None
+
+    @abstractmethod
+    def run(self, trial: Trial) -> None:
+        """Start the system and measure it."""
+
+    @abstractmethod
+    def tables(self, results: Results) -> list[Table]:
+        """Declare the tables that show this scenario's records. Empty rows and columns are left out."""
+
+    def notes(self, results: Results) -> list[str]:
+        """Return remarks that depend on the results."""
+        return []

@@ -1,0 +1,166 @@
+"""Load through the public client, as an application makes it: a task per caller, with default retries and routing."""
+
+import asyncio
+import contextlib
+import os
+import random
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from paxoskv.client.client import Client, connect
+from paxoskv.core.errors import ConditionFailed, PaxosKVError
+from paxoskv.core.scan import prefix_end
+from paxoskv.tools.load.generator import OPEN_LOOP_IN_FLIGHT_MAX, OPEN_LOOP_TICK_S, Generator
+from paxoskv.tools.load.keys import Keys
+from paxoskv.tools.load.plan import Outcome, Plan
+from paxoskv.tools.load.timeline import Timeline
+
+# Prevents a busy loop when calls fail at once.
+_PAUSE_AFTER_ERROR_S: Final = 0.005
+
+
+class Application:
+    """One process's part of a load, with the interface of `Generator`."""
+
+    def __init__(self, plan: Plan) -> None:
+        self.outcome = Outcome()
+        self._plan = plan
+        self._rng = random.Random(plan.seed)
+        self._keys = Keys(plan, self._rng, 1)
+        self._prefix_end = prefix_end(os.fsencode(plan.prefix))
+        self._value = b""
+        self._stop = asyncio.Event()
+        self._start = self._end = 0.0
+        """The measurement window."""
+        callers = 1 if plan.rate else plan.clients
+        self._succeeded_at = [0.0] * callers
+        self._gaps_s = [0.0] * callers
+
+    def stop(self) -> None:
+        """End the measurement now."""
+        self._stop.set()
+
+    async def run(self, ready: Callable[[], Awaitable[None]]) -> Outcome:
+        """Preload, connect, await `ready` and measure. Raises like `Generator.run`."""
+        plan = self._plan
+        await Generator(plan).prepare()
+        self._value = self._rng.randbytes(plan.value_size)
+        async with contextlib.AsyncExitStack() as stack:
+            clients = [
+                await stack.enter_async_context(connect(plan.endpoints, timeout=plan.timeout_s, linger=plan.linger))
+                for _ in range(plan.clients if plan.driver == "client-each" else 1)
+            ]
+            await ready()
+            await self._measure(clients)
+        return self.outcome
+
+    async def _measure(self, clients: list[Client]) -> None:
+        plan, outcome = self._plan, self.outcome
+        outcome.began_unix = time.time() + plan.warmup_s
+        outcome.timeline = Timeline() if plan.timeline else None
+        self._start = time.perf_counter() + plan.warmup_s
+        self._end = self._start + plan.duration_s
+        self._succeeded_at = [self._start] * len(self._gaps_s)
+        async with asyncio.TaskGroup() as tasks:
+            if plan.rate:
+                tasks.create_task(self._open_loop(tasks, clients))
+            else:
+                for caller in range(plan.clients):
+                    tasks.create_task(self._call(clients[caller % len(clients)], caller, time.perf_counter(), True))
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._stop.wait(), plan.warmup_s + plan.duration_s)
+            self._end = min(self._end, time.perf_counter())
+        outcome.seconds = max(self._end - self._start, 0.0)
+        gaps_s = [max(gap, self._end - last) for gap, last in zip(self._gaps_s, self._succeeded_at, strict=True)]
+        outcome.longest_gap_s = max(gaps_s)
+        if plan.timeline and not plan.rate:
+            outcome.gaps_s = gaps_s
+
+    async def _open_loop(self, tasks: asyncio.TaskGroup, clients: list[Client]) -> None:
+        """Start calls on schedule. Latency counts from the scheduled time."""
+        began, rate, started = time.perf_counter(), self._plan.rate, 0
+        pending: set[asyncio.Task[None]] = set()
+        while (now := time.perf_counter()) < self._end:
+            due = int((now - began) * rate)
+            admitted = min(due, started + OPEN_LOOP_IN_FLIGHT_MAX - len(pending))
+            for number in range(started + 1, admitted + 1):
+                task = tasks.create_task(self._call(clients[number % len(clients)], 0, began + number / rate, False))
+                pending.add(task)
+                task.add_done_callback(pending.discard)
+            if admitted < due and now >= self._start:
+                self.outcome.errors["not-sent"] += due - admitted
+            started = due
+            await asyncio.sleep(OPEN_LOOP_TICK_S)
+
+    async def _call(self, kv: Client, caller: int, began: float, repeats: bool) -> None:
+        """Make one call or, with `repeats`, one after another until the measurement ends."""
+        plan = self._plan
+        while began < self._end:
+            is_read = self._rng.random() < plan.read_ratio
+            is_increment = plan.op == "incr" and not is_read
+            try:
+                await (self._read(kv) if is_read else self._write(kv))
+            except PaxosKVError as error:
+                self.outcome.unknown_increments += is_increment and not error.definite
+                self._record_error(error, began)
+                await asyncio.sleep(_PAUSE_AFTER_ERROR_S)
+                began = time.perf_counter()
+            else:
+                self.outcome.acknowledged_increments += is_increment
+                began = self._record_success(caller, began)
+            if not repeats:
+                return
+
+    def _read(self, kv: Client) -> Awaitable[object]:
+        key = self._keys.names[self._keys.draw()]
+        return self._scan(kv, key) if self._plan.op == "scan" else kv.get(key)
+
+    def _write(self, kv: Client) -> Awaitable[object]:
+        plan, keys = self._plan, self._keys
+        key = keys.names[keys.insert() if plan.distribution == "latest" or plan.op == "scan" else keys.draw()]
+        if plan.op == "incr":
+            return kv.incr(key)
+        return self._read_and_swap(kv, key) if plan.op == "rmw" else kv.put(key, self._value)
+
+    async def _scan(self, kv: Client, start: bytes) -> None:
+        limit = self._rng.randint(1, self._plan.scan_length)
+        found = [item async for item in kv.scan(start=start, end=self._prefix_end, limit=limit)]
+        self.outcome.scans += 1
+        self.outcome.scanned_keys += len(found)
+
+    async def _read_and_swap(self, kv: Client, key: bytes) -> None:
+        """Retry without backoff, unlike `Client.update`, so that the loop is the same as on other stores."""
+        deadline = time.perf_counter() + self._plan.timeout_s
+        while True:
+            try:
+                await kv.put(key, self._value, if_version=(await kv.get(key)).version)
+                return
+            except ConditionFailed:
+                if time.perf_counter() > deadline:
+                    raise
+
+    def _record_success(self, caller: int, began: float) -> float:
+        """Record a call that has just succeeded, and return the time."""
+        now, outcome = time.perf_counter(), self.outcome
+        if now < self._start:
+            return now
+        outcome.histogram.record(now - began)
+        if now > self._end:
+            outcome.late += 1
+            return now
+        if (gap := now - self._succeeded_at[caller]) > self._gaps_s[caller]:
+            self._gaps_s[caller] = gap
+        self._succeeded_at[caller] = now
+        if outcome.timeline is not None:
+            outcome.timeline.note(now - self._start, True)
+        return now
+
+    def _record_error(self, error: PaxosKVError, began: float) -> None:
+        now, outcome = time.perf_counter(), self.outcome
+        if now >= self._start:
+            outcome.errors[error.code] += 1
+            outcome.slowest_failure_s = max(outcome.slowest_failure_s, now - began)
+            outcome.unknown += not error.definite
+            if outcome.timeline is not None and now <= self._end:
+                outcome.timeline.note(now - self._start, False)

@@ -1,0 +1,60 @@
+"""Watches some keys during a run, and records what they report as reads, for the checker to judge."""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+import paxoskv
+from paxoskv.check.history import Operation
+from paxoskv.client.connection import CallsUnsupported
+from paxoskv.tools.verify.clients import CallRecorder
+
+_KEYS_MAX: Final = 4
+_THINK_S: Final = 0.01
+_CATCH_UP_S: Final = 20.0
+
+
+@contextlib.asynccontextmanager
+async def watching(kv: paxoskv.Client, keys: Sequence[bytes], recorder: CallRecorder) -> AsyncIterator[None]:
+    """Watch during the block, then require each watch to reach its key's final state. Closes the client."""
+    latest: dict[bytes, paxoskv.Event] = {}
+    tasks = [asyncio.create_task(_follow(kv, key, recorder, latest)) for key in keys[:_KEYS_MAX]]
+    try:
+        yield
+        await asyncio.gather(*[_catch_up(kv, key, recorder, latest) for key in list(latest)])
+    finally:
+        for task in tasks:
+            task.cancel()
+        await kv.close()
+    for task in tasks:
+        with contextlib.suppress(asyncio.CancelledError, CallsUnsupported):
+            await task
+
+
+async def _follow(kv: paxoskv.Client, key: bytes, recorder: CallRecorder, latest: dict[bytes, paxoskv.Event]) -> None:
+    # A key is read only after its next event is requested, so these reads do not overlap, and must be in order.
+    client, asked_at = recorder.new_client(), recorder.now()
+    async for event in kv.watch(key):
+        latest[key] = event
+        _record(recorder, client, event, asked_at)
+        await asyncio.sleep(_THINK_S)
+        asked_at = recorder.now()
+
+
+async def _catch_up(kv: paxoskv.Client, key: bytes, recorder: CallRecorder, latest: dict[bytes, paxoskv.Event]) -> None:
+    """Wait for the final state. A watch that stays behind is recorded as a stale read, which is a violation."""
+    deadline = recorder.now() + _CATCH_UP_S
+    with contextlib.suppress(paxoskv.PaxosKVError):  # The final reads report an unavailable key.
+        while (await kv.get(key)).version != latest[key].version:
+            if recorder.now() > deadline:
+                _record(recorder, recorder.new_client(), latest[key], recorder.now())
+                return
+            await asyncio.sleep(_THINK_S)
+
+
+def _record(recorder: CallRecorder, client: int, event: paxoskv.Event, start: float) -> None:
+    number = len(recorder.history) + 1
+    recorder.history.add(
+        Operation(number, client, "get", event.key, start, recorder.now(), "ok", None, None, event.value, event.version)
+    )
