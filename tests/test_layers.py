@@ -10,38 +10,47 @@ import pytest
 
 PACKAGE = Path(__file__).parents[1] / "paxoskv"
 
-# What each package may import of ours, besides itself.
-ENGINES = {"core", "cluster", "records", "paxos", "raft"}
+# What each layer may import besides itself. A module belongs to the longest layer name that it starts with, and ""
+# is the public API.
+CORE = {"core", "core.cluster", "core.records"}
+ENGINES = {*CORE, "paxos", "raft"}
+WIRE = {"wire", "wire.net", "wire.security", "wire.trace"}
+SERVER = {"server", "server.auth.login", "server.auth.session", "server.redis"}
 ALLOWED = {
     "core": set(),
-    "cluster": {"core"},
-    "records": {"core"},
-    "paxos": {"core", "cluster", "records"},
-    "raft": {"core", "cluster", "records"},
-    "watch": {"core", "records"},
+    "core.cluster": {"core"},
+    "core.records": {"core"},
+    "core.watch": {"core", "core.records"},
+    "paxos": CORE,
+    "raft": CORE,
     "check": set(),
-    "net": set(),
-    "security": {"core", "net"},
-    "scripting": {"core"},
-    "wire": {"core", "cluster", "paxos", "raft", "security"},
-    "storage": {"core", "cluster"},
-    "workload": {"core"},
-    "trace": {"core"},
-    "monitoring": {"core", "wire"},
-    "sim": {*ENGINES, "watch", "check", "wire", "storage", "workload", "trace", "net", "redis", "server", "client"},
-    "redis": {"core", "cluster", "net", "scripting", "security"},
-    "server": {*ENGINES, "watch", "net", "redis", "wire", "storage", "trace", "security", "monitoring"},
-    "client": {"core", "cluster", "net", "wire", "security", "watch"},
-    "backup": {*ENGINES, "client", "wire", "storage", "server"},
-    "load": {"core", "cluster", "client", "net"},
-    "compare": {"load", "local", "raft", "server"},
-    "verify": {"core", "local", "client", "check", "server", "workload", "trace", "net", "wire", ""},
-    "film": {"core", "cluster", "check", "sim", "trace", "workload"},
-    "local": {"core", "cluster", "client", "storage", "wire", "check", "server", "net", "security", ""},
+    "wire": {"core", "core.cluster", "paxos", "raft", "wire.security"},
+    "wire.net": set(),
+    "wire.security": {"core", "wire.net"},
+    "wire.trace": {"core"},
+    "storage": {"core", "core.cluster"},
+    "server": {*ENGINES, *WIRE, *SERVER, "core.watch", "storage"},
+    "server.auth.login": {"core", "wire.net", "wire.security", "server.auth.session"},
+    "server.auth.session": {"core", "wire.net", "wire.security"},
+    "server.redis": {
+        *("core", "core.cluster", "wire.net", "wire.security"),
+        *("server.auth.login", "server.auth.session", "server.redis.scripting"),
+    },
+    "server.redis.scripting": {"core"},
+    "client": {"core", "core.cluster", "core.watch", "wire", "wire.net", "wire.security"},
     "sync": {"client"},
+    "sim": {*ENGINES, *WIRE, *SERVER, "core.watch", "check", "storage", "sim.workload", "client"},
+    "sim.workload": {"core"},
+    "tools": set(),
+    "tools.backup": {*ENGINES, "client", "wire", "storage", "server"},
+    "tools.load": {"core", "core.cluster", "client", "wire.net"},
+    "tools.compare": {"tools.load", "tools.local", "raft", "server"},
+    "tools.verify": {*WIRE, "core", "tools.local", "client", "check", "server", "sim.workload", ""},
+    "tools.film": {"core", "core.cluster", "check", "sim", "sim.workload", "wire.trace"},
+    "tools.local": {*WIRE, "core", "core.cluster", "client", "storage", "check", "server", ""},
 }
 # These packages use no clock, global randomness or I/O.
-PURE = ("core", "cluster", "records", "paxos", "raft", "watch")
+PURE = ("core", "paxos", "raft")
 # What may be imported there of others' modules: all of it, or these names.
 HARMLESS = {
     *(
@@ -68,9 +77,13 @@ HARMLESS_NAMES = {"random": {"Random"}, "sys": {"maxsize"}}
 WORLDLY = {"open", "input", "print", "breakpoint", "exec", "eval", "compile", "__import__", "hash", "id"}
 
 
-def files(package: str) -> list[Path]:
-    folder = PACKAGE / package
-    return sorted(folder.rglob("*.py")) if folder.is_dir() else [PACKAGE / f"{package}.py"]
+def layer_of(module: str) -> str:
+    name = module.removeprefix("paxoskv.") + "."
+    return max([layer for layer in ALLOWED if name.startswith(layer + ".")], key=len, default="")
+
+
+def module_of(path: Path) -> str:
+    return ".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts)
 
 
 def running(tree: ast.AST) -> list[ast.AST]:
@@ -130,25 +143,21 @@ def reached(source: str) -> set[str]:
     return found
 
 
-@pytest.mark.parametrize("package", [name for name in ALLOWED if files(name) and files(name)[0].exists()])
-def test_a_package_imports_only_what_lies_below_it(package: str) -> None:
-    for path in files(package):
+@pytest.mark.parametrize("layer", ALLOWED)
+def test_a_layer_imports_only_the_layers_below_it(layer: str) -> None:
+    paths = [path for path in PACKAGE.rglob("*.py") if layer_of(module_of(path)) == layer]
+    assert paths
+    for path in paths:
         for name in imports(path):
-            parts = name.split(".")
-            if parts[0] != "paxoskv":
-                continue
-            layer = (
-                parts[1]
-                if len(parts) > 1 and ((PACKAGE / parts[1]).is_dir() or (PACKAGE / f"{parts[1]}.py").exists())
-                else ""
-            )
-            assert layer == package or layer in ALLOWED[package], f"{path.name} imports {name}"
+            if name.split(".")[0] == "paxoskv":
+                assert layer_of(name) in {layer, *ALLOWED[layer]}, f"{path} imports {name}"
 
 
 @pytest.mark.parametrize("package", PURE)
-def test_an_engine_reaches_nothing_of_the_world(package: str) -> None:
-    assert len(files(package)) > 1
-    for path in files(package):
+def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
+    paths = sorted((PACKAGE / package).rglob("*.py"))
+    assert paths
+    for path in paths:
         assert not reached(path.read_text(encoding="utf-8")), path
 
 
@@ -255,7 +264,7 @@ def test_compiled_code_never_awaits_while_handling_an_exception(monkeypatch: pyt
     names = [name for paths in build["GROUPS"].values() for name in build["sources"](paths)]
     assert "paxoskv/server/node.py" in names
     assert [name for name in names if awaits_with_an_exception(Path(name))] == []
-    assert awaits_with_an_exception(PACKAGE / "load" / "generator.py")
+    assert awaits_with_an_exception(PACKAGE / "tools" / "load" / "generator.py")
 
 
 def awaits_with_an_exception(path: Path) -> bool:

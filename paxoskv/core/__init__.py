@@ -1,4 +1,5 @@
-"""Types that both engines share: operations, results, errors and the engine interface.
+"""Deterministic code that both engines share: operations, results, errors and the engine interface.
 
-This package imports nothing else from paxoskv.
+`cluster` has the map and quorums, `records` the cache, and `watch` the state of watches. This package imports nothing
+else from paxoskv.
 """

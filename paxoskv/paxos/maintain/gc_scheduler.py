@@ -1,7 +1,7 @@
 """Decides which expired and deleted keys this node cleans up, and when (protocol.md sections 6 and 8).
 
-Candidates come from the local acceptor's writes and from a storage sweep. `core.records.expiry` and `orphan_promises` turn
-them into tombstones, and `tombstone_gc` removes those.
+Candidates come from the local acceptor's writes and from a storage sweep. `core.records.expiry` and `orphan_promises`
+turn them into tombstones, and `tombstone_gc` removes those.
 """
 
 from collections.abc import Callable, Iterable

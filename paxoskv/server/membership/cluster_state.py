@@ -1,8 +1,8 @@
 """Durable cluster-wide state outside the engine: the cluster id and the enabled features.
 
-Both spread through heartbeats and never revert. The id needs a majority (`core.cluster.id_agreement`). A feature is enabled
-once a node is connected to all members and all support it. From then on, a release without that feature is refused by
-its peers and does not start on this data directory.
+Both spread through heartbeats and never revert. The id needs a majority (`core.cluster.id_agreement`). A feature is
+enabled once a node is connected to all members and all support it. From then on, a release without that feature is
+refused by its peers and does not start on this data directory.
 """
 
 import asyncio

@@ -1,1 +1,1 @@
-"""Cluster health, Prometheus metrics, HTTP probes and the dashboard. `server.monitoring.http` connects them to a node."""
+"""Health checks, logs, traces, Prometheus metrics, HTTP probes and the dashboard."""

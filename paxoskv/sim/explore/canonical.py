@@ -1,6 +1,7 @@
 """Canonical form of explored states: states that behave identically get the same digest.
 
-This module is engine-independent. `sim.explore.paxos_canonical` and `sim.explore.raft_canonical` handle each engine's fields.
+This module is engine-independent. `sim.explore.paxos_canonical` and `sim.explore.raft_canonical` handle each engine's
+fields.
 """
 
 import hashlib

@@ -1,7 +1,8 @@
 """Bounded model checking: explores every interleaving of a few operations on the production engine.
 
-A state is a `sim.explore.world.World`, identified by its canonical form (`sim.explore.canonical`). Most steps change one engine and
-share the others with the parent state. The search is breadth-first, so it finds a shortest counterexample.
+A state is a `sim.explore.world.World`, identified by its canonical form (`sim.explore.canonical`). Most steps change
+one engine and share the others with the parent state. The search is breadth-first, so it finds a shortest
+counterexample.
 """
 
 import time

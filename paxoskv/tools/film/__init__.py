@@ -1,8 +1,8 @@
 """Renders traces as an animation (a film) in one self-contained HTML file.
 
 The file is page.html with this package's style sheet and scripts inlined, plus the compressed data of one or two traces
-(`paxoskv.tools.film.reel`). Its content security policy blocks network requests and all other scripts, so keys and values
-cannot execute as code.
+(`paxoskv.tools.film.reel`). Its content security policy blocks network requests and all other scripts, so keys and
+values cannot execute as code.
 """
 
 import base64

@@ -1,1 +1,1 @@
-"""TLS, certificates, users and rights."""
+"""TLS, certificates, password hashes and the user table, shared by the server and the commands."""

@@ -24,9 +24,12 @@ from pathlib import Path
 import paxoskv.sync
 
 try:
-    from paxoskv.local import launcher
+    from paxoskv.tools.local import launcher
 except ImportError:
-    from paxoskv.server import launcher
+    try:
+        from paxoskv.local import launcher
+    except ImportError:
+        from paxoskv.server import launcher
 
 IS_FIRST_RELEASE = launcher.__name__ == "paxoskv.server.launcher"
 LONG_TTL_S = 50 * 365 * 86400
