@@ -1,6 +1,7 @@
 """The interface between a consensus engine, which decides, and its driver, which does the I/O.
 
-An iteration is any number of calls to the engine, followed by one call of `take_effects`.
+An iteration is any number of calls to the engine, followed by one call of `take_effects`. `Engine` states the
+whole contract. Each part of a driver depends only on `Consensus`, `Persistence` or `Administration`.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -18,6 +19,7 @@ MODE_NAMES: Final = ("paxos", "raft")
 """Engine names as used in files, on the wire and in commands."""
 
 MessageT = TypeVar("MessageT")
+EntryT = TypeVar("EntryT", contravariant=True)
 
 
 class Scan(NamedTuple):
@@ -79,59 +81,11 @@ class Effects(Generic[MessageT]):
         self.events: tuple[Event, ...] = ()
 
 
-class Engine(Protocol[MessageT]):
-    """A deterministic replica that uses no clock, global randomness, socket, file or thread.
-
-    The driver must:
-    - Make every call from one thread, and end each iteration with `take_effects`.
-    - Append `effects.journal` in order, and call `committed(n)` only when everything up to sequence n is durable. The
-      engine itself holds back replies that depend on state that is not durable yet (D1).
-    - Send `effects.sends` in order, or drop them, and never deliver a message that was addressed to an earlier
-      incarnation of this node.
-    - Call `tick` at or after `deadline()`.
-    - Answer each key of `effects.loads` through `loaded` with its last checkpointed record or None, and each of
-      `effects.scans` through `scanned`. A hung disk may delay these indefinitely.
-    - Durably reserve the next n incarnations before `incarnations_used` reaches n (B13).
-    - Pass a `now` that never decreases. Its origin is arbitrary.
-    - Report the cluster time at the start of each iteration. A wrong time affects only when values expire.
-
-    At startup the driver calls `recover` with an empty row, because the journal may be empty, and then with each
-    journal row, oldest first. It then ends an iteration to learn the first deadline.
-    """
+class Consensus(Protocol[MessageT]):
+    """The inputs of an iteration, and its end."""
 
     def submit(self, operations: Sequence[Operation], now: float) -> None:
         """Submit client operations. Each is answered exactly once, in `Effects.answers`."""
-
-    def receive(self, sender: int, messages: Sequence[MessageT], now: float) -> None:
-        """Process one peer's messages in the order they were sent."""
-
-    def record_peer_activity(self, peer: int, now: float) -> None:
-        """Record that part of a large frame has arrived from a peer, which is therefore alive."""
-
-    def wall(self, milliseconds: int) -> None:
-        """Set the cluster time, in milliseconds since the epoch. While it is unknown, pass a time that has passed."""
-
-    def set_output_backlog(self, value_bytes: int) -> None:
-        """Report the size of earlier responses that clients have not read. It resets to 0 after each iteration."""
-
-    def committed(self, sequence: int, now: float) -> None:
-        """Report that the journal is durable up to and including `sequence`."""
-
-    def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
-        """Deliver the records that `effects.loads` requested."""
-
-    @property
-    def wants_keys(self) -> bool:
-        """Whether the engine needs a listing of the stored keys. Turns true at startup or when a checkpoint begins."""
-
-    def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
-        """Deliver part of the key listing. `is_all` marks the last part.
-
-        Keys that a checkpoint wrote after the listing was requested may be missing.
-        """
-
-    def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], after: bytes | None, now: float) -> None:
-        """Deliver the records of a range request. `after` is the last key examined, or None at the end."""
 
     def scan(self, operation: "ScanOperation", now: float) -> None:
         """Submit a client scan. It is answered exactly once, like any operation."""
@@ -143,14 +97,26 @@ class Engine(Protocol[MessageT]):
         after that read began, unless the node loses its quorum.
         """
 
+    def receive(self, sender: int, messages: Sequence[MessageT], now: float) -> None:
+        """Process one peer's messages in the order they were sent."""
+
+    def committed(self, sequence: int, now: float) -> None:
+        """Report that the journal is durable up to and including `sequence`."""
+
+    def wall(self, milliseconds: int) -> None:
+        """Set the cluster time, in milliseconds since the epoch. While it is unknown, pass a time that has passed."""
+
+    def set_output_backlog(self, value_bytes: int) -> None:
+        """Report the size of earlier responses that clients have not read. It resets to 0 after each iteration."""
+
     def tick(self, now: float) -> None:
         """Process timeouts and background work that are due."""
 
-    def deadline(self) -> float | None:
-        """Return when the next `tick` is due, or None if the engine is idle."""
-
     def take_effects(self) -> Effects[MessageT]:
         """End the iteration and return its effects."""
+
+    def deadline(self) -> float | None:
+        """Return when the next `tick` is due, or None if the engine is idle."""
 
     def peer_up(self, peer: int, incarnation: int, now: float) -> None:
         """Report that a peer is reachable. Replies held for its earlier incarnations are dropped."""
@@ -158,11 +124,78 @@ class Engine(Protocol[MessageT]):
     def peer_lost(self, peer: int, now: float) -> None:
         """Report that a peer's connection broke and messages in flight may be lost. This is only a hint."""
 
-    def recover(self, journal: Sequence[MessageT]) -> list[bytes]:
+    def record_peer_activity(self, peer: int, now: float) -> None:
+        """Record that part of a large frame has arrived from a peer, which is therefore alive."""
+
+
+class Persistence(Protocol[EntryT]):
+    """Journal replay, reads from storage, and checkpoints."""
+
+    def recover(self, journal: Sequence[EntryT]) -> list[bytes]:
         """Replay one journal row, or return keys to load before calling again with the same row.
 
         A row may take several calls, because its records need not fit into memory together.
         """
+
+    def loaded(self, records: Mapping[bytes, bytes | None], now: float) -> None:
+        """Deliver the records that `effects.loads` requested."""
+
+    def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], after: bytes | None, now: float) -> None:
+        """Deliver the records of a range request. `after` is the last key examined, or None at the end."""
+
+    @property
+    def wants_keys(self) -> bool:
+        """Whether the engine needs a listing of the stored keys. Turns true at startup or when a checkpoint begins."""
+
+    def stored(self, keys: Iterable[bytes], is_all: bool) -> None:
+        """Deliver part of the key listing. `is_all` marks the last part.
+
+        Keys that a checkpoint wrote after the listing was requested may be missing.
+        """
+
+    @property
+    def wants_checkpoint(self) -> bool:
+        """Whether a checkpoint would free memory that is needed."""
+
+    @property
+    def is_under_memory_pressure(self) -> bool:
+        """Whether checkpoints are so far behind that the driver should stall client writes."""
+
+    def begin_checkpoint(self, sequence: int) -> int:
+        """Select the dirty records for a checkpoint and return their number.
+
+        `sequence` is the last durable journal sequence number, or 0. If `may_trim` is true, the driver trims the
+        journal up to it once the records are written.
+        """
+
+    def order_checkpoint(self) -> bool:
+        """Sort part of the checkpoint's keys. Return False when all are sorted.
+
+        Calling this between other work avoids the pause of sorting everything in `checkpoint_slice`.
+        """
+
+    def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
+        """Return the checkpoint's next encoded records, or an empty list at the end. None means delete the record.
+
+        A slice ends at `limit` records, or once it has reached `bytes_max`.
+        """
+
+    def flushed(self, keys: Sequence[bytes]) -> None:
+        """Report that a slice is durable. Eviction waits until the iteration ends, so records just loaded stay
+        usable."""
+
+    @property
+    def may_trim(self) -> bool:
+        """Whether the latest checkpoint covers everything that was in the journal when it began."""
+
+    @property
+    def incarnations_used(self) -> float:
+        """Operation numbers used so far, in units of one incarnation's range. Above 1 they belong to later
+        incarnations."""
+
+
+class Administration(Protocol):
+    """Joining, shutdown, operator commands and monitoring."""
 
     @property
     def caught_up(self) -> bool:
@@ -182,51 +215,32 @@ class Engine(Protocol[MessageT]):
         """Run an engine-specific admin command. Return an error message, or an empty string on success."""
 
     @property
-    def incarnations_used(self) -> float:
-        """Operation numbers used so far, in units of one incarnation's range. Above 1 they belong to later
-        incarnations."""
-
-    @property
     def leader_hint(self) -> int:
         """The best node to send writes to, or 0 if there is none or it is unknown."""
-
-    def begin_checkpoint(self, sequence: int) -> int:
-        """Select the dirty records for a checkpoint and return their number.
-
-        `sequence` is the last durable journal sequence number, or 0. If `may_trim` is true, the driver trims the
-        journal up to it once the records are written.
-        """
-
-    @property
-    def may_trim(self) -> bool:
-        """Whether the latest checkpoint covers everything that was in the journal when it began."""
-
-    def order_checkpoint(self) -> bool:
-        """Sort part of the checkpoint's keys. Return False when all are sorted.
-
-        Calling this between other work avoids the pause of sorting everything in `checkpoint_slice`.
-        """
-
-    def checkpoint_slice(self, limit: int, bytes_max: int = SLICE_BYTES) -> list[tuple[bytes, bytes | None]]:
-        """Return the checkpoint's next encoded records, or an empty list at the end. None means delete the record.
-
-        A slice ends at `limit` records, or once it has reached `bytes_max`.
-        """
-
-    def flushed(self, keys: Sequence[bytes]) -> None:
-        """Report that a slice is durable. Eviction waits until the iteration ends, so records just loaded stay
-        usable."""
-
-    @property
-    def wants_checkpoint(self) -> bool:
-        """Whether a checkpoint would free memory that is needed."""
-
-    @property
-    def is_under_memory_pressure(self) -> bool:
-        """Whether checkpoints are so far behind that the driver should stall client writes."""
 
     def health(self) -> EngineHealth:
         """Return the current load and disk state. Drivers act on this, never on `status`."""
 
     def status(self) -> dict[str, Any]:
         """Return JSON-compatible counters and gauges. `own_records` counts stored records that hold engine metadata."""
+
+
+class Engine(Consensus[MessageT], Persistence[MessageT], Administration, Protocol[MessageT]):
+    """A deterministic replica that uses no clock, global randomness, socket, file or thread.
+
+    The driver must:
+    - Make every call from one thread, and end each iteration with `take_effects`.
+    - Append `effects.journal` in order, and call `committed(n)` only when everything up to sequence n is durable. The
+      engine itself holds back replies that depend on state that is not durable yet (D1).
+    - Send `effects.sends` in order, or drop them, and never deliver a message that was addressed to an earlier
+      incarnation of this node.
+    - Call `tick` at or after `deadline()`.
+    - Answer each key of `effects.loads` through `loaded` with its last checkpointed record or None, and each of
+      `effects.scans` through `scanned`. A hung disk may delay these indefinitely.
+    - Durably reserve the next n incarnations before `incarnations_used` reaches n (B13).
+    - Pass a `now` that never decreases. Its origin is arbitrary.
+    - Report the cluster time at the start of each iteration. A wrong time affects only when values expire.
+
+    At startup the driver calls `recover` with an empty row, because the journal may be empty, and then with each
+    journal row, oldest first. It then ends an iteration to learn the first deadline.
+    """

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from paxoskv.core.engine import Engine
+from paxoskv.core.engine import Persistence
 from paxoskv.core.limits import Capacity
 from paxoskv.server.clients.stall import WriteStall
 from paxoskv.server.context import NodeContext
@@ -30,7 +30,7 @@ class Checkpointer:
     """Runs one checkpoint at a time in the background."""
 
     def __init__(
-        self, context: NodeContext, storage: Storage, engine: Engine[Any], loader: Loader, wake: Callable[[], None]
+        self, context: NodeContext, storage: Storage, engine: Persistence[Any], loader: Loader, wake: Callable[[], None]
     ) -> None:
         self.running = False
         self.stall = WriteStall(context.options.capacity)

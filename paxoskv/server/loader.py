@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from paxoskv.core.engine import Engine, Scan
+from paxoskv.core.engine import Persistence, Scan
 from paxoskv.server.context import NodeContext
 from paxoskv.storage.contract import Storage
 
@@ -11,7 +11,9 @@ from paxoskv.storage.contract import Storage
 class Loader:
     """Runs loads, scans and key listings in the background, and calls `wake` when the engine has new input."""
 
-    def __init__(self, context: NodeContext, storage: Storage, engine: Engine[Any], wake: Callable[[], None]) -> None:
+    def __init__(
+        self, context: NodeContext, storage: Storage, engine: Persistence[Any], wake: Callable[[], None]
+    ) -> None:
         self._context = context
         self._storage = storage
         self._engine = engine

@@ -4,9 +4,9 @@ import asyncio
 import os
 import sys
 import time
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
-from paxoskv.core.engine import Engine
+from paxoskv.core.engine import Administration
 from paxoskv.server.config import Options
 from paxoskv.server.lifecycle import resources, run
 from paxoskv.server.lifecycle.signals import shutdown_signals
@@ -81,7 +81,7 @@ def _warn_of_low_memory(log: Log, cache_bytes: int, mode: Mode) -> None:
         )
 
 
-async def _collect_garbage(collector: Collector, engine: Engine[Any]) -> None:
+async def _collect_garbage(collector: Collector, engine: Administration) -> None:
     while True:
         await asyncio.sleep(_COLLECT_S)
         collector.collect(engine.health().cached_bytes)

@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgpack
 import msgspec
 
-from paxoskv.core.engine import Engine
+from paxoskv.core.engine import Persistence
 from paxoskv.core.errors import ProtocolError
 from paxoskv.server.context import NodeContext
 from paxoskv.storage import datafile
@@ -18,13 +18,13 @@ _BATCH_ROWS: Final = 64
 _ROW: Final = msgspec.msgpack.Decoder(list[bytes])
 
 
-async def replay_journal(context: NodeContext, storage: Storage, engine: Engine[Any]) -> int:
+async def replay_journal(context: NodeContext, storage: Storage, engine: Persistence[Any]) -> int:
     """Feed the journal to the engine and return the number of rows. Raises StorageError if it is damaged."""
     return await replay_rows(storage, engine, context.codec, context.now, context.data_path)
 
 
 async def replay_rows(
-    storage: Storage, engine: Engine[Any], codec: Codec[Any], now: Callable[[], float], directory: Path
+    storage: Storage, engine: Persistence[Any], codec: Codec[Any], now: Callable[[], float], directory: Path
 ) -> int:
     """Like `replay_journal`, without a running node."""
 
