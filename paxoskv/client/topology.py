@@ -10,7 +10,8 @@ from paxoskv.client.link import Link
 from paxoskv.core import features
 from paxoskv.core.address import Address
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import Placement, ReplicaSet, home_index
+from paxoskv.core.cluster.placement import Placement, home_index
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.errors import BadRequest, PaxosKVError
 
 _RETRY_S: Final = 0.2

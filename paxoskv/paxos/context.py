@@ -7,8 +7,8 @@ from typing import Final
 
 from paxoskv.core import errors
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import Placement, ReplicaSet
-from paxoskv.core.cluster.quorum import is_quorum, majority
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum, majority
 from paxoskv.core.context import QUORUM_GRACE_S, EngineContext
 from paxoskv.core.limits import Capacity
 from paxoskv.core.results import Result

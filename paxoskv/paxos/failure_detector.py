@@ -7,8 +7,7 @@ which needs no disk. Pings are sent on demand, as a side effect of the queries b
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import is_quorum
+from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Reads
 

@@ -6,8 +6,7 @@ from typing import Final
 import msgspec
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import majority
+from paxoskv.core.cluster.quorum import ReplicaSet, blocking_size, majority
 
 POSITION_BITS: Final = 20
 """The low bits of a version are the operation's position in its entry."""
@@ -36,11 +35,11 @@ class Configuration:
         replicas = self.map.ranges[0]
         if not self.is_joint:
             return ReplicaSet(replicas.old)
-        return ReplicaSet(replicas.old, replicas.new, self._joint_votes(len(replicas.new)))
+        return ReplicaSet(replicas.old, replicas.new, self._joint_votes(replicas.new))
 
-    def _joint_votes(self, new_voters: int) -> int:
+    def _joint_votes(self, new_voters: tuple[int, ...]) -> int:
         """Return the fewest new voters that intersect each of their majorities (C2)."""
-        return (new_voters + 1) // 2
+        return blocking_size(new_voters)
 
     def required_majorities(self) -> tuple[tuple[int, ...], ...]:
         """Return the sets of voters whose majorities together make a quorum."""

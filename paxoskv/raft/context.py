@@ -5,8 +5,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import is_quorum, majority
+from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum, majority
 from paxoskv.core.context import EngineContext
 from paxoskv.core.engine import Event
 from paxoskv.core.limits import Capacity, Flow

@@ -22,8 +22,7 @@ to connect to, and a node that it has been removed, but never decides a quorum.
 from collections.abc import Callable
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import is_majority
+from paxoskv.core.cluster.quorum import ReplicaSet, is_majority
 from paxoskv.raft.configuration import Configuration
 from paxoskv.raft.context import Context
 from paxoskv.raft.journal import Journal

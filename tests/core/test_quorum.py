@@ -5,8 +5,8 @@ from itertools import product
 import pytest
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import Placement, ReplicaSet
-from paxoskv.core.cluster.quorum import Tally, is_quorum
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.cluster.quorum import ReplicaSet, Tally, is_quorum
 
 
 @pytest.mark.parametrize("members", [(1,), (1, 2), (1, 2, 255), (1, 2, 3, 4), (1, 2, 3, 64, 255)])

@@ -1,7 +1,7 @@
 """Evaluation of duplicate operations (protocol.md section 5)."""
 
 from paxoskv.core import errors, operations
-from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots

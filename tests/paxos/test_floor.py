@@ -10,7 +10,8 @@ from harness.cluster import Cluster
 
 from paxoskv.core import errors, operations
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import Placement, ReplicaSet
+from paxoskv.core.cluster.placement import Placement
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots

@@ -2,7 +2,7 @@
 
 import pytest
 
-from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.paxos.ballot import make_ballot
 from paxoskv.paxos.propose.key_state import KeyState, Phase
 from paxoskv.paxos.register import EMPTY

@@ -304,11 +304,11 @@ _NEXT = "membership:Membership.next_configuration"
 _OLD_ONLY = ("self._context.voters", "type(self._context.voters)(self._context.voters.old)")
 CAUGHT_BY = {
     test_newcomer_lost_after_the_joint_entry_blocks_neither_elections_nor_the_abort: [
-        method_mutant("joint quorum needs the newcomer", "C2", _VOTES, lambda self, voters: voters // 2 + 1),
+        method_mutant("joint quorum needs the newcomer", "C2", _VOTES, lambda self, voters: len(voters) // 2 + 1),
         method_mutant("finish without the newcomer", "C4", "membership:Membership._has_new_majority", lambda *_: True),
     ],
     test_old_voters_cannot_act_if_the_new_ones_could_have_finished_without_them: [
-        method_mutant("less than half of the new voters", "C2", _VOTES, lambda self, voters: voters // 2)
+        method_mutant("less than half of the new voters", "C2", _VOTES, lambda self, voters: len(voters) // 2)
     ],
     test_joint_reads_and_writes_need_both_majorities: [
         mutant("old voters commit alone", "C2", "leader:Leader.commit", "voters.is_joint", "False"),

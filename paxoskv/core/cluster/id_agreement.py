@@ -16,6 +16,8 @@ therefore come from one node list, and since later lists are no shorter, any two
 
 from typing import Final, NamedTuple
 
+from paxoskv.core.cluster.quorum import majority
+
 _NODE_IDS: Final = 256
 
 
@@ -33,7 +35,7 @@ class IdAgreement:
     def __init__(self, node: int, cluster_size: int, vote: Vote, candidate: str) -> None:
         """`vote` comes from this node's disk. `candidate` is the random id that it proposes if it is free to."""
         self._node = node
-        self._majority = cluster_size // 2 + 1
+        self._majority = majority(range(cluster_size))
         self._candidate = candidate
         self._votes = {node: vote}
 

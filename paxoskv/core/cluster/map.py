@@ -18,6 +18,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from paxoskv.core.cluster.layout import Nodes, assign_slots
+from paxoskv.core.cluster.quorum import spare_votes
 from paxoskv.core.slots import SLOTS
 
 NODE_ID_MAX: Final = 255
@@ -143,7 +144,7 @@ class ClusterMap(Struct, frozen=True, array_like=True):
         """Return how many more nodes may fail before some slot has no quorum. Negative if one has none already."""
         up = set(available)
         sets = [nodes for each in self.ranges for nodes in (each.old, each.new)]
-        return min([len(up.intersection(nodes)) - (len(nodes) // 2 + 1) for nodes in sets])
+        return min([spare_votes(nodes, up) for nodes in sets])
 
     def shared_zones(self) -> list[str]:
         """Return the zones that hold more than one replica of some slot."""

@@ -3,21 +3,8 @@
 import zlib
 
 from paxoskv.core.cluster.map import ClusterMap
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.slots import key_slot
-
-
-class ReplicaSet:
-    """The replicas of a group of keys. During a move it is joint: a quorum is a majority of `old` and one of `new`."""
-
-    __slots__ = ("is_joint", "new", "new_votes", "nodes", "old")
-
-    def __init__(self, old: tuple[int, ...], new: tuple[int, ...] = (), new_votes: int = 0) -> None:
-        self.old = old
-        self.new = new or old
-        self.new_votes = new_votes or len(self.new) // 2 + 1
-        """How many of `new` a joint quorum includes. Raft mode needs less than a majority."""
-        self.nodes = tuple(sorted({*old, *new}))
-        self.is_joint = self.new != old
 
 
 def home_index(key: bytes, nodes: int) -> int:

@@ -1,22 +1,44 @@
-"""Quorum tests for a replica set. Nodes outside the set never count, and no node counts twice."""
+"""All quorum arithmetic. Nodes outside a replica set never count, and no node counts twice."""
 
-from collections.abc import Container
-
-from paxoskv.core.cluster.placement import ReplicaSet
+from collections.abc import Collection, Container
 
 
-def majority(members: tuple[int, ...]) -> int:
+def majority(members: Collection[object]) -> int:
     """Return the size of a majority of `members`."""
     return len(members) // 2 + 1
 
 
-def is_majority(members: tuple[int, ...], nodes: Container[int]) -> bool:
+def blocking_size(members: Collection[int]) -> int:
+    """Return the fewest members that intersect every majority."""
+    return len(members) - majority(members) + 1
+
+
+def is_majority(members: Collection[int], nodes: Container[int]) -> bool:
     """Whether `nodes` include a majority of `members`."""
-    return _count(members, nodes) >= majority(members)
+    return spare_votes(members, nodes) >= 0
 
 
-def _count(members: tuple[int, ...], nodes: Container[int]) -> int:
+def spare_votes(members: Collection[int], nodes: Container[int]) -> int:
+    """Return how many members `nodes` can lose and still be a majority. Negative if they are none."""
+    return _count(members, nodes) - majority(members)
+
+
+def _count(members: Collection[int], nodes: Container[int]) -> int:
     return len([node for node in members if node in nodes])
+
+
+class ReplicaSet:
+    """The replicas of a group of keys. During a move it is joint: a quorum is a majority of `old` and one of `new`."""
+
+    __slots__ = ("is_joint", "new", "new_votes", "nodes", "old")
+
+    def __init__(self, old: tuple[int, ...], new: tuple[int, ...] = (), new_votes: int = 0) -> None:
+        self.old = old
+        self.new = new or old
+        self.new_votes = new_votes or majority(self.new)
+        """How many of `new` a joint quorum includes. Raft mode needs less than a majority."""
+        self.nodes = tuple(sorted({*old, *new}))
+        self.is_joint = self.new != old
 
 
 def is_quorum(group: ReplicaSet, nodes: Container[int]) -> bool:

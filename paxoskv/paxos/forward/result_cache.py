@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from paxoskv.core import operations
-from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import split_by_size

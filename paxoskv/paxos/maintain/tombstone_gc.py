@@ -11,7 +11,7 @@ two collectors, neither would be sure to hold the last copy.
 from collections.abc import Callable
 from typing import Final
 
-from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context

@@ -2,8 +2,7 @@
 
 from typing import Final
 
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import Tally
+from paxoskv.core.cluster.quorum import ReplicaSet, Tally
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos.messages import Evaluated, Proposals

@@ -11,7 +11,7 @@ the `KeyState` that it would have had, and continues on the general path. Both p
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.operations import OK, PUT, Operation, evaluate
 from paxoskv.core.result_table import ResultTable, SoleResult
 from paxoskv.core.results import Result

@@ -1,7 +1,6 @@
 """Initial ballots: a key's home node may skip phase 1 for the first write (protocol.md section 3)."""
 
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import is_quorum
+from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.records import Record
 

@@ -18,8 +18,7 @@ from enum import Enum
 from typing import Final
 
 from paxoskv.core import errors
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import Tally
+from paxoskv.core.cluster.quorum import ReplicaSet, Tally
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots

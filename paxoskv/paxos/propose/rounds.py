@@ -8,7 +8,7 @@ over.
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from paxoskv.core.cluster.placement import ReplicaSet
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.probes import Probe
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector

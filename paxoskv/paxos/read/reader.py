@@ -9,8 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from paxoskv.core import errors, operations
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import Tally, is_quorum
+from paxoskv.core.cluster.quorum import ReplicaSet, Tally, is_quorum
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots

@@ -11,8 +11,7 @@ from itertools import chain
 from typing import Any
 
 from paxoskv.core import errors
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import is_quorum
+from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import FEW_KEYS, LocalPages, PageBuilder, ScanOperation

@@ -20,6 +20,7 @@ import msgspec
 
 from paxoskv.core import features, operations
 from paxoskv.core.cluster.map import ClusterMap, Range
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import BadRequest, PaxosKVError, Unavailable
 from paxoskv.core.operations import Operation
 from paxoskv.core.slots import key_slot
@@ -41,7 +42,7 @@ def may_serve_unconfirmed(table: UserTable | None, cluster_map: ClusterMap, reac
     """Whether rule 4 applies. It never does to an empty table, which would make every client an admin."""
 
     def has_quorum(slots: Range) -> bool:
-        return all([2 * len(reachable.intersection(nodes)) > len(nodes) for nodes in (slots.old, slots.new)])
+        return is_majority(slots.old, reachable) and is_majority(slots.new, reachable)
 
     if table is None or not table.users:
         return False

@@ -11,6 +11,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.quorum import majority
 from paxoskv.core.cluster.reconfiguration import MoveProgress
 from paxoskv.core.errors import BadRequest, OutcomeUnknown, Unavailable
 from paxoskv.core.slots import SLOTS
@@ -182,7 +183,7 @@ class Members:
         """Whether no other node list can get a quorum any more (N2)."""
         current = self._context.cluster_map
         pinned = 1 + sum([heartbeat.pinned for heartbeat in self._peers.heartbeats.values()])
-        return current.epoch > 0 or (self._storage.membership.pinned and 2 * pinned > len(current.members))
+        return current.epoch > 0 or (self._storage.membership.pinned and pinned >= majority(current.members))
 
 
 def placement(cluster_map: ClusterMap) -> tuple[int, dict[int, str]]:

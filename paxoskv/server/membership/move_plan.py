@@ -140,7 +140,7 @@ def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
     for each in joint.ranges:
         for nodes, verb in ((each.old, "has"), (each.new, "would have")):
             down = [node for node in nodes if node not in available]
-            if 2 * len(down) >= len(nodes):
+            if not is_majority(nodes, available):
                 raise Unavailable(
                     f"the replica set of nodes {named(nodes)} {verb} no quorum (unreachable: {named(down)}); "
                     "restore the unreachable nodes first, or "

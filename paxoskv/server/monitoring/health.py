@@ -5,6 +5,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from paxoskv.core.cluster.quorum import spare_votes
+
 Status = dict[str, Any]
 
 DOWN: Final = "down"
@@ -57,7 +59,7 @@ def find_clock_problem(offset_s: float | None, is_time_unknown: bool) -> str | N
 def summarize(members: list[MemberHealth], replica_sets: Collection[Collection[int]]) -> Health:
     """Judge the cluster by its weakest replica set."""
     working = {member.node for member in members if member.problem is None}
-    spare = min(len(working.intersection(nodes)) - (len(nodes) // 2 + 1) for nodes in replica_sets)
+    spare = min(spare_votes(nodes, working) for nodes in replica_sets)
     count = f"{len(working)} of {len(members)} nodes available"
     if spare < 0:
         return Health(False, spare, f"no quorum: {count}", members)

@@ -23,6 +23,7 @@ from collections.abc import Sequence
 from math import floor, inf
 from typing import Final, NamedTuple
 
+from paxoskv.core.cluster.quorum import majority
 from paxoskv.wire.clock import ClockReport, Echo
 
 TOLERANCE_MS: Final = 2000
@@ -272,7 +273,7 @@ class ClusterTime:
     def _majority_range(self, clocks: dict[int, Interval]) -> Interval:
         """(T1)"""
         votes = [clocks[node] for node in self.voters if node in clocks]
-        quorum = len(self.voters) // 2 + 1
+        quorum = majority(self.voters)
         if len(votes) < quorum:
             return Interval(-inf, inf)
         return Interval(sorted(each.low for each in votes)[-quorum], sorted(each.high for each in votes)[quorum - 1])

@@ -18,8 +18,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from paxoskv.core import operations
-from paxoskv.core.cluster.placement import ReplicaSet
-from paxoskv.core.cluster.quorum import is_quorum
+from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
 from paxoskv.core.engine import Effects, Engine
 from paxoskv.raft.election import LEADER
 from paxoskv.raft.engine import RaftEngine

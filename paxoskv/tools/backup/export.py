@@ -10,6 +10,7 @@ from paxoskv.client.calls import call
 from paxoskv.client.client import Client
 from paxoskv.client.connection import CallsUnsupported
 from paxoskv.client.pages import read_page
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import NotReached
 from paxoskv.tools.backup import file, versions
 from paxoskv.tools.backup.retrying import TRANSIENT, with_retries
@@ -63,7 +64,7 @@ async def _version_bound(kv: Client, source: wire.Source, report: Callable[[str]
     await asyncio.gather(*[ask(node) for node in {node for nodes in source.replica_sets for node in nodes}])
     for nodes in source.replica_sets:
         silent = [node for node in nodes if node not in bounds]
-        if 2 * len(silent) > len(nodes):
+        if is_majority(nodes, silent):
             raise NotReached(f"a backup must reach at least half of nodes {list(nodes)}, but {silent} did not answer")
     return max([source.version_floor, *bounds.values()])
 

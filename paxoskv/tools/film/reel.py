@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from paxoskv.core.cluster.quorum import majority
 from paxoskv.wire.trace.reading import Event
 
 EVENTS_MAX: Final = 200_000
@@ -105,7 +106,7 @@ class _Packer:
     def __init__(self, reel: Reel, cut: Cut) -> None:
         self._reel = reel
         self._cut = cut
-        self._quorum = len(reel.begin["nodes"]) // 2 + 1
+        self._quorum = majority(reel.begin["nodes"])
         self._now = 0.0
         self._silent = False
         """True before the selected time range, where state is tracked but no events are emitted."""

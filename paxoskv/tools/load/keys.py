@@ -8,7 +8,8 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.core.cluster.placement import Placement, ReplicaSet, home_index
+from paxoskv.core.cluster.placement import Placement, home_index
+from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.tools.load.plan import Plan
 
 # YCSB's constant.

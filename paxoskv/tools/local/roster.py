@@ -7,6 +7,7 @@ from typing import Final
 
 from paxoskv.client.client import connect
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.errors import AuthenticationFailed, PaxosKVError
 from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
@@ -32,7 +33,7 @@ class Roster:
 
     def describe_availability(self, running: set[int]) -> str:
         """Say what the cluster can still serve after a node has ended."""
-        quorums = [2 * len(running.intersection(nodes)) > len(nodes) for nodes in self.replica_sets]
+        quorums = [is_majority(nodes, running) for nodes in self.replica_sets]
         if all(quorums):
             return "the other nodes keep running"
         count = f"{len(running)} of {len(self.addresses)} {'answers' if len(running) == 1 else 'answer'}"

@@ -3,6 +3,7 @@
 from typing import Final
 
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.quorum import is_majority
 from paxoskv.core.slots import SLOTS, key_slot
 from paxoskv.server.redis import replies
 from paxoskv.server.redis.commands.table import NO_KEY, Arguments, command, container
@@ -104,7 +105,7 @@ def info(session: Session, arguments: Arguments) -> bytes:
     cluster_map, reachable = session.host.cluster_map, session.host.reachable_nodes()
     available = 0
     for each, end in cluster_map.spans():
-        if all([2 * len(reachable.intersection(replicas)) > len(replicas) for replicas in (each.old, each.new)]):
+        if is_majority(each.old, reachable) and is_majority(each.new, reachable):
             available += end - each.start
     fields = {
         "state": "ok" if available else "fail",  # As in Redis with cluster-require-full-coverage off.
