@@ -12,6 +12,8 @@ from paxoskv.wire.net.machine import current_machine
 
 _POLL_S: Final = 0.2
 # Longer than a node takes to give up on a probe and a proposal.
+# After a move or a restart, a node answers "busy" until the next heartbeats. A dry run waits that out, but not a move.
+_DRY_RUN_WAIT_S: Final = 2.0
 _CHANGE_TIMEOUT_S: Final = 15.0
 _OUTAGE_S_MAX: Final = 60.0
 
@@ -50,6 +52,8 @@ async def begin_change(
     # Replacing a lost joiner first aborts its move. A repeat would find the joiner gone, and report success.
     repeats_unknown = not isinstance(change, wire.Replace)
     is_in_doubt = False
+    now = current_machine().monotonic
+    dry_run_deadline = now() + _DRY_RUN_WAIT_S
     while True:
         try:
             reply = await call(
@@ -63,7 +67,7 @@ async def begin_change(
             return reply
         if reply.outcome == "refused" and is_in_doubt:
             raise OutcomeUnknown(f"{reply.reason}; an earlier attempt may still take effect")
-        if reply.outcome == "refused" or dry_run:
+        if reply.outcome == "refused" or (dry_run and now() > dry_run_deadline):
             raise Unavailable(reply.reason)
         is_in_doubt |= reply.outcome == "undecided"
         on_busy(reply.reason)

@@ -5,6 +5,7 @@ import json
 import random
 import shutil
 import uuid
+from unittest.mock import AsyncMock
 
 import pytest
 from harness.members import (
@@ -31,7 +32,7 @@ from paxoskv.tools.local import launcher
 from paxoskv.tools.local.launcher import prepare
 from paxoskv.tools.verify.clients import CallRecorder
 from paxoskv.wire import users
-from paxoskv.wire.members import Candidate, JoinRequest, Remove, SetReplicas
+from paxoskv.wire.members import Candidate, ChangeReply, JoinRequest, Remove, SetReplicas
 from paxoskv.wire.security.users import Rights
 
 MODES = pytest.mark.parametrize("mode", ["paxos", "raft"])
@@ -71,6 +72,17 @@ async def admit_without_starting(kv, cluster, number):
     await close_server(server)
 
 
+async def test_a_dry_run_waits_for_a_late_heartbeat_but_not_for_a_move(monkeypatch):
+    busy, accepted = ChangeReply("busy", "node 3 has not stored the current cluster map"), ChangeReply("accepted")
+    monkeypatch.setattr(members, "call", AsyncMock(side_effect=[busy, accepted]))
+    assert await members.begin_change(None, Remove((1,)), dry_run=True) is accepted
+
+    monkeypatch.setattr(members, "call", AsyncMock(return_value=busy))
+    monkeypatch.setattr(members, "_DRY_RUN_WAIT_S", 0.0)
+    with pytest.raises(paxoskv.Unavailable, match="has not stored"):
+        await members.begin_change(None, Remove((1,)), dry_run=True)
+
+
 @MODES
 async def test_a_single_node_grows_to_three_and_is_removed(tmp_path, mode):
     with growable_cluster(tmp_path, 1, mode) as cluster:
@@ -90,7 +102,9 @@ async def test_a_single_node_grows_to_three_and_is_removed(tmp_path, mode):
             for endpoint in cluster.endpoints:  # The command may ask any node, and each has its own view.
                 async with paxoskv.connect(endpoint, discover=False) as one:
                     before = await settled(one, 1, 2, 3)
-            plan = json.loads((await member_command(cluster, "remove", "1", "--dry-run", "--json")).stdout)
+            planned = await member_command(cluster, "remove", "1", "--dry-run", "--json")
+            assert planned.returncode == 0, planned.stdout
+            plan = json.loads(planned.stdout)
             assert plan["transfers"][0] == {"node": 1, "before": 16384, "gains": 0, "loses": 16384}
             assert (await members.list_members(kv)).epoch == before.epoch
 
