@@ -231,7 +231,7 @@ class Engine(Consensus[MessageT], Persistence[MessageT], Administration, Protoco
     The driver must:
     - Make every call from one thread, and end each iteration with `take_effects`.
     - Append `effects.journal` in order, and call `committed(n)` only when everything up to sequence n is durable. The
-      engine itself holds back replies that depend on state that is not durable yet (D1).
+      engine itself holds back replies that depend on state that is not durable yet (D1, L6).
     - Send `effects.sends` in order, or drop them, and never deliver a message that was addressed to an earlier
       incarnation of this node.
     - Call `tick` at or after `deadline()`.

@@ -66,7 +66,7 @@ class Checkpointer:
         """Return the next records to write, or an empty list when the checkpoint is complete."""
         blobs = self._machine.records.checkpoint_slice(limit, bytes_max)
         if not blobs and self._base_blob is not None:
-            # The base goes last because it asserts that all records are stored (M1).
+            # The base goes last because it asserts that all records are stored (L12).
             blobs = [(BASE_KEY, self._base_blob)]
             self._base_blob = None
         return blobs

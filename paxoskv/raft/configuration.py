@@ -38,7 +38,7 @@ class Configuration:
         return ReplicaSet(replicas.old, replicas.new, self._joint_votes(replicas.new))
 
     def _joint_votes(self, new_voters: tuple[int, ...]) -> int:
-        """Return the fewest new voters that intersect each of their majorities (C2)."""
+        """Return the fewest new voters that intersect each of their majorities (L16)."""
         return blocking_size(new_voters)
 
     def required_majorities(self) -> tuple[tuple[int, ...], ...]:
@@ -48,7 +48,7 @@ class Configuration:
         return (voters.old,) if majority(voters.old) - leaving >= voters.new_votes else (voters.old, voters.new)
 
     def permits(self, proposal: ClusterMap) -> bool:
-        """Whether a proposed map may come next. It may begin or abort a move, but never change the old voters (C2)."""
+        """Whether a proposed map may come next. It may begin or abort a move, but never change the old voters (L16)."""
         return (
             proposal.epoch == self.map.epoch + 1
             and [each.old for each in proposal.ranges] == [self.voters.old]

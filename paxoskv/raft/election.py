@@ -1,6 +1,6 @@
 """Leader election (dissertation, sections 3.4, 3.10, 4.2.3 and 9.6).
 
-(S1) At most one leader is elected per term. Each node votes once per term, and a vote counts only once it is durable,
+At most one leader is elected per term (L1). Each node votes once per term, and a vote counts only once it is durable,
 including the candidate's own.
 
 A pre-vote precedes each election. Nodes in contact with a leader refuse it, so a node returning from a partition does
@@ -112,13 +112,13 @@ class Election:
 
     def record_contact(self, leader: int) -> None:
         """Record a message from the current term's leader."""
-        assert self.role != LEADER, "(S1)"
+        assert self.role != LEADER, "(L1)"
         if leader in self._context.up or self.honors_leases:
             # A message delivered after the connection broke does not show that the leader is alive.
             self.heard_at = self._context.now
             self.reset_timeout()
         if self.leader != leader:
-            assert not self.leader, "(S1)"
+            assert not self.leader, "(L1)"
             self.become_follower(self.term, leader)
         elif self.role != FOLLOWER:
             self.become_follower(self.term, leader)

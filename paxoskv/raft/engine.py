@@ -1,8 +1,8 @@
 """The Raft engine: connects one node's components and implements the `core.engine` interface.
 
-(S1) to (S5) refer to the safety properties in figure 3.2 of the dissertation: election safety (`election`), leader
-append-only (`leader`), log matching (`follower`, `log`), leader completeness (`election`, `leader`) and state machine
-safety (`machine`). `journal` tracks durability.
+docs/internals/raft.md defines the labelled rules. L1 to L5 are the safety properties in figure 3.2 of the dissertation:
+election safety (`election`), leader append-only (`leader`), log matching (`follower`, `log`), leader completeness
+(`election`, `leader`) and state machine safety (`machine`). `journal` tracks durability.
 """
 
 import random

@@ -1,7 +1,7 @@
 """Log entries. An entry holds one iteration's operations, batched by origin: the node that received them.
 
 A batch is identified by origin, incarnation and a sequence number starting at 1. Every log holds an incarnation's
-batches in order, without gaps or duplicates (E1), so retransmission never repeats an operation. See `leader`.
+batches in order, without gaps or duplicates (L10), so retransmission never repeats an operation. See `leader`.
 
 Both types are msgpack arrays:
 - Batch: `[origin, incarnation, number, kinds, keys, arguments, conditions, expiries]`. The last five are columns with

@@ -1,6 +1,6 @@
 """The follower role: accept entries and snapshots, and forward client requests (dissertation, chapters 3, 5 and 6).
 
-(S3) Log matching: entries are accepted only after the consistency check. The follower acknowledges and commits only the
+Log matching (L3): entries are accepted only after the consistency check. The follower acknowledges and commits only the
 prefix that it has verified against the current leader's log.
 """
 

@@ -3,7 +3,7 @@
 The journal is the persistent Raft log. Each iteration writes at most one row: the term and vote if they changed,
 followed by the Append, Chunk, Install and ChosenMap messages that had an effect.
 
-(D1) Entries and votes are acknowledged only once durable. This includes a node's own contribution to a quorum: the
+Entries and votes are acknowledged only once durable (L6). This includes a node's own contribution to a quorum: the
 leader's disk counts like any follower's.
 """
 

@@ -1,10 +1,10 @@
 """The leader role: replication, commitment, reads and leadership transfer (dissertation, chapters 3, 4 and 6).
 
-(E1) Every log holds each incarnation's batches in order, without gaps or duplicates. The leader has all committed
+Every log holds each incarnation's batches in order, without gaps or duplicates (L10). The leader has all committed
 entries, so its log alone determines which batch comes next; it drops duplicate and out-of-order batches. A former
 leader's uncommitted entries are either in this log or will be overwritten.
 
-(S2) A leader only appends to its log. (S4) Only entries of the current term are committed by counting replicas. Earlier
+A leader only appends to its log (L2). Only entries of the current term are committed by counting replicas (L4). Earlier
 entries are committed with them (3.6.2).
 """
 
@@ -141,12 +141,12 @@ class Leader:
         return {self._context.node, *peers}
 
     def _log_start(self, follower: Progress) -> int:
-        """Index after which entries can be sent to a peer. Only founding members may replay the whole log (T2)."""
+        """Index after which entries can be sent to a peer. Only founding members may replay the whole log (L14)."""
         log = self._log
         return log.base_index if log.base_index or follower.is_founder else min(1, log.last_index)
 
     def _may_send_snapshot(self, peer: int) -> bool:
-        """Whether all nodes keep the tombstones after the applied index for this peer (T2)."""
+        """Whether all nodes keep the tombstones after the applied index for this peer (L14)."""
         entered = self._context.map.ranges[0].entered(peer)
         applied = self._machine.configuration
         return entered is not None and entered <= (0 if applied is None else applied.map.epoch)

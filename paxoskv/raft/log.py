@@ -17,7 +17,7 @@ def _size(entries: Iterable[Entry]) -> int:
 class Log:
     """Entries with consecutive indexes, the first of which is `base_index + 1`.
 
-    (L1) Terms never decrease along the log. (L2) Nothing up to `committed` is ever truncated.
+    Terms never decrease along the log (L8). Nothing up to `committed` is ever truncated (L9).
     """
 
     def __init__(self) -> None:
@@ -55,7 +55,7 @@ class Log:
 
     def append(self, entry: Entry) -> int:
         """Append an entry and return its index."""
-        assert entry.term >= self.last_term, "(L1)"
+        assert entry.term >= self.last_term, "(L8)"
         self._entries.append(entry)
         if entry.configuration is not None:
             self.configurations.append((self.last_index, entry.configuration))
@@ -104,7 +104,7 @@ class Log:
 
     def truncate(self, index: int) -> None:
         """Remove the entries from `index` on."""
-        assert index > self.committed, "(L2)"
+        assert index > self.committed, "(L9)"
         offset = index - self.base_index - 1
         size = _size(self._entries[offset:])
         self.bytes -= size
@@ -153,7 +153,7 @@ class Log:
         if follows:
             del self._entries[: index - self.base_index]
         else:
-            assert index > self.committed, "(L2)"
+            assert index > self.committed, "(L9)"
             self._entries = []
         self.configurations = [each for each in self.configurations if follows and each[0] > index]
         if configuration is not None:

@@ -3,10 +3,10 @@
 An operation's version combines its entry's index with its position in the entry, and becomes the version of the key it
 changes. Versions are therefore unique and increasing.
 
-(M1) Checkpoints and snapshots are fuzzy: each record reflects some index at or after the base, which is written or sent
-last. Replaying the entries after the base gives each record exactly the effects it lacks. An operation whose version is
-not above the record's is skipped. A failed operation that is not skipped fails again, because the record has not
-changed since. Sessions are not per key, so they are saved exactly as of the base.
+Checkpoints and snapshots are fuzzy (L12): each record reflects some index at or after the base, which is written or
+sent last. Replaying the entries after the base gives each record exactly the effects it lacks. An operation whose
+version is not above the record's is skipped. A failed operation that is not skipped fails again, because the record has
+not changed since. Sessions are not per key, so they are saved exactly as of the base.
 """
 
 import sys
@@ -118,9 +118,9 @@ class StateMachine:
         """Apply the next committed entry until a record is missing or `bytes_left` runs out.
 
         Returns (batch number, results) for local batches, or None if the entry is incomplete; see `missing_keys`. An
-        entry's records need not fit in memory together, and may be flushed partway through (M1).
+        entry's records need not fit in memory together, and may be flushed partway through (L12).
         """
-        assert index == self.applied + 1, "(S5) entries are applied in the order of the log"
+        assert index == self.applied + 1, "(L5) entries are applied in the order of the log"
         version = self.version_before(index)
         for position, batch in enumerate(entry.batches):
             count = len(batch.keys)
@@ -177,7 +177,7 @@ class StateMachine:
         """Evaluate operations `begin` to `end` and return the position reached. The batch starts at `version` + 1.
 
         Expiry is checked against the entry's clock before and after each operation. An expired record takes the
-        operation's version even if the operation has no effect, so that replay skips earlier operations (M1).
+        operation's version even if the operation has no effect, so that replay skips earlier operations (L12).
         """
         value_bytes_max = entry.value_bytes_max
         wall_ms = entry.wall_ms
@@ -282,7 +282,7 @@ class StateMachine:
 
 def advance_session(sessions: dict[int, Session], batch: Batch) -> None:
     """Record `batch` as the latest from its origin."""
-    assert batch.number == expected(sessions, batch.origin, batch.incarnation), "(E1)"
+    assert batch.number == expected(sessions, batch.origin, batch.incarnation), "(L10)"
     sessions[batch.origin] = Session(batch.incarnation, batch.number)
 
 

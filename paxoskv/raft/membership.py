@@ -7,12 +7,12 @@ A move takes three configuration entries:
     joint       joint    old and new    appended once they have caught up
     final       stable   new            or old, if the move is aborted after either entry
 
-(C1) A node counts votes by the last configuration in its log, committed or not.
-(C2) The quorums of consecutive configurations intersect.
-(C3) A leader appends a configuration only once the previous one and an entry of its own term are committed.
-(C4) A leader appends the final entry only once a majority of the new voters has stored the joint entry.
+- A node counts votes by the last configuration in its log, committed or not (L15).
+- The quorums of consecutive configurations intersect (L16).
+- A leader appends a configuration only once the previous one and an entry of its own term are committed (L17).
+- A leader appends the final entry only once a majority of the new voters has stored the joint entry (L18).
 
-A joint quorum is a majority of the old voters and at least half of the new ones, which is enough for (C2). When one
+A joint quorum is a majority of the old voters and at least half of the new ones, which is enough for (L16). When one
 node is added, every old majority is such a quorum, so the newcomer is not needed until the final entry.
 
 The *chosen* map is the newest one known to be committed. Peers may report it ahead of the log. It tells the driver whom
@@ -61,7 +61,7 @@ class Membership:
         if index <= self._log.committed:
             self.learn(latest.map)
         elif len(configurations) > 1:
-            self.learn(configurations[-2][1].map)  # Committed, by (C3).
+            self.learn(configurations[-2][1].map)  # Committed, by (L17).
 
     def learn(self, chosen: ClusterMap) -> None:
         """Adopt a committed map unless a newer one is known."""
@@ -134,7 +134,7 @@ class Membership:
         if (proposal is None and move is None) or not self._context.is_member:
             return None
         active_index = log.configurations[-1][0] if log.configurations else 0
-        if log.committed < max(active_index, leader.first):  # (C3)
+        if log.committed < max(active_index, leader.first):  # (L17)
             return None
         index = log.last_index + 1
         if proposal is not None and active.permits(proposal):
@@ -150,5 +150,5 @@ class Membership:
         return None
 
     def _has_new_majority(self, ready: set[int]) -> bool:
-        """Whether these nodes could commit the final entry, after which the move cannot be aborted (C4)."""
+        """Whether these nodes could commit the final entry, after which the move cannot be aborted (L18)."""
         return is_majority(self._active.map.ranges[0].new, ready)

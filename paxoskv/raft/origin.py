@@ -1,7 +1,7 @@
 """Coordinates this node's client requests from arrival to reply, across leader changes.
 
 Each iteration's writes form a numbered batch. The batch is sent unchanged to every successive leader, possibly this
-node, until its entry is applied here. It enters the log at most once (E1), and applying it locally produces the
+node, until its entry is applied here. It enters the log at most once (L10), and applying it locally produces the
 results. A write that was never batched has definitely not happened.
 
 Each iteration's reads share one read index request and are served locally once that index is applied (dissertation,
@@ -202,7 +202,7 @@ class Origin:
     def applied(self, number: int, results: Sequence[Result]) -> None:
         """Reply to the clients of a batch that has been applied."""
         pending = self._pending.popleft()
-        assert pending.batch.number == number, "(E1)"
+        assert pending.batch.number == number, "(L10)"
         self._pending_bytes -= len(pending.batch.encoded)
         self._resend_timer.reset(self._context.now)
         answer = self._context.answer

@@ -1,15 +1,15 @@
 """Tombstone garbage collection.
 
-A tombstone holds the version of a deletion. Log replay (M1) and incremental snapshots both need it.
+A tombstone holds the version of a deletion. Log replay (L12) and incremental snapshots both need it.
 
-(T1) A tombstone from entry i is purged only when every node's stored base is at least i. Bases never move backward, so
+A tombstone from entry i is purged only when every node's stored base is at least i (L13). Bases never move backward, so
 from then on recovery replays only entries after i, every snapshot receiver has applied i, and every snapshot reflects i
 or later. To later operations, a tombstone and a missing record are equivalent.
 
 Each node therefore purges independently of the log and the leader. Nodes report their stored bases to each other. A
 peer that is down, or has not reported since this process started, holds back all tombstones after its last known base.
 
-(T2) Tombstones from before a node joined may be gone, so it must never hold the values that they deleted. It starts
+Tombstones from before a node joined may be gone, so it must never hold the values that they deleted (L14). It starts
 from a snapshot whose base lists it, not from the first log entry. A removed node gets no snapshots. See `leader`.
 
 New tombstones are tracked in a bounded queue. The others, including those from before startup or from a snapshot, are
@@ -56,7 +56,7 @@ class Purge:
         self._told = 0
         """Base last announced to peers."""
         self._watermark = 0
-        """Tombstones up to this index may be purged (T1)."""
+        """Tombstones up to this index may be purged (L13)."""
         self._remembered: OrderedDict[bytes, int] = OrderedDict()
         """Maps keys, oldest first, to an upper bound on their tombstone's index. A `TimerWheel` would keep a slot per
         index while a node is down, even for a single key."""
@@ -194,5 +194,5 @@ class Purge:
             self._continue_scan()
 
     def _is_old(self, version: int) -> bool:
-        """Whether a tombstone with this version may be purged (T1). Version 0 is not a tombstone."""
+        """Whether a tombstone with this version may be purged (L13). Version 0 is not a tombstone."""
         return 0 < self._machine.index_of(version) <= self._watermark

@@ -1,7 +1,7 @@
 """Deduplicates retryable writes in the state machine. Keys share a fixed number of result tables, by hash.
 
-(E2) Whether a copy executes depends only on the log before it. The tables' ids and watermarks are therefore saved
-exactly in the base, like sessions, and replay updates them even for operations that a record already reflects (M1).
+Whether a copy executes depends only on the log before it (L11). The tables' ids and watermarks are therefore saved
+exactly in the base, like sessions, and replay updates them even for operations that a record already reflects (L12).
 Because they are not part of any record, purging a tombstone loses nothing.
 
 Results may differ between replicas in one way: a replica that skipped the execution, or had no room for the result in

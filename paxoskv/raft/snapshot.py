@@ -1,7 +1,7 @@
 """Incremental snapshots for followers that need compacted entries (dissertation, chapter 5).
 
 Live records are streamed without copying the state or pausing writes. Each reflects some index at or after the base,
-which satisfies (M1). Dirty records go first, then storage is scanned in key order, with cached records taking
+which satisfies (L12). Dirty records go first, then storage is scanned in key order, with cached records taking
 precedence. Only records changed after the follower's applied index are sent.
 
 Chunks are resent until acknowledged as durable, across reconnections and follower restarts. `Install` then moves the

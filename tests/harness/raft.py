@@ -519,11 +519,11 @@ class Cluster:
         leads = election.role == LEADER
         if leads:
             if self.leaders.setdefault(term, node.number) != node.number:
-                raise Unsafe(f"(S1) nodes {self.leaders[term]} and {node.number} both lead in term {term}")
+                raise Unsafe(f"(L1) nodes {self.leaders[term]} and {node.number} both lead in term {term}")
             if node.led is None or node.led[0] != term:
                 self._check_completeness(node, engine)
             elif log.last_index < node.led[1] or log.truncations != node.led[2]:
-                raise Unsafe(f"(S2) node {node.number} truncated its log while leader")
+                raise Unsafe(f"(L2) node {node.number} truncated its log while leader")
         node.led = (term, log.last_index, log.truncations) if leads else None
         for message in effects.journal:
             node.view.take(message)
@@ -537,22 +537,22 @@ class Cluster:
             applied = node.view.term_at(index)
             if self.chosen.setdefault(index, applied or 0) != applied:
                 raise Unsafe(
-                    f"(S5) node {node.number} applies entry {index} of term {applied}, not {self.chosen[index]}"
+                    f"(L5) node {node.number} applies entry {index} of term {applied}, not {self.chosen[index]}"
                 )
         node.checked = max(node.checked, engine.machine.applied)
         for key, record in engine.records.resident.items():
             if record.version and self.states.setdefault((key, record.version), record.value) != record.value:
-                raise Unsafe(f"(S5) version {record.version} of {key!r} differs between nodes")
+                raise Unsafe(f"(L5) version {record.version} of {key!r} differs between nodes")
         self._check_disk(node, effects)
 
     def _check_completeness(self, node: Node, engine: RaftEngine) -> None:
         view = node.disk.view
         if (view.term, view.vote) != (engine.election.term, node.number):
-            raise Unsafe(f"(D1) node {node.number} leads, and its own vote is not on its disk")
+            raise Unsafe(f"(L6) node {node.number} leads, and its own vote is not on its disk")
         for index, term in self.chosen.items():
             if not node.view.holds(index, term):
                 raise Unsafe(
-                    f"(S4) node {node.number} leads in term {engine.election.term} without the committed entry {index}"
+                    f"(L4) node {node.number} leads in term {engine.election.term} without the committed entry {index}"
                 )
 
     def _check_matching(self, message: messages.Append) -> None:
@@ -560,7 +560,7 @@ class Cluster:
         for index, entry in enumerate(message.entries, message.previous_index + 1):
             known = self.entries.setdefault((index, entry.term), (entry.encoded, previous))
             if known != (entry.encoded, previous):
-                raise Unsafe(f"(S3) entry {index} of term {entry.term} differs between nodes")
+                raise Unsafe(f"(L3) entry {index} of term {entry.term} differs between nodes")
             previous = entry.term
 
     def _check_disk(self, node: Node, effects: Effects[Message]) -> None:
@@ -573,18 +573,18 @@ class Cluster:
                     view = node.disk.view
                     stored = view.term_at(message.match)
                     if message.match > view.base and (stored is None or term not in (None, stored)):
-                        raise Unsafe(f"(D1) node {node.number} acknowledges {message.match}, which is not on its disk")
+                        raise Unsafe(f"(L6) node {node.number} acknowledges {message.match}, which is not on its disk")
                 elif (
                     isinstance(message, messages.Vote)
                     and message.granted
                     and not message.is_pre_vote
                     and (node.disk.view.term, node.disk.view.vote) != (message.term, target)
                 ):
-                    raise Unsafe(f"(D1) node {node.number} gives a vote that is not on its disk")
+                    raise Unsafe(f"(L6) node {node.number} gives a vote that is not on its disk")
         for operation, result in effects.answers:
             index = engine.machine.index_of(result.version)
             if result.status == OK and operation.kind and index:
                 term = self.chosen.get(index, 0)
                 holders = sum(other.disk.view.holds(index, term) for other in self.nodes.values())
                 if holders < self.quorum:
-                    raise Unsafe(f"(D1) node {node.number} answers {operation}, which {holders} disks hold")
+                    raise Unsafe(f"(L6) node {node.number} answers {operation}, which {holders} disks hold")

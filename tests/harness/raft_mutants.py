@@ -250,7 +250,7 @@ RAFT = (
     # Tombstones.
     Mutant(
         "tombstones go without regard to the others",
-        "T1",
+        "L13",
         _PURGE + "tick",
         "min([self.base, *self._bases.values()])",
         "self.base",
@@ -280,7 +280,7 @@ RAFT = (
     *SCANS_OF_BOTH,
     Mutant(
         "an old answer of storage takes the place of what a snapshot has brought",
-        "M1",
+        "L12",
         "paxoskv.raft.loads:Loads.overtake",
         "self._overtaken.add(key)",
         "pass",
@@ -313,35 +313,35 @@ RAFT_RARE = (
     ),
     Mutant(
         "tombstones go as soon as all have applied them",
-        "T1",
+        "L13",
         _PURGE + "announce_base",
         "Checkpointed(term, self.base)",
         "Checkpointed(term, self._machine.applied)",
     ),
     Mutant(
         "tombstones go before the own base is past them",
-        "T1",
+        "L13",
         _PURGE + "tick",
         "min([self.base, *self._bases.values()])",
         "min([self._machine.applied, *self._bases.values()])",
     ),
     Mutant(
         "a base counts before it is stored",
-        "T1",
+        "L13",
         _CHECKPOINTER + "begin",
         "self._base_index = base.index",
         "self._purge.base = self._base_index = base.index",
     ),
     Mutant(
         "a page of storage is believed after its keys have changed",
-        "T1",
+        "L13",
         _PURGE + "_purge",
         "records.resident.get(key)",
         "records.admit(key, (1 << 20).to_bytes(8, 'big') + bytes(1))",
     ),
     Mutant(
         "parts of a snapshot that the base is past are taken again",
-        "T1",
+        "L13",
         "paxoskv.raft.recovery:Recovery._replay",
         "if message.index >= self._machine.applied + self._machine.is_mid_entry:",
         "if True:",

@@ -58,7 +58,7 @@ def test_pending_vote_is_dropped_when_the_candidate_restarts() -> None:
 
 def test_crashed_candidate_cannot_lead_the_same_term_twice() -> None:
     """Node 5 transfers leadership to node 1, which crashes before its vote is durable and then wins the same term
-    again. Had it led the first time, one index and term could have two entries (S1, S3)."""
+    again. Had it led the first time, one index and term could have two entries (L1, L3)."""
     cluster = Cluster(nodes=5)
     cluster.elect(5)
     term = cluster.engine(5).election.term

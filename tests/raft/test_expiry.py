@@ -70,7 +70,7 @@ def test_past_expiry_deletes_the_key_whatever_the_local_clock() -> None:
 
 
 def test_failed_condition_persists_an_expiry() -> None:
-    """Otherwise replaying the log over a newer record would produce a different state (M1)."""
+    """Otherwise replaying the log over a newer record would produce a different state (L12)."""
     cluster = led_by(1)
     set_clocks(cluster, 1_000)
     cluster.run(1, put(b"v", 2_000))

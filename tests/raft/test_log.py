@@ -67,14 +67,14 @@ def test_merging_tells_where_the_first_new_entry_is() -> None:
 def test_a_committed_entry_is_never_truncated() -> None:
     log = log_of(1, 1, 1)
     log.committed = 2
-    with pytest.raises(AssertionError, match="L2"):
+    with pytest.raises(AssertionError, match="L9"):
         log.merge(1, [entry(2)])
     log.merge(2, [entry(2)])
     assert terms_of(log) == [1, 1, 2]
 
 
 def test_terms_never_decrease_along_the_log() -> None:
-    with pytest.raises(AssertionError, match="L1"):
+    with pytest.raises(AssertionError, match="L8"):
         log_of(2, 1)
 
 

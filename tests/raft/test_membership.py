@@ -1,4 +1,4 @@
-"""Online membership changes: (C1) to (C3) in `paxoskv.raft.membership`, (T2) in `paxoskv.raft.purge`."""
+"""Online membership changes: (L15) to (L18) in `paxoskv.raft.membership`, (L14) in `paxoskv.raft.purge`."""
 
 import msgspec
 import pytest
@@ -304,29 +304,29 @@ _NEXT = "membership:Membership.next_configuration"
 _OLD_ONLY = ("self._context.voters", "type(self._context.voters)(self._context.voters.old)")
 CAUGHT_BY = {
     test_newcomer_lost_after_the_joint_entry_blocks_neither_elections_nor_the_abort: [
-        method_mutant("joint quorum needs the newcomer", "C2", _VOTES, lambda self, voters: len(voters) // 2 + 1),
-        method_mutant("finish without the newcomer", "C4", "membership:Membership._has_new_majority", lambda *_: True),
+        method_mutant("joint quorum needs the newcomer", "L16", _VOTES, lambda self, voters: len(voters) // 2 + 1),
+        method_mutant("finish without the newcomer", "L18", "membership:Membership._has_new_majority", lambda *_: True),
     ],
     test_old_voters_cannot_act_if_the_new_ones_could_have_finished_without_them: [
-        method_mutant("less than half of the new voters", "C2", _VOTES, lambda self, voters: len(voters) // 2)
+        method_mutant("less than half of the new voters", "L16", _VOTES, lambda self, voters: len(voters) // 2)
     ],
     test_joint_reads_and_writes_need_both_majorities: [
-        mutant("old voters commit alone", "C2", "leader:Leader.commit", "voters.is_joint", "False"),
-        mutant("new voters commit alone", "C2", "leader:Leader.commit", "voters.old", "voters.new"),
-        mutant("old voters confirm reads alone", "C2", "leader:Leader._is_confirmed", *_OLD_ONLY),
-        mutant("changes overlap", "C3", _NEXT, "max(active_index, leader.first)", "leader.first"),
+        mutant("old voters commit alone", "L16", "leader:Leader.commit", "voters.is_joint", "False"),
+        mutant("new voters commit alone", "L16", "leader:Leader.commit", "voters.old", "voters.new"),
+        mutant("old voters confirm reads alone", "L16", "leader:Leader._is_confirmed", *_OLD_ONLY),
+        mutant("changes overlap", "L17", _NEXT, "max(active_index, leader.first)", "leader.first"),
     ],
     test_joint_election_needs_both_majorities: [
-        mutant("old voters elect alone", "C2", "election:Election._count", *_OLD_ONLY)
+        mutant("old voters elect alone", "L16", "election:Election._count", *_OLD_ONLY)
     ],
     test_truncated_configuration_stops_counting: [
-        mutant("truncation keeps voters", "C1", "log:Log.truncate", "each[0] < index", "True")
+        mutant("truncation keeps voters", "L15", "log:Log.truncate", "each[0] < index", "True")
     ],
     test_new_leader_commits_in_its_term_before_it_changes_the_configuration: [
-        mutant("change before first commit", "C3", _NEXT, "leader.first", "0")
+        mutant("change before first commit", "L17", _NEXT, "leader.first", "0")
     ],
     test_proposal_cannot_skip_the_joint_configuration: [
-        mutant("any voters may follow", "C2", "configuration:Configuration.permits", "== [self.voters.old]", "")
+        mutant("any voters may follow", "L16", "configuration:Configuration.permits", "== [self.voters.old]", "")
     ],
     test_dead_newcomer_blocks_neither_writes_nor_the_abort: [
         mutant("no learners", "4.2.1", _NEXT, "if ready.", "if True or ready.")
@@ -341,13 +341,13 @@ CAUGHT_BY = {
         )
     ],
     test_newcomer_does_not_resurrect_a_purged_key: [
-        mutant("newcomer replays the log", "T2", "leader:Leader._log_start", "follower.is_founder", "True")
+        mutant("newcomer replays the log", "L14", "leader:Leader._log_start", "follower.is_founder", "True")
     ],
     test_removed_node_gets_no_snapshot: [
-        mutant("snapshots for anyone", "T2", "leader:Leader._may_send_snapshot", "return ", "return True or ")
+        mutant("snapshots for anyone", "L14", "leader:Leader._may_send_snapshot", "return ", "return True or ")
     ],
     test_version_floor_holds_across_snapshots_purges_and_restarts: [
-        mutant("base omits the configuration", "C1", "machine:StateMachine.base", "self.configuration", "None")
+        mutant("base omits the configuration", "L15", "machine:StateMachine.base", "self.configuration", "None")
     ],
 }
 

@@ -1,4 +1,4 @@
-"""Tombstones are purged only once no node needs them: (T1) in `paxoskv.raft.purge`.
+"""Tombstones are purged only once no node needs them: (L13) in `paxoskv.raft.purge`.
 
 The test of each rule also shows that a mutant without the rule fails.
 """

@@ -110,7 +110,7 @@ def test_replay_repeats_a_truncation() -> None:
 
 @pytest.mark.parametrize("steps", range(8))
 def test_a_crash_in_the_middle_of_a_checkpoint_loses_nothing(steps: int) -> None:
-    """(M1): some records are written and others are not, the base is or is not, the rows are trimmed or not."""
+    """(L12): some records are written and others are not, the base is or is not, the rows are trimmed or not."""
     cluster = Cluster()
     cluster.elect(1)
     for number in range(8):

@@ -1,4 +1,4 @@
-"""Retryable writes execute at most once across leader changes, checkpoints, snapshots and purging (E2)."""
+"""Retryable writes execute at most once across leader changes, checkpoints, snapshots and purging (L11)."""
 
 import random
 
@@ -133,16 +133,16 @@ _RETRIES = "paxoskv.raft.retries:"
 _REPLAY = test_replay_from_any_base_over_newer_records_reaches_the_same_state
 MUTANTS = {
     Mutant(
-        "base omits the tables", "E2", _MACHINE + "base", "self.retries.encode()", "b''"
+        "base omits the tables", "L11", _MACHINE + "base", "self.retries.encode()", "b''"
     ): test_result_survives_a_snapshot_a_purge_and_a_restart,
     Mutant(
         "failures are not recorded", "R5", _MACHINE + "_report", "if retry:", "if retry and not result.status:"
     ): test_failed_condition_is_not_evaluated_again,
-    Mutant("replay omits skipped writes", "E2", _MACHINE + "_evaluate", "if retry:", "if False:"): _REPLAY,
+    Mutant("replay omits skipped writes", "L11", _MACHINE + "_evaluate", "if retry:", "if False:"): _REPLAY,
     Mutant(
-        "partial entry is checked twice", "E2", _RETRIES + "Retries.check", "version <= self.version", "False"
+        "partial entry is checked twice", "L11", _RETRIES + "Retries.check", "version <= self.version", "False"
     ): _REPLAY,
-    Mutant("base omits resent marks", "E2", _RETRIES + "_save", "set(table.resent)", "set()"): _REPLAY,
+    Mutant("base omits resent marks", "L11", _RETRIES + "_save", "set(table.resent)", "set()"): _REPLAY,
 }
 
 

@@ -328,7 +328,7 @@ def test_evicted_record_is_sent_from_storage() -> None:
 
 
 def test_stale_load_does_not_overwrite_a_snapshot_record() -> None:
-    """(S5): the snapshot's record is received, flushed and evicted while the load is in flight."""
+    """(L5): the snapshot's record is received, flushed and evicted while the load is in flight."""
     cluster = Cluster(3, log_bytes=0)
     cluster.elect(1)
     for key in range(30):

@@ -1,13 +1,13 @@
 """Checks Raft's safety properties (dissertation, figure 3.2) after every simulation step.
 
 The paper's five properties and two more are checked:
-- (S1) Election safety: each term has at most one leader.
-- (S2) Leader append-only: a leader never removes its entries.
-- (S3) Log matching: logs that share an index and term are identical up to that index.
-- (S4) Leader completeness: all later leaders have every committed entry.
-- (S5) State machine safety: no two nodes apply different entries at one index.
-- (P1) Every election follows a successful pre-vote (9.6) or a leadership transfer.
-- (D1) Everything a node acknowledges is durable and survives a restart.
+- Election safety (L1): each term has at most one leader.
+- Leader append-only (L2): a leader never removes its entries.
+- Log matching (L3): logs that share an index and term are identical up to that index.
+- Leader completeness (L4): all later leaders have every committed entry.
+- State machine safety (L5): no two nodes apply different entries at one index.
+- Durability (L6): everything a node acknowledges is durable and survives a restart.
+- Pre-vote (L7): every election follows a successful pre-vote (9.6) or a leadership transfer.
 
 Checks are incremental: an entry is examined when it is journaled, committed and applied. Logs are reconstructed from
 journal rows, independently of the engine under test.
@@ -127,12 +127,12 @@ class Properties:
         disk = known.disk
         election, log = engine.election, engine.log
         found = (election.term, election.vote)
-        assert found >= (disk.term, disk.vote), f"(D1) node {node} has forgotten term or vote: {found}"
+        assert found >= (disk.term, disk.vote), f"(L6) node {node} has forgotten term or vote: {found}"
         known.queued.clear()
         known.led = None
         known.committed = known.applied = max(log.base_index - 1, disk.base - 1, 0)
         for index in range(max(log.base_index, disk.base), disk.last + 1):
-            assert log.term_at(index) == disk.term_at(index), f"(D1) node {node} has forgotten entry {index}"
+            assert log.term_at(index) == disk.term_at(index), f"(L6) node {node} has forgotten entry {index}"
         # A checkpoint also stores the term, vote and log tail, and may become durable before the journal row.
         disk.term, disk.vote = found
         if log.base_index > disk.last:
@@ -183,7 +183,7 @@ class Properties:
                     self._voters[index, entry.term] = entry.configuration.voters
             else:
                 same = known[:2] == (entry.encoded, previous)
-                assert same, f"(S3) entry {index} of term {entry.term} differs between nodes"
+                assert same, f"(L3) entry {index} of term {entry.term} differs between nodes"
             previous = entry.term
 
     def _check_leader(self, node: int, known: _Node, engine: RaftEngine) -> None:
@@ -193,20 +193,20 @@ class Properties:
             return
         term = election.term
         first = self._leaders.setdefault(term, node)
-        assert first == node, f"(S1) nodes {first} and {node} both lead in term {term}"
+        assert first == node, f"(L1) nodes {first} and {node} both lead in term {term}"
         if known.led is None or known.led[0] != term:
             votes = [voter for voter, vote in self._votes.get(term, {}).items() if vote == node]
             assert is_quorum(engine.context.voters, votes), (
-                f"(D1) node {node} leads in term {term} with {len(votes)} durable votes"
+                f"(L6) node {node} leads in term {term} with {len(votes)} durable votes"
             )
             for index, chosen in self._chosen.items():
                 # Delayed votes can elect a leader of an old term, which need not have entries committed since.
                 assert term <= self._committed_in[index] or known.log.holds(index, chosen), (
-                    f"(S4) node {node} leads in term {term} without the committed entry {index}"
+                    f"(L4) node {node} leads in term {term} without the committed entry {index}"
                 )
         else:
             kept = log.last_index >= known.led[1] and log.truncations == known.led[2]
-            assert kept, f"(S2) node {node} truncated its log while leader"
+            assert kept, f"(L2) node {node} truncated its log while leader"
         known.led = (term, log.last_index, log.truncations)
 
     def _check_committed(self, node: int, known: _Node, engine: RaftEngine) -> None:
@@ -217,7 +217,7 @@ class Properties:
             assert term is not None
             chosen = self._chosen.setdefault(index, term)
             self._committed_in.setdefault(index, engine.election.term)
-            assert chosen == term, f"(S5) node {node} commits entry {index} of term {term}, not {chosen}"
+            assert chosen == term, f"(L5) node {node} commits entry {index} of term {term}, not {chosen}"
         known.committed = max(known.committed, log.committed)
         if machine.applied <= known.applied:
             return
@@ -228,7 +228,7 @@ class Properties:
                 record = resident.get(key)
                 if record is not None and record.version:
                     value = self._states.setdefault((key, record.version), record.value)
-                    assert value == record.value, f"(S5) version {record.version} of {key!r} differs between nodes"
+                    assert value == record.value, f"(L5) version {record.version} of {key!r} differs between nodes"
         known.applied = machine.applied
 
     def _check_claims(self, node: int, known: _Node, engine: RaftEngine, effects: Effects[Message]) -> None:
@@ -242,20 +242,20 @@ class Properties:
                 elif isinstance(message, VoteRequest) and not (message.is_pre_vote or message.by_transfer):
                     asked = {node, *self._pre_votes.get((node, message.term), ())}
                     assert is_quorum(engine.context.voters, asked), (
-                        f"(P1) node {node} skipped the pre-vote for term {message.term}"
+                        f"(L7) node {node} skipped the pre-vote for term {message.term}"
                     )
                 elif isinstance(message, Vote) and message.granted and message.is_pre_vote:
                     self._pre_votes.setdefault((target, message.term), set()).add(node)
                 elif isinstance(message, Vote) and message.granted:
                     given = (disk.term, disk.vote)
-                    assert given == (message.term, target), f"(D1) node {node} gives a vote that is not on its disk"
+                    assert given == (message.term, target), f"(L6) node {node} gives a vote that is not on its disk"
         for operation, result in effects.answers:
             index = engine.machine.index_of(result.version)
             if result.status < operations.ERROR_STATUS_MIN and index:
                 term = self._chosen[index]
                 holders = [number for number, other in self._nodes.items() if other.disk.holds(index, term)]
                 assert any([is_quorum(voters, holders) for voters in self._voters_from(index, engine)]), (
-                    f"(D1) {operation} is answered with only {len(holders)} durable copies"
+                    f"(L6) {operation} is answered with only {len(holders)} durable copies"
                 )
 
     def _voters_from(self, index: int, engine: RaftEngine) -> list[ReplicaSet]:

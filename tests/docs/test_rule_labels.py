@@ -1,0 +1,52 @@
+"""Each rule label, such as A1, is defined once, and no citation names an undefined label.
+
+The manual defines a label in bold and in parentheses, or as the first cell of a table row. A module defines one by
+starting a line of its docstring with the label in parentheses. Any other mention is a citation.
+"""
+
+import re
+from collections import defaultdict
+from pathlib import Path
+
+from harness.manual import REPOSITORY
+
+LABEL = r"[A-Z][0-9]{1,2}"
+CITING_FILES = ("paxoskv/**/*.py", "tests/**/*.py", "tests/scenarios/**/*.txt", "tests/raft/**/*.txt")
+
+
+def read_files(*patterns: str) -> dict[Path, str]:
+    paths = sorted(path for pattern in patterns for path in REPOSITORY.glob(pattern))
+    return {path.relative_to(REPOSITORY): path.read_text(encoding="utf-8") for path in paths}
+
+
+def find_definitions() -> dict[str, list[Path]]:
+    """Return the files that define each label, with one item per definition."""
+    definitions = defaultdict(list)
+    for path, text in read_files("docs/**/*.md").items():
+        for bold, cell in re.findall(rf"\*\*\(({LABEL})\)|^\| ({LABEL}) \|", text, re.M):
+            definitions[bold or cell].append(path)
+    for path, text in read_files("paxoskv/**/*.py").items():
+        docstring = text.split('"""')[1] if text.startswith('"""') else ""
+        for label in re.findall(rf"^(?:- )?\(({LABEL})\) ", docstring, re.M):
+            definitions[label].append(path)
+    return definitions
+
+
+def test_each_label_is_defined_once():
+    assert {label: paths for label, paths in find_definitions().items() if len(paths) > 1} == {}
+
+
+def test_labels_with_the_same_letter_are_defined_in_one_file():
+    homes = defaultdict(set)
+    for label, paths in find_definitions().items():
+        homes[label[0]].update(paths)
+    assert {letter: paths for letter, paths in homes.items() if len(paths) > 1} == {}
+
+
+def test_each_cited_label_is_defined():
+    citations = {
+        (label, path) for path, text in read_files(*CITING_FILES).items() for label in re.findall(rf"\b{LABEL}\b", text)
+    }
+    assert citations
+    defined = find_definitions()
+    assert {(label, path) for label, path in citations if label not in defined} == set()
