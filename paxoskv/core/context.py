@@ -25,7 +25,7 @@ class EngineContext(Generic[MessageT]):
         self.rng = rng
         self.capacity = capacity
         self.wall_ms = 0
-        """Cluster time in milliseconds since the epoch. Used only for expiry and retention."""
+        """Cluster time in milliseconds since the Unix epoch. Used only for expiry and retention."""
         self.sends: dict[int, list[MessageT]] = {}
         self.answers: list[tuple[Operation, Result]] = []
         self.in_flight = 0
@@ -74,7 +74,7 @@ class EngineContext(Generic[MessageT]):
                 if (
                     self.output_backlog_bytes < bound
                     or self.output_backlog_bytes + _RESERVE_SHARES * len(value) <= bound + bound // 2
-                    or not _may_ask_again(operation, result)
+                    or not _can_reread_value(operation, result)
                 ):
                     self.output_backlog_bytes += len(value)
                 else:
@@ -190,10 +190,10 @@ class EngineContext(Generic[MessageT]):
         self.output_backlog_bytes = 0
 
 
-def _may_ask_again(operation: Operation, result: Result) -> bool:
+def _can_reread_value(operation: Operation, result: Result) -> bool:
     """Whether the result goes to a client that can get the value by reading the key again."""
-    is_there = operation.kind in (GET, RENEW) or result.status == CONDITION_FAILED
-    return is_there and type(operation.reply) is not InternalReply
+    value_is_stored = operation.kind in (GET, RENEW) or result.status == CONDITION_FAILED
+    return value_is_stored and type(operation.reply) is not InternalReply
 
 
 _UNKNOWN: Final = float("-inf")

@@ -104,7 +104,7 @@ class Consensus(Protocol[MessageT]):
         """Report that the journal is durable up to and including `sequence`."""
 
     def wall(self, milliseconds: int) -> None:
-        """Set the cluster time, in milliseconds since the epoch. While it is unknown, pass a time that has passed."""
+        """Set the cluster time, in milliseconds since the Unix epoch. While it is unknown, pass a lower bound."""
 
     def set_output_backlog(self, value_bytes: int) -> None:
         """Report the size of earlier responses that clients have not read. It resets to 0 after each iteration."""
@@ -122,7 +122,7 @@ class Consensus(Protocol[MessageT]):
         """Report that a peer is reachable. Replies held for its earlier incarnations are dropped."""
 
     def peer_lost(self, peer: int, now: float) -> None:
-        """Report that a peer's connection broke and messages in flight may be lost. This is only a hint."""
+        """Report that a peer's connection broke and messages in flight may be lost. This is advisory."""
 
     def record_peer_activity(self, peer: int, now: float) -> None:
         """Record that part of a large frame has arrived from a peer, which is therefore alive."""

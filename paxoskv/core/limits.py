@@ -73,7 +73,7 @@ class Capacity:
     loads: int = 65_536
     """Paxos: pending record loads. This bounds the queue when a disk hangs."""
     repairs: int = 65_536
-    """Hinted-handoff keys per peer. Read repair covers keys whose hints were dropped."""
+    """Hinted handoff entries per peer. Read repair covers keys whose entries were dropped."""
     tombstones: int = 1024
     """Paxos: tombstones that their home node may queue for garbage collection."""
     timer_wheel_bytes: int = 32 * 1024 * 1024
@@ -85,7 +85,7 @@ class Capacity:
     page_bytes: int = 256 * 1024
     """Total size of keys and values in a scan page. A page always has room for one key."""
     page_keys: int = 2048
-    """Unsaved keys that one page of local keys may cover."""
+    """Unsaved keys in one page of a local scan."""
     run_keys: int = 8192
     """Unsaved keys that the scan index sorts in one iteration."""
     batch_bytes: int = 512 * 1024

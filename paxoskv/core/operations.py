@@ -43,7 +43,7 @@ KIND_NAMES: Final = (
     "incrfloat",
 )
 
-# Conditions beyond None (always), a version from 0 up (0: must be absent) and bytes (the value that must be there).
+# Conditions beyond None (always), a version from 0 up (0: must be absent) and bytes (the required current value).
 EXISTS: Final = -1
 NO_EXPIRY: Final = -2  # also true of an absent key
 HAS_EXPIRY: Final = -3
@@ -52,7 +52,7 @@ SOONER: Final = -5
 HAS_EXPIRY_SOONER: Final = -6
 CONDITION_MIN: Final = HAS_EXPIRY_SOONER
 
-# Special expiries. The others are None (the kind's default) and a time in milliseconds since the epoch.
+# Special expiries. The others are None (the kind's default) and a time in milliseconds since the Unix epoch.
 NEVER: Final = 0
 KEEP: Final = -1
 EXPIRY_MAX: Final = 2**63 - 1
@@ -61,7 +61,7 @@ OFFSET_BYTES: Final = 8
 
 # Result statuses of evaluated operations. Those from ERROR_STATUS_MIN up identify the errors in `core.errors`.
 OK: Final = 0
-ABSENT: Final = 1  # there was nothing to delete, or to expire
+ABSENT: Final = 1  # the key to delete or expire does not exist
 CONDITION_FAILED: Final = 2
 NOT_AN_INTEGER: Final = 3
 INTEGER_OVERFLOW: Final = 4
@@ -83,7 +83,7 @@ class Operation:
     argument    put, cas, swap: the new value. append: the suffix. incr: the increment. incrfloat: its text.
                 setrange: the result of `range_argument`.
     condition   None (unconditional; for cas, absent), a version (0: absent), a value, or a constant such as EXISTS.
-    expiry      Milliseconds since the epoch, KEEP or NEVER. With None, puts clear the expiry and other kinds keep it.
+    expiry      Unix time in milliseconds, KEEP or NEVER. With None, puts clear the expiry and other kinds keep it.
     deadline    In seconds on the engine's clock.
     reply       Opaque to the engine; the driver uses it to deliver the result.
     """

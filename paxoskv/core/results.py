@@ -9,7 +9,7 @@ class Result(Struct, frozen=True, gc=False, array_like=True, forbid_unknown_fiel
     `value` is, by operation: get and renew, the value; swap and take, the old value; incr, the new number; incrfloat,
     its text; append and setrange, the new length in bytes; a failed condition, the current value; for an error, its
     explanation in UTF-8. `version` is the key's version after the operation, 0 when the key is absent, `expires_at`
-    its expiry time (milliseconds since the epoch; 0: never).
+    its expiry time (milliseconds since the Unix epoch; 0: never).
     """
 
     status: int

@@ -2,7 +2,7 @@
 
 `Operation.retry` and a request's `retry` field hold the same bytes:
 
-    timestamp  u48  milliseconds since the epoch, by the cluster's time
+    timestamp  u48  milliseconds since the Unix epoch, by the cluster's time
     serial     u80  a counter that each client starts at a random value
     resent     u8   0 in the first copy of a write, 1 in all others
     acknowledgements: the ids of the client's earlier writes on this key whose results it no longer needs

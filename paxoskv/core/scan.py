@@ -28,7 +28,7 @@ _GETS_FIRST: Final = 4
 _GETS_MAX: Final = 64
 _ITEM_BYTES: Final = 32
 # A keys-only page ends once this many times its size has been fetched in values.
-_UNWANTED_TIMES: Final = 32
+_KEYS_ONLY_FETCH_FACTOR: Final = 32
 # Limits on page requests in flight and waiting. Further requests are dropped, since the disk must be hung.
 _PAGES_MAX: Final = 1024
 _PAGES_WAITING_MAX: Final = 65_536
@@ -185,7 +185,7 @@ class _PageRequest(NamedTuple):
     limit: int | None
     found: Found
     heads: bool
-    hopeful: bool
+    assumes_resident: bool
     """Values are needed, but only headers are requested because the records are probably all resident."""
 
 
@@ -232,25 +232,25 @@ class LocalPages:
         self._used_at = now
         if len(self._waiting) >= _PAGES_WAITING_MAX:
             return
-        hopeful = self._was_in_memory and not heads and limit is not None and limit <= FEW_KEYS
-        wanted = _PageRequest(start, end, limit, found, heads, hopeful)
-        if not self._serve_from_listings(wanted):
-            self._waiting.append(wanted)
+        assumes_resident = self._was_in_memory and not heads and limit is not None and limit <= FEW_KEYS
+        request = _PageRequest(start, end, limit, found, heads, assumes_resident)
+        if not self._serve_from_listings(request):
+            self._waiting.append(request)
             self._begin()
 
-    def _serve_from_listings(self, wanted: _PageRequest) -> bool:
+    def _serve_from_listings(self, request: _PageRequest) -> bool:
         """Deliver the page at once if its keys are known and all their records are resident."""
-        order, limit = self._records.order, wanted.limit
+        order, limit = self._records.order, request.limit
         if order is None or not limit or limit >= FEW_KEYS:
             return False
-        stored = order.listings.first(wanted.start, wanted.end, limit)
+        stored = order.listings.first(request.start, request.end, limit)
         if stored is None:
             return False
-        newer = order.first(wanted.start, stored[-1] if len(stored) == limit else wanted.end, limit)
+        newer = order.first(request.start, stored[-1] if len(stored) == limit else request.end, limit)
         keys = sorted({*stored, *newer})[:limit] if newer else stored
         if not all(map(self._records.resident.__contains__, keys)):
             return False
-        wanted.found(keys, {}, after(keys[-1]) if len(keys) == limit else None)
+        request.found(keys, {}, after(keys[-1]) if len(keys) == limit else None)
         return True
 
     def _begin(self) -> None:
@@ -263,11 +263,12 @@ class LocalPages:
             # Built before the request, so that it covers keys saved while storage answers.
             order = records.order = KeyOrder(records.unsaved(), self._capacity.run_keys)
         while self._waiting and len(self._asked) < _PAGES_MAX:
-            wanted = self._waiting.popleft()
+            request = self._waiting.popleft()
             self._number += 1
             order.asked = self._number
-            self._asked[self._number] = wanted
-            self._ask(Scan(wanted.start, wanted.end, b"", self._number, wanted.limit, wanted.heads or wanted.hopeful))
+            self._asked[self._number] = request
+            heads = request.heads or request.assumes_resident
+            self._ask(Scan(request.start, request.end, b"", self._number, request.limit, heads))
 
     def _is_bloated(self, order: KeyOrder) -> bool:
         """Whether most keys in the index have been saved."""
@@ -275,9 +276,9 @@ class LocalPages:
 
     def scanned(self, number: int, records: Sequence[tuple[bytes, bytes]], beyond: bytes | None) -> None:
         """Accept the result of a range request."""
-        alone = self._saved.pop(number, None)
-        if alone is not None:
-            alone(sorted([key for key, _ in records]), dict(records), None if beyond is None else after(beyond))
+        on_saved_page = self._saved.pop(number, None)
+        if on_saved_page is not None:
+            on_saved_page(sorted([key for key, _ in records]), dict(records), None if beyond is None else after(beyond))
             return
         asked = self._asked.pop(number, None)
         if asked is not None:
@@ -290,8 +291,8 @@ class LocalPages:
             return
         resident = self._records.resident
         while self.ready:
-            number, wanted, records, beyond = self.ready.popleft()
-            start, end, limit, found, _, hopeful = wanted
+            number, request, records, beyond = self.ready.popleft()
+            start, end, limit, found, _, assumes_resident = request
             blobs = dict(records)
             until = end if beyond is None else after(beyond)
             most = self._capacity.page_keys if limit is None else min(limit, self._capacity.page_keys)
@@ -303,22 +304,22 @@ class LocalPages:
                     blobs.pop(key, None)
                     unsaved.append(key)
             self._was_in_memory = all(map(resident.__contains__, blobs))
-            if hopeful and not self._was_in_memory:
-                self._waiting.appendleft(wanted._replace(hopeful=False))
+            if assumes_resident and not self._was_in_memory:
+                self._waiting.appendleft(request._replace(assumes_resident=False))
                 continue
             if self._was_in_memory and limit is not None and limit < FEW_KEYS:
                 order.listings.add(start, until, sorted([key for key, _ in records]))
-            goes_on = until if beyond is not None else None
+            next_start = until if beyond is not None else None
             # The two lists are disjoint and sorted, so this is a merge.
             keys = sorted([*unsaved, *blobs])
             if len(memory) == most:
                 _CUT_AT_UNSAVED.hit()
-                goes_on = after(memory[-1])
-                keys = keys[: bisect_left(keys, goes_on)]
+                next_start = after(memory[-1])
+                keys = keys[: bisect_left(keys, next_start)]
             if limit is not None and len(keys) > limit:
-                goes_on = keys[limit]
+                next_start = keys[limit]
                 del keys[limit:]
-            found(keys, {} if hopeful else blobs, goes_on)
+            found(keys, {} if assumes_resident else blobs, next_start)
         if self._waiting:
             self._begin()
 
@@ -432,7 +433,7 @@ class PageBuilder:
         value = result.value
         assert not isinstance(value, int)
         if self._operation.keys_only:
-            self._size += len(value or b"") // _UNWANTED_TIMES
+            self._size += len(value or b"") // _KEYS_ONLY_FETCH_FACTOR
         self._take(operation.key, value, result.version, result.expires_at)
         if not self._waits:
             self.advance()

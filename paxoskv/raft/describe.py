@@ -28,7 +28,7 @@ def message(sent: Message) -> list[Description]:
     elif isinstance(sent, messages.Appended):
         fields |= {"match": sent.match, "round": sent.round}
     elif isinstance(sent, messages.Rejected):
-        fields |= {"previous": sent.previous_index, "hint": sent.hint_index}
+        fields |= {"previous": sent.previous_index, "hint": sent.fallback_index}
     elif isinstance(sent, messages.VoteRequest):
         fields |= {"trial": sent.is_pre_vote, "last": f"{sent.last_index}/{sent.last_term}"}
     elif isinstance(sent, messages.Vote):

@@ -44,7 +44,7 @@ LOG_HELD: Final = 4
 TERMS_AHEAD_MAX: Final = 2**32
 # These messages do not advance the term automatically. Votes have their own rules, and reports of checkpoints and
 # maps are valid in any term and should not depose a leader.
-_OF_ANY_TERM: Final = (
+_TERM_INDEPENDENT: Final = (
     messages.VoteRequest,
     messages.Vote,
     messages.Checkpointed,
@@ -123,7 +123,7 @@ class RaftEngine:
         self._log_bytes = capacity.log_bytes if log_bytes is None else log_bytes
         self._effects: Effects[Message] = Effects()
         self._scanning: Sender | None = None
-        self._scan_out = False
+        self._scan_in_flight = False
         self._retiring = False
         self._ahead: set[int] = set()
         """Peers that have claimed a term far ahead of this node's."""
@@ -184,10 +184,10 @@ class RaftEngine:
         election = self.election
         for message in messages_:
             kind = type(message)
-            if message.term > election.term + TERMS_AHEAD_MAX and not self._are_far_ahead(sender):
+            if message.term > election.term + TERMS_AHEAD_MAX and not self._confirms_far_term(sender):
                 self._terms_ignored += 1
                 continue
-            if message.term > election.term and kind not in _OF_ANY_TERM:
+            if message.term > election.term and kind not in _TERM_INDEPENDENT:
                 election.become_follower(message.term, 0)
             self._handlers[kind](sender, message)
             self.membership.refresh()
@@ -206,7 +206,7 @@ class RaftEngine:
             self.leader.record_contact(sender)
         self.purge.on_checkpointed(sender, message)
 
-    def _are_far_ahead(self, sender: int) -> bool:
+    def _confirms_far_term(self, sender: int) -> bool:
         """Record that `sender` claims a term far ahead, and return whether to believe it.
 
         A second peer, if there is one, must confirm the claim. Never believing it would isolate this node for good from
@@ -422,7 +422,7 @@ class RaftEngine:
         if number:
             self.pages.scanned(number, records, after)
             return
-        self._scan_out = False
+        self._scan_in_flight = False
         if self._scanning is not None:
             self._scanning.scanned(records, after)
             self._scanning = None
@@ -579,9 +579,9 @@ class RaftEngine:
                 self.journal.append(message, message.previous_index + 1)
                 self.loads.prefetch(message.entries)
                 self.membership.refresh()
-        scan = leader.replicate(may_scan=not self._scan_out)
+        scan = leader.replicate(may_scan=not self._scan_in_flight)
         if scan is not None:
-            self._scan_out = True
+            self._scan_in_flight = True
             self._scanning, wanted = scan
             self._effects.scans.append(wanted)
 

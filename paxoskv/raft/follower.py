@@ -95,8 +95,8 @@ class Follower:
         self._leader_committed = max(self._leader_committed, message.committed)
         if not log.fits(previous, message.previous_term, message.entries):
             self._answer_at_once = False  # The rejection serves as the reply.
-            hint = log.last_with_term_up_to(previous, message.previous_term)
-            self._reject(sender, previous, max(hint, log.base_index))
+            fallback = log.last_with_term_up_to(previous, message.previous_term)
+            self._reject(sender, previous, max(fallback, log.base_index))
             return
         if message.entries:
             if not self._journal.takes_entries(open_term=message.previous_term < message.term):
@@ -112,12 +112,12 @@ class Follower:
         self._verified = max(self._verified, previous + len(message.entries), log.base_index)
         self._commit(message.committed)
 
-    def _reject(self, sender: int, previous_index: int, hint: int) -> None:
-        term = self._log.term_at(hint)
+    def _reject(self, sender: int, previous_index: int, fallback: int) -> None:
+        term = self._log.term_at(fallback)
         assert term is not None
         self._context.send(
             sender,
-            Rejected(self._election.term, previous_index, hint, term, self._machine.applied, self._round),
+            Rejected(self._election.term, previous_index, fallback, term, self._machine.applied, self._round),
         )
 
     def _commit(self, committed: int) -> None:

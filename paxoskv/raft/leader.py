@@ -335,7 +335,7 @@ class Leader:
             return
         log = self._log
         self.counters["back_offs"] += 1
-        last = log.last_with_term_up_to(message.hint_index, message.hint_term)
+        last = log.last_with_term_up_to(message.fallback_index, message.fallback_term)
         if message.applied <= log.last_index:
             # Applied entries are committed, so they match this log.
             last = max(last, message.applied)
@@ -541,7 +541,7 @@ class Leader:
         none."""
         context = self._context
         since = context.now - context.timing.election_s
-        lately = [
+        candidates = [
             (-follower.declined, follower.match, peer)
             for peer, follower in self.followers.items()
             if peer in context.up
@@ -549,7 +549,7 @@ class Leader:
             and follower.sender is None
             and peer in context.voters.new
         ]
-        return max(lately)[2] if lately else 0
+        return max(candidates)[2] if candidates else 0
 
     def _hand_over(self) -> None:
         context = self._context

@@ -231,12 +231,12 @@ class StateMachine:
                 break
             else:
                 scratch.kind, scratch.argument, scratch.condition, scratch.expiry = kind, argument, condition, expiry
-                there, present = old, 0 if old is None else record.version
+                current, present = old, 0 if old is None else record.version
                 expires_at = record.expires_at
                 expired = 0 != expires_at <= wall_ms
                 if expired:
-                    there, present, expires_at = None, 0, 0
-                done = operations.evaluate(scratch, there, present, expires_at, value_bytes_max)
+                    current, present, expires_at = None, 0, 0
+                done = operations.evaluate(scratch, current, present, expires_at, value_bytes_max)
                 value = done.value
                 if value is not None and value is not old:
                     self.bytes_left -= len(value)

@@ -47,14 +47,14 @@ class Appended(Fields, tag=1):
 class Rejected(Fields, tag=2):
     """AppendEntries failed: the log does not match at `previous_index`, or the leader's term is stale.
 
-    `hint_index` and `hint_term` identify the last entry that may match (3.5). `applied` is the follower's applied
-    index.
+    `fallback_index` and `fallback_term` identify the last entry that may match (3.5). `applied` is the follower's
+    applied index.
     """
 
     term: Term
     previous_index: Index
-    hint_index: Index
-    hint_term: Term
+    fallback_index: Index
+    fallback_term: Term
     applied: Index
     round: Count
 

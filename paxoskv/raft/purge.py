@@ -52,8 +52,8 @@ class Purge:
         self._load = load
         self._bases = dict.fromkeys(context.peers, 0)
         """Highest base reported by each peer."""
-        self._told_at = float("-inf")
-        self._told = 0
+        self._announced_at = float("-inf")
+        self._announced = 0
         """Base last announced to peers."""
         self._watermark = 0
         """Tombstones up to this index may be purged (L13)."""
@@ -61,7 +61,7 @@ class Purge:
         """Maps keys, oldest first, to an upper bound on their tombstone's index. A `TimerWheel` would keep a slot per
         index while a node is down, even for a single key."""
         self._bytes_left = context.capacity.timer_wheel_bytes
-        self._made = 0
+        self._created = 0
         """Tombstones created since the last batch."""
         self._missed_at = 0
         """Last index at which the queue overflowed."""
@@ -94,7 +94,7 @@ class Purge:
     def remember(self, keys: list[bytes]) -> None:
         """Queue newly created tombstones."""
         remembered, index = self._remembered, self._machine.absent_at
-        self._made += len(keys)
+        self._created += len(keys)
         for key in keys:
             if remembered.pop(key, None) is None:
                 if self._bytes_left <= 0:
@@ -111,14 +111,14 @@ class Purge:
     def tick(self, term: int) -> None:
         """Announce the base when due, advance the watermark and continue purging."""
         context = self._context
-        is_time = self._told_at + context.timing.purge_s <= context.now
-        if is_time or self._told < self.base:
-            self._told = self.base
+        is_due = self._announced_at + context.timing.purge_s <= context.now
+        if is_due or self._announced < self.base:
+            self._announced = self.base
             for peer in context.peers:
                 if peer in context.up:
                     self.announce_base(peer, term)
-        if is_time:
-            self._told_at = context.now
+        if is_due:
+            self._announced_at = context.now
             # With few writes, nothing else may trigger a checkpoint for days.
             if self._purged or self._machine.absent_at > self.base:
                 self.wants_checkpoint = True
@@ -140,8 +140,8 @@ class Purge:
     def _purge_batch(self) -> None:
         """Purge the oldest queued tombstones."""
         # Two more for each tombstone created since the last tick, so that purging outpaces writers.
-        most = min((self._context.capacity.purge_keys if self._has_room else 0) + 2 * self._made, _BATCH_KEYS_MAX)
-        self._made = 0
+        most = min((self._context.capacity.purge_keys if self._has_room else 0) + 2 * self._created, _BATCH_KEYS_MAX)
+        self._created = 0
         keys: list[bytes] = []
         for key, index in self._remembered.items():
             if index > self._watermark or len(keys) == most:

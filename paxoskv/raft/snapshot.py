@@ -35,7 +35,7 @@ class Sender:
         self._records = machine.records
         self._term = term
         self._version_min = machine.version_before(since + 1)
-        self._floor = self._version_min.to_bytes(VERSION_BYTES, "big")
+        self._record_min = self._version_min.to_bytes(VERSION_BYTES, "big")
         self._unsaved = machine.records.unsaved()
         """Dirty keys that remain to be sent."""
         self._first: set[bytes] = set()
@@ -67,7 +67,7 @@ class Sender:
                 if self.scanning or not may_scan:
                     return None
                 self.scanning = True
-                return Scan(after(self._after), None, self._floor, 0)
+                return Scan(after(self._after), None, self._record_min, 0)
             elif self._unacknowledged:
                 return None
             else:
@@ -109,7 +109,7 @@ class Sender:
                 break
             if record is not None:
                 blob = record.to_blob()
-            if blob >= self._floor:
+            if blob >= self._record_min:
                 keys.append(key)
                 blobs.append(blob)
                 size += len(key) + len(blob)

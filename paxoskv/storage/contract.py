@@ -83,12 +83,12 @@ class Storage(Protocol):
         yield []
 
     async def scan(
-        self, start: bytes, end: bytes | None, floor: bytes, limit: int | None = None, heads: bool = False
+        self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         """Return one page of records in key order, and the last key examined (None at the end of the range).
 
         The range includes `start` and excludes `end` (None for no bound) and the empty key. Records that compare below
-        `floor` are filtered out, so a page can be empty. With `heads`, records may be truncated to HEAD_BYTES.
+        `record_min` are filtered out, so a page can be empty. With `heads`, records may be truncated to HEAD_BYTES.
 
         A page examines at most `limit` keys (1 or more) and holds about 256 KiB, or one larger record. Raises
         StorageError on corruption.

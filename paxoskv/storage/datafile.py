@@ -121,12 +121,12 @@ def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
 
     Raises StorageError without changing committed data.
     """
-    beside = path.with_name(JOURNAL)
+    journal_path = path.with_name(JOURNAL)
     try:
         length, salt = meta["journal_bytes"], zlib.crc32(meta["uuid"].encode())
         if not meta["incarnation"]:
             # An interrupted first start may have left a partial file, which holds no rows.
-            descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
+            descriptor = os.open(journal_path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, FILE_MODE)
             try:
                 journal.create(descriptor, salt, journal.EXTENTS)
             finally:
@@ -134,18 +134,18 @@ def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:
             fsync.sync_path(path.parent)
             length = journal.EXTENTS * journal.EXTENT_BYTES
         # A longer file is from a crash during growth. The excess may not be durable and is ignored.
-        if (size := beside.stat().st_size) < length:
-            raise refusal(beside, f"is truncated (it has {size} bytes, and had {length} at least)")
+        if (size := journal_path.stat().st_size) < length:
+            raise refusal(journal_path, f"is truncated (it has {size} bytes, and had {length} at least)")
         found = Journal(salt, meta["trimmed"], length // journal.EXTENT_BYTES)
-        if wrong := found.read(beside, max(meta["trimmed"], meta["journaled"])):
-            raise refusal(beside, f"is damaged ({wrong})")
+        if damage := found.read(journal_path, max(meta["trimmed"], meta["journaled"])):
+            raise refusal(journal_path, f"is damaged ({damage})")
         # The node will act on the newest record, which the previous process may not have synced.
         if found.newest is not None:
-            journal.rewrite_record(beside, found.newest)
+            journal.rewrite_record(journal_path, found.newest)
     except FileNotFoundError:
-        raise refusal(beside, "is missing, so recent commits are lost") from None
+        raise refusal(journal_path, "is missing, so recent commits are lost") from None
     except OSError as error:
-        raise refusal_of_error(beside, error) from error
+        raise refusal_of_error(journal_path, error) from error
     return found
 
 

@@ -138,11 +138,11 @@ class Maintenance:
             await self._connection.call(lambda: os.ftruncate(self._journal_file, size))
 
     async def _save_extent_count(self, extents: int) -> None:
-        async def note() -> None:
+        async def step() -> None:
             await self._queue.write_meta({"journal_bytes": extents * journal.EXTENT_BYTES})
 
         # Overtake writes that are waiting for space.
-        await self._queue.submit(note, first=True)
+        await self._queue.submit(step, first=True)
 
     def _inspect_files(self) -> None:
         """Measure the WAL, and raise StorageError if a file was deleted or replaced.

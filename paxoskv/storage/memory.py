@@ -157,7 +157,7 @@ class MemoryStorage:
         yield sorted(self._alive().records)
 
     async def scan(
-        self, start: bytes, end: bytes | None, floor: bytes, limit: int | None = None, heads: bool = False
+        self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         await self._until(lambda: not self._stalled)
         records = self._alive().records
@@ -168,7 +168,7 @@ class MemoryStorage:
         for index, key in enumerate(keys):
             if index == rows or size >= SCAN_BYTES:
                 return found, keys[index - 1]
-            if records[key] >= floor:
+            if records[key] >= record_min:
                 record = records[key][:HEAD_BYTES] if heads else records[key]
                 found.append((key, record))
                 size += len(key) + len(record)

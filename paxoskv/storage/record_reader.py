@@ -166,30 +166,32 @@ class RecordReader:
             self._key_bytes = sum(map(len, keys)) // len(keys)
 
     async def scan(
-        self, start: bytes, end: bytes | None, floor: bytes, limit: int | None = None, heads: bool = False
+        self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         limit = SCAN_ROWS_MAX if limit is None else min(limit, SCAN_ROWS_MAX)
         rows = self._rows_for_keys(min(limit, SCAN_ROWS))
-        found, size, has_more = await self._page(start or b"\0", end, rows, floor, heads)
+        found, size, has_more = await self._page(start or b"\0", end, rows, record_min, heads)
         self._record_key_sizes(found)
         if has_more and len(found) < limit and size < SCAN_BYTES // 2:
             limit = min(limit, len(found) * SCAN_BYTES // max(size, 1))
-            more, _, has_more = await self._page(next(reversed(found)) + b"\0", end, limit - len(found), floor, heads)
+            more, _, has_more = await self._page(
+                next(reversed(found)) + b"\0", end, limit - len(found), record_min, heads
+            )
             found.update(more)
         if long := [key for key, record in found.items() if record is None]:
             loaded = await self.load(long)
             if len(loaded) < len(long):
                 # The records have outgrown one load since they were listed. Halve the page; one record always fits.
-                return await self.scan(start, end, floor, len(found) // 2, heads)
+                return await self.scan(start, end, record_min, len(found) // 2, heads)
             found.update(loaded)
             if None in found.values():
                 await self._check_removed(start, len(found))
-        # Filter after verification: in SQL, a corrupt record could fall below the floor unnoticed.
-        records = [(key, record) for key, record in found.items() if record is not None and record >= floor]
+        # Filter after verification: in SQL, a corrupt record could fall below `record_min` unnoticed.
+        records = [(key, record) for key, record in found.items() if record is not None and record >= record_min]
         return records, next(reversed(found)) if has_more else None
 
     async def _page(
-        self, start: bytes, end: bytes | None, rows: int, floor: bytes, heads: bool
+        self, start: bytes, end: bytes | None, rows: int, record_min: bytes, heads: bool
     ) -> tuple[dict[bytes, bytes | None], int, bool]:
         """Read up to `rows` rows or SCAN_BYTES. Return the records, their total size, and whether more may follow.
 
@@ -212,7 +214,7 @@ class RecordReader:
             if key <= before or not is_valid:
                 raise errors.damaged_row(self._path, "records", errors.describe_key(key))
             before = key
-            if is_short or heads or read[:HEAD_BYTES] < floor[:HEAD_BYTES]:
+            if is_short or heads or read[:HEAD_BYTES] < record_min[:HEAD_BYTES]:
                 found[key] = read if is_short else read[:HEAD_BYTES]
                 size += len(key) + len(read)
             else:

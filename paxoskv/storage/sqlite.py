@@ -263,9 +263,9 @@ class SqliteStorage:
         return self._reader.list_keys()
 
     async def scan(
-        self, start: bytes, end: bytes | None, floor: bytes, limit: int | None = None, heads: bool = False
+        self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
-        return await self._reader.scan(start, end, floor, limit, heads)
+        return await self._reader.scan(start, end, record_min, limit, heads)
 
     async def write_records(self, records: Sequence[Saved]) -> None:
         await self._records.write(records)

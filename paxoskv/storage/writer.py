@@ -163,9 +163,9 @@ class Writer:
     def _write(self) -> None:
         """Write the next part of the current group."""
         part = self._parts[self._part]
-        was_short = self.journal.needs_extent
+        needed_extent = self.journal.needs_extent
         offset = self.journal.place(len(part))
-        if self.journal.needs_extent and (offset is None or not was_short):
+        if self.journal.needs_extent and (offset is None or not needed_extent):
             self._health.maintenance_due.set()
         if offset is None:
             self._wait()

@@ -66,7 +66,7 @@ def test_random_changes_keep_zones_apart_and_shares_equal(seed):
             assert max(shares) - min(shares) <= 1
 
 
-def test_a_returning_replica_has_a_new_since():
+def test_a_returning_replica_records_the_epoch_of_its_return():
     start = ClusterMap.initial(members(3), 3)
     grown = start.begin_move(members(4), 3).finish_move()
     back = grown.begin_move(members(3), 3).finish_move()

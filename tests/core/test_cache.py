@@ -1,4 +1,4 @@
-"""A checkpoint of many records goes by steps, none of which holds a node up."""
+"""The record cache: eviction, and checkpoints that proceed in bounded steps."""
 
 import math
 import random
@@ -12,7 +12,7 @@ SLICE = 256
 
 
 class CountedKey(bytes):
-    """A key that counts how often it was compared: the work of sorting, whatever the machine."""
+    """A key that counts comparisons, a machine-independent measure of sorting work."""
 
     comparisons = 0
 
@@ -27,8 +27,8 @@ class CountedKey(bytes):
     __hash__ = bytes.__hash__
 
 
-class OneRecord:
-    """As little as a record can be."""
+class FakeRecord:
+    """A minimal cached record."""
 
     busy = False
     cached_bytes = 1
@@ -43,34 +43,34 @@ class OneRecord:
         return b"blob of " + self.key
 
 
-def changed(count: int) -> RecordCache[OneRecord]:
+def dirty_cache(count: int, key_type: type[bytes] = bytes) -> RecordCache[FakeRecord]:
     """Return a cache with `count` dirty records in arbitrary order."""
-    cache: RecordCache[OneRecord] = RecordCache(1 << 30)
+    cache: RecordCache[FakeRecord] = RecordCache(1 << 30)
     for number in random.Random(1).sample(range(count), count):
-        cache.mark_dirty(cache.add(OneRecord(CountedKey(b"%08d" % number))))
+        cache.mark_dirty(cache.add(FakeRecord(key_type(b"%08d" % number))))
     return cache
 
 
 def test_no_step_of_a_checkpoint_sorts_more_than_a_bounded_number_of_keys() -> None:
-    """Sorting 300,000 changed keys at once, as was done, held a node up for 0.2 s."""
-    cache = changed(KEYS)
+    """Sorting 300,000 dirty keys at once would block a node for 0.2 s."""
+    cache = dirty_cache(KEYS, CountedKey)
     work: list[int] = []
 
-    def note() -> None:
+    def record_step() -> None:
         work.append(CountedKey.comparisons)
         CountedKey.comparisons = 0
 
     CountedKey.comparisons = 0
     assert cache.begin_checkpoint() == KEYS
-    note()
+    record_step()
     while cache.order_checkpoint():
-        note()
-    note()
+        record_step()
+    record_step()
     while cache.checkpoint_slice(SLICE):
-        note()
+        record_step()
     runs = math.ceil(KEYS / ORDER_KEYS)
-    # A run is sorted with at most n log n comparisons. Each key of a slice is compared, twice, with the tops of the
-    # heap of all runs on one way through it.
+    # A run is sorted with at most n log n comparisons. Merging compares each key of a slice twice per level of the
+    # heap of runs.
     assert max(work) <= max(ORDER_KEYS * math.log2(ORDER_KEYS), 4 * SLICE * (math.log2(runs) + 1) + runs)
     assert len(work) > runs
 
@@ -78,11 +78,11 @@ def test_no_step_of_a_checkpoint_sorts_more_than_a_bounded_number_of_keys() -> N
 @pytest.mark.parametrize("ordered", [True, False], ids=["in steps", "at once"])
 @pytest.mark.parametrize("count", [0, 1, ORDER_KEYS, ORDER_KEYS + 1, KEYS])
 def test_a_checkpoint_writes_its_records_in_the_order_of_their_keys(count: int, ordered: bool) -> None:
-    cache = changed(count)
+    cache = dirty_cache(count)
     assert cache.begin_checkpoint() == count
     while ordered and cache.order_checkpoint():
-        # Those belong to the next one.
-        cache.mark_dirty(cache.add(OneRecord(b"new %d" % len(cache.resident))))
+        # These records belong to the next checkpoint.
+        cache.mark_dirty(cache.add(FakeRecord(b"new %d" % len(cache.resident))))
     written: list[bytes] = []
     while records := cache.checkpoint_slice(SLICE):
         assert len(records) <= SLICE
@@ -92,44 +92,43 @@ def test_a_checkpoint_writes_its_records_in_the_order_of_their_keys(count: int, 
     assert all(key.startswith(b"new ") for key in cache.dirty)
 
 
-def test_blank_records_are_counted_until_they_change_or_leave() -> None:
-    cache: RecordCache[OneRecord] = RecordCache(cache_bytes=2)
-    blank = [cache.add(OneRecord(b"%d" % number, NEGATIVE)) for number in range(4)]
-    cache.add(OneRecord(b"clean"))
+def test_negative_entries_are_counted_until_they_are_modified_or_evicted() -> None:
+    cache: RecordCache[FakeRecord] = RecordCache(cache_bytes=2)
+    negatives = [cache.add(FakeRecord(b"%d" % number, NEGATIVE)) for number in range(4)]
+    cache.add(FakeRecord(b"clean"))
     assert cache.negative_entries == 4
-    cache.mark_dirty(blank[0])
-    cache.mark_dirty(blank[0])
+    cache.mark_dirty(negatives[0])
+    cache.mark_dirty(negatives[0])
     assert cache.negative_entries == 3
     cache.evict()
-    # What is dirty stays.
+    # The dirty record is not evicted.
     assert (len(cache.resident), cache.negative_entries) == (2, 0)
 
 
-def test_records_that_say_nothing_leave_first_and_leave_no_doubt() -> None:
-    """Those of forgotten keys filled the cache, and with the first that left it every new key had to be looked for on
-    the disk."""
-    cache: RecordCache[OneRecord] = RecordCache(20)
+def test_negative_entries_are_evicted_first_to_keep_the_cache_complete() -> None:
+    """Once a real record is evicted, a new key may need a disk lookup."""
+    cache: RecordCache[FakeRecord] = RecordCache(20)
     cache.complete = True
     for number in range(22):
-        cache.add(OneRecord(b"%d" % number, NEGATIVE if number % 2 else CLEAN))
+        cache.add(FakeRecord(b"%d" % number, NEGATIVE if number % 2 else CLEAN))
     cache.evict()
     assert (cache.bytes, cache.negative_entries, cache.complete) == (20, 9, True)
 
 
-def test_but_memory_is_bounded_whatever_they_say() -> None:
-    """One new one in a while, as for each delete of an absent key, kept all the others for ever."""
-    cache: RecordCache[OneRecord] = RecordCache(100)
+def test_a_steady_supply_of_negative_entries_does_not_block_eviction() -> None:
+    """Each delete of an absent key adds one. Evicting only those would keep all real records forever."""
+    cache: RecordCache[FakeRecord] = RecordCache(100)
     cache.complete = True
     for number in range(2000):
-        cache.add(OneRecord(b"%d" % number, CLEAN if number % 10 else NEGATIVE))
+        cache.add(FakeRecord(b"%d" % number, CLEAN if number % 10 else NEGATIVE))
         cache.evict()
         assert cache.bytes <= 120
     assert not cache.complete
 
 
-def test_what_has_changed_behind_a_slice_is_not_clean_when_that_is_on_the_disk() -> None:
-    """It would leave memory, and an older copy come back."""
-    cache = changed(1)
+def test_a_record_modified_during_its_flush_stays_dirty() -> None:
+    """Otherwise it could be evicted, and the older stored copy loaded in its place."""
+    cache = dirty_cache(1)
     [record] = cache.resident.values()
     cache.begin_checkpoint()
     [(key, _)] = cache.checkpoint_slice(SLICE)
@@ -142,21 +141,21 @@ def test_what_has_changed_behind_a_slice_is_not_clean_when_that_is_on_the_disk()
     assert cache.resident == {key: record}
 
 
-def test_what_storage_brings_does_not_take_the_place_of_a_newer_record() -> None:
-    cache = changed(1)
+def test_a_loaded_record_does_not_replace_a_resident_one() -> None:
+    cache = dirty_cache(1)
     [(key, record)] = cache.resident.items()
     assert cache.admit(key, b"older") is record
     assert cache.resident == {key: record}
 
 
-def test_changed_records_are_not_in_the_way_of_others_twice_and_leave_once_they_are_written(
+def test_eviction_visits_dirty_records_once_and_evicts_them_after_their_flush(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """A node whose checkpoints were behind spent a quarter of its time going through them."""
-    cache = changed(100)
+    """Revisiting them would cost a quarter of a node's time while its checkpoints are behind."""
+    cache = dirty_cache(100)
     cache.cache_bytes = 0
     cache.evict()
-    cache.add(OneRecord(b"clean"))
+    cache.add(FakeRecord(b"clean"))
     with monkeypatch.context() as patch:
         patch.setattr("paxoskv.core.records.cache._HAND_RECORDS_MAX", 1)
         cache.evict()
@@ -168,10 +167,10 @@ def test_changed_records_are_not_in_the_way_of_others_twice_and_leave_once_they_
 
 
 def test_eviction_keeps_up_with_iterations_that_add_thousands_of_records() -> None:
-    """Under pipelined reads a cache of 16 MB came to 269 in twelve seconds."""
-    cache: RecordCache[OneRecord] = RecordCache(1000)
+    """At a fixed pace of eviction, pipelined reads grow a 16 MB cache to 269 MB in twelve seconds."""
+    cache: RecordCache[FakeRecord] = RecordCache(1000)
     for iteration in range(30):
         for number in range(4000):
-            cache.add(OneRecord(b"%d/%d" % (iteration, number))).used = True
+            cache.add(FakeRecord(b"%d/%d" % (iteration, number))).used = True
         cache.evict()
         assert cache.bytes < 20_000

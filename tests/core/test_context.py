@@ -1,4 +1,4 @@
-"""How much both engines take on at once."""
+"""Admission control and the output backlog limit, which both engines share."""
 
 import random
 from typing import Any
@@ -23,7 +23,7 @@ from paxoskv.core.scan import InternalReply
     ],
 )
 def test_large_values_are_bounded_by_their_bytes(large: Any) -> None:
-    """A node that had lost its majority took 8,192 values of a megabyte from each client, and waited with them."""
+    """Otherwise a node without a quorum would hold 8,192 values of a megabyte for each client."""
     context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(operation_bytes=100), 1)
     taken = [large(), large()]
     assert [context.admit(operation) for operation in taken] == [True, True]
@@ -35,7 +35,7 @@ def test_large_values_are_bounded_by_their_bytes(large: Any) -> None:
 
 
 @pytest.mark.parametrize("has_lost_quorum", [False, True])
-def test_of_many_at_once_the_same_are_taken_as_one_by_one(has_lost_quorum: bool) -> None:
+def test_batch_admission_matches_admitting_one_at_a_time(has_lost_quorum: bool) -> None:
     for seed in range(300):
         rng = random.Random(seed)
         capacity = Capacity(operations=rng.randint(1, 12), operation_bytes=rng.randint(1, 24))
@@ -51,13 +51,13 @@ def test_of_many_at_once_the_same_are_taken_as_one_by_one(has_lost_quorum: bool)
             assert together.answers == singly.answers
 
 
-def test_one_value_is_taken_however_large() -> None:
+def test_a_single_value_is_admitted_whatever_its_size() -> None:
     context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(operation_bytes=100), 1)
     assert context.admit(Operation(operations.PUT, b"k", bytes(1000)))
 
 
-def test_clients_are_owed_no_more_values_than_so_much() -> None:
-    """Eight thousand gets of a megabyte, all at once from one client, were as many megabytes in the node."""
+def test_unread_response_values_are_bounded() -> None:
+    """Otherwise 8,000 concurrent gets of a megabyte from one client would take 8 GB in the node."""
     context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(answer_bytes=1_000_000), 1)
 
     def status(kind: int = operations.GET, reply: Any = None, size: int = 600_000) -> int:
@@ -67,11 +67,11 @@ def test_clients_are_owed_no_more_values_than_so_much() -> None:
         return context.answers[-1][1].status
 
     assert [status(), status(), status()] == [operations.OK, operations.OK, errors.Overloaded.status]
-    assert status(size=100) == operations.OK, "who reads small values does not pay for those who read nothing"
-    assert status(operations.TAKE) == operations.OK, "it has happened"
-    assert status(operations.RENEW) == errors.OutcomeUnknown.status, "so has this, but one value can be had without end"
+    assert status(size=100) == operations.OK, "stalled clients do not block small reads"
+    assert status(operations.TAKE) == operations.OK, "the delete has taken effect, so it is not refused"
+    assert status(operations.RENEW) == errors.OutcomeUnknown.status, "a renewal is repeatable, so it is limited"
     assert status(reply=InternalReply(lambda *_: None)) == operations.OK, "internal replies are not buffered"
-    assert errors.Overloaded.status in [status(size=100) for _ in range(3000)], "but MGET asks for any number of those"
+    assert errors.Overloaded.status in [status(size=100) for _ in range(3000)], "MGET can request many small values"
     context.end_iteration(Effects())
     assert status() == operations.OK
     context.output_backlog_bytes = 1_000_000  # Replies from earlier iterations that the client has not read.
@@ -79,8 +79,8 @@ def test_clients_are_owed_no_more_values_than_so_much() -> None:
 
 
 @pytest.mark.parametrize("size", [1 << 20, 1 << 16, 1 << 13])
-def test_who_asks_for_less_than_those_who_have_taken_all_room_is_answered(size: int) -> None:
-    """Two clients that read megabytes slowly had every get of 4 KB refused, for as long as they read."""
+def test_small_values_are_served_while_large_ones_fill_the_backlog(size: int) -> None:
+    """Otherwise two clients that read megabytes slowly would cause every 4 KB get to be refused."""
     context: EngineContext[Any] = EngineContext(1, random.Random(1), Capacity(), 1)
 
     def is_answered(value: bytes) -> bool:
@@ -102,14 +102,14 @@ def test_a_node_without_a_quorum_eventually_rejects_operations() -> None:
         operation = Operation(operations.GET, b"k")
         return None if context.admit(operation) else context.answers.pop()[1].status
 
-    # Links take a moment to come up at the start,
+    # The grace period covers connecting at startup.
     assert [status(10.0), status(10.9), status(11.1)] == [None, None, errors.Unavailable.status]
     context.peer_up(2)
     assert status(11.2) is None
     context.peer_up(3)
     context.peer_lost(2)
     assert status(20.0) is None
-    # and to come back.
+    # It also covers reconnecting.
     context.peer_lost(3)
     assert [status(20.5), status(21.5)] == [None, errors.Unavailable.status]
     context.peer_up(2)

@@ -1,4 +1,4 @@
-"""Long doubles, against what Redis 7 answers on x86-64."""
+"""Long double arithmetic, checked against Redis 7 on x86-64."""
 
 import pytest
 from hypothesis import example, given
@@ -39,7 +39,7 @@ def add(first: bytes, second: bytes) -> bytes | None:
         (b"0x1p" + b"0" * 4400 + b"4", b"0e" + b"9" * 4400, b"16"),
     ],
 )
-def test_sums_are_those_of_redis(value: bytes, by: bytes, text: bytes) -> None:
+def test_sums_match_redis(value: bytes, by: bytes, text: bytes) -> None:
     assert add(value, by) == text
 
 
@@ -59,11 +59,11 @@ def test_sums_are_those_of_redis(value: bytes, by: bytes, text: bytes) -> None:
         ],
     ],
 )
-def test_what_is_no_number(text: bytes) -> None:
+def test_invalid_or_out_of_range_numbers_are_rejected(text: bytes) -> None:
     assert parse_extended(text) is None
 
 
-def test_infinity_is_a_number_that_no_sum_may_be() -> None:
+def test_infinity_parses_but_an_infinite_sum_is_rejected() -> None:
     for text in (b"inf", b"-Infinity", b"+INF"):
         assert add(text, b"1") is None
     assert add(b"inf", b"-inf") is None
@@ -92,8 +92,8 @@ decimals = st.builds(
 @given(decimals)
 @example(b"18446744073709551617")
 @example(b"0.1")
-def test_a_number_that_is_written_and_read_again_stays_the_same(text: bytes) -> None:
-    """To 17 decimals: that is what is kept of it."""
+def test_formatting_and_parsing_round_trip(text: bytes) -> None:
+    """The first formatting rounds to 17 decimals, and later ones change nothing."""
     once = add(text, b"0")
     assert once is not None
     assert add(once, b"0") == once

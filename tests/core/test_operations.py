@@ -1,4 +1,4 @@
-"""What an operation means, against an independent restatement."""
+"""The semantics of operations, checked against an independent model."""
 
 import re
 from typing import Any
@@ -38,7 +38,7 @@ def test_incr_adds_to_canonical_signed_64_bit_numbers_and_to_nothing_else(value:
 
 
 @pytest.mark.parametrize("text", [b"", b"+1", b"01", b"-0", b" 1", b"1 ", b"1_000", b"1.0", b"0x1", "\u0661".encode()])
-def test_incr_takes_no_other_spelling_of_a_number(text: bytes) -> None:
+def test_incr_rejects_non_canonical_numbers(text: bytes) -> None:
     assert evaluated(operations.INCR, text, 7, 1) == (operations.NOT_AN_INTEGER, text, "unchanged")
 
 
@@ -69,7 +69,7 @@ def test_put_and_delete_compare_versions_with_0_for_absent(
 
 
 @given(values, st.binary(max_size=30))
-def test_append_and_swap(value: bytes | None, argument: bytes) -> None:
+def test_append_extends_the_value_and_swap_returns_the_old_one(value: bytes | None, argument: bytes) -> None:
     longer = (value or b"") + argument
     found = evaluated(operations.APPEND, value, 7, argument)
     if len(longer) > LIMIT:
@@ -108,7 +108,7 @@ def test_append_and_swap(value: bytes | None, argument: bytes) -> None:
         (-1, b"x", None),
     ],
 )
-def test_what_is_not_well_formed(kind: int, argument: object, condition: object) -> None:
+def test_malformed_arguments_and_conditions_are_rejected(kind: int, argument: object, condition: object) -> None:
     assert not operations.is_well_formed(kind, argument, condition)  # type: ignore[arg-type]
 
 
@@ -129,13 +129,13 @@ def test_what_is_not_well_formed(kind: int, argument: object, condition: object)
         (operations.RENEW, None, None),
     ],
 )
-def test_which_expiries_are_not_well_formed(kind: int, expiry: Any, condition: int | None) -> None:
+def test_malformed_expiries_are_rejected(kind: int, expiry: Any, condition: int | None) -> None:
     argument = b"x" if kind == operations.PUT else None
     assert not operations.is_well_formed(kind, argument, condition, expiry)
 
 
 def after(kind: int, expires_at: int, expiry: int | None, condition: int | bytes | None = None) -> Any:
-    """Expiry after an operation on b"12" of version 7, or the status of one that did nothing."""
+    """Apply an operation to b"12" at version 7. Return the new expiry, or the status if it had no effect."""
     argument: Any = {operations.INCR: 1, operations.SETRANGE: operations.range_argument(1, b"3")}.get(kind, b"3")
     if kind in (operations.EXPIRE, operations.RENEW, operations.DELETE, operations.TAKE):
         argument = None
@@ -149,7 +149,7 @@ PUTS = (operations.PUT, operations.SWAP)
 CHANGES = (operations.INCR, operations.APPEND, operations.SETRANGE, operations.INCRFLOAT)
 
 
-def test_puts_forget_the_expiry_and_changes_keep_it_unless_they_say_otherwise() -> None:
+def test_by_default_puts_clear_the_expiry_and_updates_keep_it() -> None:
     for kind in PUTS:
         assert after(kind, 50, None) == 0
     for kind in CHANGES:
@@ -165,7 +165,7 @@ def test_puts_forget_the_expiry_and_changes_keep_it_unless_they_say_otherwise() 
     assert after(operations.RENEW, 0, 60) == 60
 
 
-def test_conditions_on_the_expiry_are_those_of_redis() -> None:
+def test_expiry_conditions_match_redis() -> None:
     """Redis 7, EXPIRE: NX, XX, GT, LT. No expiry counts as later than any."""
     failed = operations.CONDITION_FAILED
     rows = [
@@ -183,9 +183,7 @@ def test_conditions_on_the_expiry_are_those_of_redis() -> None:
 
 
 @given(values, st.integers(0, 60), st.binary(max_size=30))
-def test_setrange_fills_with_zeros_and_keeps_what_it_does_not_cover(
-    value: bytes | None, offset: int, part: bytes
-) -> None:
+def test_setrange_pads_with_zeros_and_keeps_other_bytes(value: bytes | None, offset: int, part: bytes) -> None:
     found = evaluated(operations.SETRANGE, value, 7, operations.range_argument(offset, part))
     expected = bytearray(value or b"")
     if not part:
@@ -199,7 +197,7 @@ def test_setrange_fills_with_zeros_and_keeps_what_it_does_not_cover(
         assert found == (operations.OK, len(expected), bytes(expected))
 
 
-def test_an_offset_beyond_any_value_takes_no_memory() -> None:
+def test_a_huge_offset_is_rejected_without_allocating() -> None:
     argument = operations.range_argument(2**63 - 1, b"x")
     assert evaluated(operations.SETRANGE, b"v", 7, argument) == (operations.VALUE_TOO_LARGE, b"v", "unchanged")
 
@@ -213,7 +211,7 @@ def test_every_mutation_takes_conditions_on_existence_and_value() -> None:
             assert after(kind, 0, expiry, failing) == operations.CONDITION_FAILED
 
 
-def test_what_is_absent_is_neither_taken_nor_renewed() -> None:
+def test_delete_take_expire_and_renew_have_no_effect_on_an_absent_key() -> None:
     for kind in (operations.DELETE, operations.TAKE, operations.EXPIRE, operations.RENEW):
         done = evaluate(Operation(kind, b"k", expiry=60), None, 0, 0, LIMIT)
         assert (done.status, done.effect) == (operations.ABSENT, False)

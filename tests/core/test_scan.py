@@ -1,4 +1,4 @@
-"""The parts that scans are made of."""
+"""The building blocks of scans: the key index, local pages and the page builder."""
 
 from collections.abc import Callable
 
@@ -17,7 +17,7 @@ keys = st.binary(min_size=1, max_size=3)
 
 
 @given(st.lists(keys), st.lists(keys), keys, st.none() | keys, st.integers(1, 5))
-def test_an_order_answers_what_sorting_everything_would(
+def test_the_key_index_matches_a_full_sort(
     first: list[bytes], later: list[bytes], start: bytes, end: bytes | None, count: int
 ) -> None:
     order = KeyOrder(first, Capacity().run_keys)
@@ -34,7 +34,7 @@ def test_an_order_answers_what_sorting_everything_would(
             known.add(key)
 
 
-def test_a_large_order_is_sorted_in_several_iterations() -> None:
+def test_a_large_key_index_is_sorted_in_several_iterations() -> None:
     names = [b"%06d" % (number * 7919 % 50_000) for number in range(50_000)]
     order = KeyOrder(names, Capacity().run_keys)
     iterations = 1
@@ -45,26 +45,26 @@ def test_a_large_order_is_sorted_in_several_iterations() -> None:
 
 
 @given(st.binary(max_size=3), st.binary(max_size=4))
-def test_a_prefix_ends_where_the_first_key_beyond_it_is(prefix: bytes, key: bytes) -> None:
+def test_prefix_end_bounds_exactly_the_keys_with_the_prefix(prefix: bytes, key: bytes) -> None:
     end = prefix_end(prefix)
     inside = key >= prefix and (end is None or key < end)
     assert inside == key.startswith(prefix)
 
 
 @given(keys, keys)
-def test_nothing_is_between_a_key_and_the_one_after_it(key: bytes, other: bytes) -> None:
+def test_after_returns_the_immediate_successor(key: bytes, other: bytes) -> None:
     assert (other > key) == (other >= after(key))
 
 
-def test_a_page_ends_once_it_is_full_and_says_where_the_next_one_begins() -> None:
+def test_a_full_page_ends_and_returns_the_next_start_key() -> None:
     """This holds for known values and for those whose size is unknown until they are read."""
     answered: list[Result] = []
     asked: list[Operation] = []
     operation = ScanOperation(b"", None)
     large = bytes(100)
     keys = [(b"a", (large, 1, 0)), (b"b", None), (b"c", (large, 1, 0)), (b"d", (large, 1, 0))]
-    assembly = PageBuilder(operation, keys, None, 250, asked.append, lambda _, result: answered.append(result))
-    assembly.advance()
+    builder = PageBuilder(operation, keys, None, 250, asked.append, lambda _, result: answered.append(result))
+    builder.advance()
     [get] = asked
     assert isinstance(get.reply, InternalReply)
     get.reply.answered(get, Result(operations.OK, large, 1))
@@ -80,32 +80,32 @@ def assemble(values: list[bytes], keys_only: bool) -> tuple[ScanOperation, list[
     PageBuilder(
         operation, [(bytes([n]), None) for n in range(len(values))], None, 10_000, asked.append, lambda *_: None
     ).advance()
-    together = []
+    concurrency = []
     while gets := asked[:]:
         asked.clear()
-        together.append(len(gets))
+        concurrency.append(len(gets))
         for get in gets:
             assert isinstance(get.reply, InternalReply)
             get.reply.answered(get, Result(operations.OK, values[get.key[0]], 1))
-    return operation, together
+    return operation, concurrency
 
 
 def test_a_page_fetches_few_large_values() -> None:
-    operation, together = assemble([bytes(20_000)] * 200, False)
-    assert (together, len(operation.items), operation.following) == ([4], 1, b"\1")
+    operation, concurrency = assemble([bytes(20_000)] * 200, False)
+    assert (concurrency, len(operation.items), operation.following) == ([4], 1, b"\1")
 
 
-def test_a_page_of_keys_fetches_some_more_and_keeps_none() -> None:
-    """A node that was behind held all of them: 700 MB for 600 keys, and no answer in time."""
-    operation, together = assemble([bytes(20_000)] * 200, True)
-    assert (together, operation.following) == ([4, 16], bytes([20]))
+def test_a_keys_only_page_fetches_a_bounded_number_of_values_and_discards_them() -> None:
+    """Otherwise a lagging node could hold 700 MB of values for 600 keys, and miss the deadline."""
+    operation, concurrency = assemble([bytes(20_000)] * 200, True)
+    assert (concurrency, operation.following) == ([4, 16], bytes([20]))
     assert [item.value for item in operation.items] == [None] * 20
 
 
-def test_a_page_fetches_more_and_more_small_values_and_keeps_its_size_where_large_ones_follow() -> None:
-    """With 64 values of 4 MiB it was more than a client takes in a frame."""
-    operation, together = assemble([b"small"] * 90 + [bytes(20_000)] * 100, False)
-    assert together == [4, 16, 64, 64]
+def test_the_read_window_grows_for_small_values_and_the_page_is_cut_after_large_ones() -> None:
+    """A page with 64 values of 4 MiB would exceed a client's frame limit."""
+    operation, concurrency = assemble([b"small"] * 90 + [bytes(20_000)] * 100, False)
+    assert concurrency == [4, 16, 64, 64]
     assert (len(operation.items), operation.following) == (91, bytes([91]))
 
 
@@ -115,20 +115,20 @@ def save_all(records: Records) -> None:
         records.flushed([key for key, _ in saved])
 
 
-def test_the_order_stays_bounded_under_continuous_scans() -> None:
-    """The key order must be rebuilt even if some page is always in flight."""
+def test_the_key_index_stays_bounded_under_continuous_scans() -> None:
+    """The key index must be rebuilt even if some page is always in flight."""
     records = Records(1 << 20)
     asked: list[Scan] = []
     before: list[Scan] = []
     pages = LocalPages(records, asked.append)
     found = 0
 
-    def note(keys: list[bytes], blobs: dict[bytes, bytes], following: bytes | None) -> None:
+    def count_page(keys: list[bytes], blobs: dict[bytes, bytes], following: bytes | None) -> None:
         nonlocal found
         found += 1
 
     for number in range(3000):
-        pages.page(b"", None, note, number * 0.001)
+        pages.page(b"", None, count_page, number * 0.001)
         for new in range(20):
             records.mark_dirty(records.add(Record(b"%08d" % (number * 20 + new))))
         if number % 50 == 0:
@@ -144,7 +144,7 @@ def test_the_order_stays_bounded_under_continuous_scans() -> None:
     assert records.order.size < 40_000
 
 
-def test_storage_reads_no_values_while_short_pages_turn_out_to_be_in_memory() -> None:
+def test_short_pages_request_only_heads_while_their_records_are_resident() -> None:
     records = Records(1 << 20)
     records.add(Record(b"a"))
     asked: list[Scan] = []
@@ -168,7 +168,7 @@ def test_storage_reads_no_values_while_short_pages_turn_out_to_be_in_memory() ->
     assert found[-2:] == [([b"b"], {b"b": b"whole"})] * 2
 
 
-def test_what_was_saved_and_left_memory_before_a_page_began_is_taken_from_storage() -> None:
+def test_a_record_saved_and_evicted_before_the_request_comes_from_the_stored_page() -> None:
     """Evicted keys must not cost one read each in later scans.
 
     A key saved while the page is in flight is still read, because storage may have returned an older record.
@@ -197,7 +197,7 @@ def test_what_was_saved_and_left_memory_before_a_page_began_is_taken_from_storag
     assert found == [([b"a", b"b"], {b"b": b"B"}), ([b"a", b"b"], {b"a": b"A", b"b": b"B"})]
 
 
-def test_pages_of_a_disk_that_hangs_do_not_pile_up() -> None:
+def test_page_requests_to_a_hung_disk_are_bounded() -> None:
     asked: list[Scan] = []
     pages = LocalPages(Records(1 << 20), asked.append)
     for _ in range(100_000):
@@ -206,7 +206,7 @@ def test_pages_of_a_disk_that_hangs_do_not_pile_up() -> None:
 
 
 def test_pages_beyond_the_storage_concurrency_limit_are_queued() -> None:
-    """They never came, as if the disk hung: of 2,000 clients that scanned at once, 976 were told that it did."""
+    """Dropping them would fail 976 of 2,000 concurrent scans as if the disk were hung."""
     asked: list[Scan] = []
     pages = LocalPages(Records(1 << 20), asked.append)
     found: list[int] = []
@@ -220,8 +220,8 @@ def test_pages_beyond_the_storage_concurrency_limit_are_queued() -> None:
     assert found == [*range(5000)]
 
 
-def finds(pages: LocalPages, asked: list[Scan], now: float) -> list[bytes]:
-    """What a page has of a storage that has nothing."""
+def page_keys(pages: LocalPages, asked: list[Scan], now: float) -> list[bytes]:
+    """Return the keys of one page when storage is empty."""
     found: list[bytes] = []
     pages.page(b"", None, lambda keys, *_: found.extend(keys), now)
     pages.scanned(asked.pop().number, [], None)
@@ -230,28 +230,28 @@ def finds(pages: LocalPages, asked: list[Scan], now: float) -> list[bytes]:
     return found
 
 
-def test_the_order_is_forgotten_a_minute_after_the_last_scan() -> None:
-    """Every write of a node that was scanned once would go on being noted in it."""
+def test_the_key_index_is_dropped_a_minute_after_the_last_scan() -> None:
+    """Otherwise one scan would make every later write update the index."""
     records = Records(1 << 20)
     asked: list[Scan] = []
     pages = LocalPages(records, asked.append)
     records.mark_dirty(records.add(Record(b"a")))
     for begin in (100.0, 150.0):
-        assert finds(pages, asked, begin) == [b"a"]
+        assert page_keys(pages, asked, begin) == [b"a"]
         pages.tick(begin + 59.0)
         assert records.order is not None
     pages.tick(211.0)
     assert records.order is None
     records.mark_dirty(records.add(Record(b"b")))
-    assert finds(pages, asked, 300.0) == [b"a", b"b"]
+    assert page_keys(pages, asked, 300.0) == [b"a", b"b"]
 
 
-def test_and_sooner_where_many_keys_were_written_and_saved_since() -> None:
-    """After one scan a node kept every key of the next minute, whatever its cache was allowed."""
+def test_the_key_index_is_dropped_early_once_most_of_its_keys_are_saved() -> None:
+    """Otherwise it would hold every key written in the minute after a scan, regardless of the cache limit."""
     records = Records(1 << 20)
     asked: list[Scan] = []
     pages = LocalPages(records, asked.append)
-    assert finds(pages, asked, 100.0) == []
+    assert page_keys(pages, asked, 100.0) == []
     for number in range(40_000):
         records.mark_dirty(records.add(Record(b"%08d" % number)))
     pages.tick(101.0)
@@ -261,8 +261,8 @@ def test_and_sooner_where_many_keys_were_written_and_saved_since() -> None:
     assert records.order is None
 
 
-def test_the_order_is_not_forgotten_under_a_page_that_needs_it() -> None:
-    """A disk that takes a minute is asked all the same, and a page that it has answered is not made at once."""
+def test_the_key_index_is_kept_while_a_page_needs_it() -> None:
+    """Storage may take over a minute to answer, and its answer then waits for `advance`."""
     records = Records(1 << 20)
     asked: list[Scan] = []
     pages = LocalPages(records, asked.append)
@@ -279,8 +279,8 @@ def test_the_order_is_not_forgotten_under_a_page_that_needs_it() -> None:
     assert records.order is None
 
 
-def test_a_key_that_is_written_again_and_again_is_kept_once() -> None:
-    """While pages overlap, an order lives on; it grew with every write."""
+def test_a_repeatedly_written_key_is_indexed_once() -> None:
+    """The index is kept while pages overlap, so it must not grow with every write."""
     order = KeyOrder([b"b"], Capacity().run_keys)
     while not order.advance():
         pass

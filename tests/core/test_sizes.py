@@ -1,9 +1,9 @@
-"""What is expected of records that are not in memory."""
+"""Size estimates for records that are not in memory."""
 
 from paxoskv.core.records.sizes import StoredSizes
 
 
-def test_a_large_one_is_remembered_until_it_is_back() -> None:
+def test_a_large_records_size_is_remembered_until_it_is_loaded() -> None:
     sizes = StoredSizes(is_empty=True)
     sizes.evicted(b"large", 50_000)
     assert (sizes.of(b"large"), sizes.of(b"other")) == (50_000, 0)
@@ -12,13 +12,13 @@ def test_a_large_one_is_remembered_until_it_is_back() -> None:
     assert (sizes.of(b"large"), sizes.mean) == (100, 25_050)
 
 
-def test_after_a_restart_one_small_record_says_nothing_of_others() -> None:
+def test_after_a_restart_unseen_records_have_no_estimate() -> None:
     sizes = StoredSizes(is_empty=False)
     sizes.loaded(b"small", 100)
     assert sizes.of(b"other") is None
 
 
-def test_what_there_is_no_room_to_remember_is_not_taken_for_small() -> None:
+def test_untracked_records_are_not_assumed_small_once_the_table_is_full() -> None:
     sizes = StoredSizes(is_empty=True)
     assert sizes.of(b"69999") == 0
     for number in range(70_000):

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import TypeVar
 
 SOURCE = Path(__file__).with_name("disk_log.c")
-TOLD = "told"
+ACKNOWLEDGED = "acknowledged"
 """The file to which the process writes its acknowledgements. They must hold after the cut."""
 BLOCK_BYTES = (512, 4096)
-"""Sectors, and pages of the system's cache."""
+"""The sizes of a sector and of a page in the page cache."""
 
 _ZEROS = bytes(1 << 16)
 
@@ -40,7 +40,7 @@ class Operation:
 
 
 def read_log(path: Path) -> Iterator[Operation]:
-    """All of its operations, in order."""
+    """Yield the log's operations in order."""
     with path.open("rb") as file:
         at = 0
         while line := file.readline():
@@ -49,7 +49,7 @@ def read_log(path: Path) -> Iterator[Operation]:
             at = file.tell()
 
 
-def _first_ones(pending: list[Pending], rng: random.Random) -> list[Pending]:
+def _random_prefix(pending: list[Pending], rng: random.Random) -> list[Pending]:
     return pending[: rng.choice((0, rng.randint(0, len(pending)), len(pending)))]
 
 
@@ -78,12 +78,12 @@ class File:
         """Write one possible state after a cut to `path`."""
         content = bytearray(self.content) if self.pending else self.content
         share, size = rng.choice((0.1, 0.5, 0.9, 1.0)), rng.choice(BLOCK_BYTES)
-        is_there: defaultdict[int, bool] = defaultdict(lambda: rng.random() < share)
-        for operation in _first_ones(self.pending, rng):
+        survives: defaultdict[int, bool] = defaultdict(lambda: rng.random() < share)
+        for operation in _random_prefix(self.pending, rng):
             # At least one block, for operations without data.
             begin, end = operation.number, operation.number + max(1, len(operation.data))
             for block in range(begin // size, (end - 1) // size + 1):
-                if is_there[block]:
+                if survives[block]:
                     start = max(begin, block * size)
                     part = operation.data[start - begin : (block + 1) * size - begin]
                     _change(content, start, part, operation.kind)
@@ -122,7 +122,7 @@ class Folder:
         """Write one possible state after a cut to `path`, recursively."""
         path.mkdir()
         found = dict(self.names)
-        for _, names in _first_ones(self.pending, rng):
+        for _, names in _random_prefix(self.pending, rng):
             found |= names
         for name, node in found.items():
             if node is not None:
@@ -132,10 +132,10 @@ class Folder:
 class Disk:
     """Replays the logged operations on a directory tree, whose initial contents count as durable."""
 
-    def __init__(self, root: Path, told: Mapping[str, int] | None = None) -> None:
+    def __init__(self, root: Path, acknowledged: Mapping[str, int] | None = None) -> None:
         self.log: list[Operation] = []
-        self.told = dict(told or {})
-        """The acknowledgements so far; see `TOLD`."""
+        self.acknowledged = dict(acknowledged or {})
+        """The acknowledgements so far; see `ACKNOWLEDGED`."""
         self.root = root
         self._followed = 0
         root.mkdir(exist_ok=True)
@@ -177,7 +177,7 @@ class Disk:
             del self._nodes[path]
             names = {path.name: None}
         elif operation.kind == "rename":
-            # Within its folder; nothing else is renamed here.
+            # Only renames within one directory occur.
             to = Path(os.fsdecode(operation.data))
             self._nodes[to] = node = self._nodes.pop(path)
             names = {path.name: None, to.name: node}
@@ -189,8 +189,8 @@ class Disk:
             file = self._nodes[path]
             assert isinstance(file, File)
             file.written(operation.number)
-        elif path == self.root / TOLD:
-            self.told |= json.loads(operation.data)
+        elif path == self.root / ACKNOWLEDGED:
+            self.acknowledged |= json.loads(operation.data)
         else:
             file = self._nodes[path]
             assert isinstance(file, File)

@@ -89,13 +89,13 @@ class Disk:
     incarnation: int = 0
     trimmed: int = 0
     view: View = field(default_factory=View)
-    """What a restart would find."""
+    """The state that a restart would recover."""
 
     def commit_one(self) -> int:
         """Commit the oldest queued row and return its sequence number."""
-        sequence, row, said = self.queued.pop(0)
+        sequence, row, decoded = self.queued.pop(0)
         self.rows.append(row)
-        for message in said:
+        for message in decoded:
             self.view.take(message)
         return sequence
 
@@ -160,7 +160,7 @@ Build = Callable[..., RaftEngine]
 
 
 class Cluster:
-    """Nodes 1 to n. `trace` is called with a line for everything that happens, if given."""
+    """Nodes 1 to n. If given, `trace` is called with one line per event."""
 
     def __init__(
         self,
@@ -287,7 +287,7 @@ class Cluster:
         node = self.nodes[number]
         assert node.engine is not None
         effects = node.engine.take_effects()
-        self._watch(node, effects)
+        self._check_safety(node, effects)
         for target in sorted(effects.sends):
             header = peer.Header("test", 1, number, node.disk.incarnation, node.seen.get(target, 0))
             for message in effects.sends[target]:
@@ -349,12 +349,12 @@ class Cluster:
             keys, node.loads = node.loads, []
             node.engine.loaded({key: disk.records.get(key) for key in keys}, self.now)
         scans, node.scans = node.scans, []
-        for start, end, floor, wanted, limit, heads in scans:
+        for start, end, record_min, wanted, limit, heads in scans:
             keys = sorted(key for key in disk.records if key and key >= start and (end is None or key < end))
-            looked = keys[: min(self.scan_records, limit or self.scan_records)]
+            examined = keys[: min(self.scan_records, limit or self.scan_records)]
             most = HEAD_BYTES if heads else None
-            found = [(key, disk.records[key][:most]) for key in looked if disk.records[key] >= floor]
-            node.engine.scanned(wanted, found, looked[-1] if len(keys) > len(looked) else None, self.now)
+            found = [(key, disk.records[key][:most]) for key in examined if disk.records[key] >= record_min]
+            node.engine.scanned(wanted, found, examined[-1] if len(keys) > len(examined) else None, self.now)
         self.turn(number)
         return True
 
@@ -458,7 +458,7 @@ class Cluster:
         self.propose(number, self.engine(number).cluster_map.begin_move(map(Member, ids), 0))
 
     def of(self, source: int, target: int, kind: type | None = None) -> list[Packet]:
-        """What is in flight on one link, oldest first."""
+        """Return the packets in flight on one link, oldest first."""
         return [
             packet
             for packet in self.packets
@@ -466,7 +466,7 @@ class Cluster:
         ]
 
     def hand(self, source: int, target: int, kind: type | None = None) -> None:
-        """Deliver what is in flight on one link by now, in order."""
+        """Deliver the packets now in flight on one link, in order."""
         for packet in self.of(source, target, kind):
             self.deliver(packet)
 
@@ -475,12 +475,12 @@ class Cluster:
         before = list(self.packets)
         self.engine(target).receive(source, [raft.CODEC.decode(raft.CODEC.encode(message))], self.now)
         self.turn(target)
-        said = [packet for packet in self.of(target, source) if packet not in before]
-        self.packets = [packet for packet in self.packets if packet not in said]
-        return [packet.message for packet in said]
+        decoded = [packet for packet in self.of(target, source) if packet not in before]
+        self.packets = [packet for packet in self.packets if packet not in decoded]
+        return [packet.message for packet in decoded]
 
     def exchange(self, *numbers: int) -> None:
-        """Deliver and commit among these nodes, and drop what goes to and comes from others, until nothing happens."""
+        """Deliver and commit among these nodes until they are idle. Drop packets to or from any other node."""
         busy = True
         while busy:
             busy = False
@@ -511,7 +511,7 @@ class Cluster:
 
     # Safety checks.
 
-    def _watch(self, node: Node, effects: Effects[Message]) -> None:
+    def _check_safety(self, node: Node, effects: Effects[Message]) -> None:
         engine = node.engine
         assert engine is not None
         log, election = engine.log, engine.election

@@ -74,7 +74,7 @@ class Schedule:
             self._restart: 0.5,
             self._tick: rng.choice((0.5, 1, 3)),
             self._checkpoint: rng.choice((0, 0.2, 1)),
-            self._blink: rng.choice((0, 0.1)),
+            self._reconnect: rng.choice((0, 0.1)),
             self._partition: rng.choice((0, 0.05, 0.2)),
             self._heal: 0.1,
             self._transfer: rng.choice((0, 0, 0.1)),
@@ -108,7 +108,7 @@ class Schedule:
             return
         number = self.rng.choice(up)
         for _ in range(self.rng.choice((1, 1, 2, 4))):
-            self._ask(number, self._draw())
+            self._submit_operation(number, self._draw())
 
     def _draw(self) -> Operation:
         rng = self.rng
@@ -128,7 +128,7 @@ class Schedule:
         deadline = self.cluster.now + rng.choice((0.1, 1, 3, 30))
         return Operation(kind, rng.choice(self.keys), argument, condition, deadline)
 
-    def _ask(self, number: int, operation: Operation) -> Event:
+    def _submit_operation(self, number: int, operation: Operation) -> Event:
         event = self.events[id(operation)] = Event(operation, self.clock)
         self.nodes_of[id(operation)] = number
         self.cluster.submit(number, operation)
@@ -207,7 +207,7 @@ class Schedule:
         if up:
             self.cluster.step_checkpoint(self.rng.choice(up))
 
-    def _blink(self) -> None:
+    def _reconnect(self) -> None:
         """Disconnect and reconnect one link."""
         up = self.cluster.up
         if len(up) > 1:
@@ -284,18 +284,20 @@ class Schedule:
                 if cluster.result(event.operation) == BEHIND:
                     cluster.settle(5.0, until=self._is_converged)
                     event = self._read(number, key)
-                assert event.outcome is not None, f"node {number} does not read: {cluster.result(event.operation)}"
+                assert event.outcome is not None, (
+                    f"node {number} cannot serve a read: {cluster.result(event.operation)}"
+                )
         cluster.settle(5.0, until=self._is_converged)
         for key in self.keys:
             found = is_linearizable([event for event in self.events.values() if event.operation.key == key])
             if found is False:
-                raise Illegal(self._story(key))
+                raise Illegal(self._format_history(key))
             self.undecided += found is None
 
     def _read(self, number: int, key: bytes) -> Event:
         cluster = self.cluster
         self.clock += 1
-        event = self._ask(number, Operation(operations.GET, key, deadline=cluster.now + 20))
+        event = self._submit_operation(number, Operation(operations.GET, key, deadline=cluster.now + 20))
         cluster.settle(20.0, until=lambda: cluster.result(event.operation) is not None)
         self.clock += 1
         self._collect()
@@ -324,11 +326,11 @@ class Schedule:
             assert len(states) == 1, f"the replicas of {key!r} differ: {states}"
         return True
 
-    def _story(self, key: bytes) -> str:
+    def _format_history(self, key: bytes) -> str:
         events = [event for event in self.events.values() if event.operation.key == key and not event.failed]
         lines = [
             f"  {event.began}..{event.ended} node {self.nodes_of[id(event.operation)]} "
             f"{event.operation}: {event.outcome}"
             for event in sorted(events, key=lambda event: event.began)
         ]
-        return f"no order explains what was seen of {key!r}:\n" + "\n".join(lines)
+        return f"the history of {key!r} is not linearizable:\n" + "\n".join(lines)

@@ -19,7 +19,7 @@ from paxoskv.storage.sqlite import SqliteStorage
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 KEYS = [b"key %d" % number for number in range(20)]
 CHECKPOINTED = b"checkpointed"
-"""The record that says up to which row the journal may have been trimmed."""
+"""Key of the record that holds the last row that may have been trimmed from the journal."""
 KILLED = 9
 EXTENT_BYTES = 1 << 17
 """Small, so that the journal reuses extents and grows."""
@@ -57,24 +57,26 @@ async def read(storage: SqliteStorage) -> dict[str, int]:
     return found | {"row": last, "boundary": storage.boundary(), "incarnation": storage.incarnation}
 
 
-async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storage_type: type[SqliteStorage]) -> None:
+async def run_workload(
+    folder: Path, acknowledged: int, seed: int, rounds: int, end: str, storage_type: type[SqliteStorage]
+) -> None:
     """Open the storage, write for `rounds` rounds, then close, compact and close, or crash."""
 
-    def tell(**facts: int) -> None:
-        os.pwrite(told, json.dumps(facts).encode(), 0)
+    def acknowledge(**facts: int) -> None:
+        os.pwrite(acknowledged, json.dumps(facts).encode(), 0)
 
     rng = random.Random(seed)
     storage = await storage_type.open(folder, NODE)
     found = await read(storage)
     # Recovered data is acted on, so it must stay. The incarnation must never repeat.
-    tell(**found | {"incarnation": storage.incarnation + 1})
+    acknowledge(**found | {"incarnation": storage.incarnation + 1})
     row = committed = found["row"]
     progress = asyncio.Event()
 
     def on_committed(sequence: int) -> None:
         nonlocal committed
         committed = sequence
-        tell(row=committed, boundary=storage.boundary())
+        acknowledge(row=committed, boundary=storage.boundary())
         progress.set()
 
     async def checkpoint() -> None:
@@ -82,7 +84,7 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
         keys = rng.sample(KEYS, 3)
         await storage.write_records([(key, b"%d " % number + rng.randbytes(rng.choice((10, 5000)))) for key in keys])
         await storage.write_records([(CHECKPOINTED, b"%d" % number)])
-        tell(**{key.decode(): number for key in (*keys, CHECKPOINTED)})
+        acknowledge(**{key.decode(): number for key in (*keys, CHECKPOINTED)})
         await storage.trim(boundary)
 
     storage.on_committed = on_committed
@@ -110,7 +112,7 @@ async def live(folder: Path, told: int, seed: int, rounds: int, end: str, storag
             progress.clear()
             storage.append(committed + 1, b"%d " % (committed + 1) + bytes(100_000))
             await progress.wait()
-    # Now the journal is empty, and has to remember where it was.
+    # This empties the journal, which must still keep its position.
     await checkpoint()
     if end == "compacted":
         await storage.compact(checkpoint)
@@ -123,9 +125,9 @@ if __name__ == "__main__":
     journal.EXTENT_BYTES = EXTENT_BYTES
     sqlite.WAL_EXTENT_BYTES = 1 << 18
     sqlite.WAL_BYTES_KEPT = 1 << 20
-    data, told_path, seed_text, rounds_text, how, kind = sys.argv[1:]
-    descriptor = os.open(told_path, os.O_WRONLY | os.O_CREAT, 0o644)
+    data, acknowledged_path, seed_text, rounds_text, how, kind = sys.argv[1:]
+    descriptor = os.open(acknowledged_path, os.O_WRONLY | os.O_CREAT, 0o644)
     chosen = Unsynced if kind == "unsynced changes" else SqliteStorage
     if kind == "unsynced commits":
         os.O_DSYNC = 0
-    asyncio.run(live(Path(data), descriptor, int(seed_text), int(rounds_text), how, chosen))
+    asyncio.run(run_workload(Path(data), descriptor, int(seed_text), int(rounds_text), how, chosen))

@@ -68,7 +68,7 @@ class _VotesTwice(Election):
         super().on_vote_request(sender, message)
 
 
-class _VotesBeforeTheDisk(Election):
+class _VotesBeforeDurable(Election):
     @property
     def is_durable(self) -> bool:
         return True
@@ -99,14 +99,14 @@ class _ComparesLengthsOnly(Election):
 # Replication and commitment.
 
 
-class _AcknowledgesBeforeTheDisk(RaftEngine):
+class _AcknowledgesBeforeDurable(RaftEngine):
     def take_effects(self) -> Any:
         if self.leader is None:
             self.journal.durable_index = self.log.last_index
         return super().take_effects()
 
 
-class _CountsItselfBeforeTheDisk(RaftEngine):
+class _CountsItselfBeforeDurable(RaftEngine):
     def take_effects(self) -> Any:
         if self.leader is not None:
             self.journal.durable_index = self.log.last_index
@@ -139,12 +139,12 @@ class _TruncatesAlways(Log):
         return super().merge(previous_index, entries)
 
 
-class _SkipsTheCheck(Log):
+class _SkipsConsistencyCheck(Log):
     def fits(self, previous_index: int, previous_term: int, entries: Sequence[Entry]) -> bool:
         return previous_index <= self.last_index
 
 
-class _TrustsItsOwnEnd(Follower):
+class _CommitsUnverifiedEntries(Follower):
     """Commits entries that it has not verified against the leader's log."""
 
     def _commit(self, committed: int) -> None:
@@ -199,7 +199,7 @@ class _ForgetsOwnBatches(Origin):
 # Reads.
 
 
-class _ReadsWithoutAsking(Leader):
+class _ReadsWithoutConfirming(Leader):
     def _is_confirmed(self, node: int, round_: int) -> bool:
         return True
 
@@ -287,7 +287,7 @@ class _TakesOldChunks(Follower):
         super().on_chunk(sender, message)
 
 
-class _SendsStorageAlone(Leader):
+class _OmitsDirtyRecords(Leader):
     def _send_snapshot(self, *args: Any) -> Any:
         found = super()._send_snapshot(*args)
         if args[1].sender is not None:
@@ -295,7 +295,7 @@ class _SendsStorageAlone(Leader):
         return found
 
 
-class _BelievesOldRows(Log):
+class _ReplaysOldRows(Log):
     """Replays conflicting journal rows that predate the base."""
 
     def fits(self, previous_index: int, previous_term: int, entries: Sequence[Entry]) -> bool:
@@ -308,23 +308,23 @@ SABOTAGE: dict[str, Build] = {
     "a vote is not on disk": _with("election", _ForgetsVote),
     "a term is not on disk": _with("election", _ForgetsTerm),
     "two votes in a term": _with("election", _VotesTwice),
-    "a vote before the disk has it": _with("election", _VotesBeforeTheDisk),
+    "vote sent before it is durable": _with("election", _VotesBeforeDurable),
     "a leader whose own vote is not on its disk": _with("election", _LeadsWithoutItsOwnVote),
     "votes for any log": _with("election", _VotesForAnyLog),
     "votes for the longer log, whatever its terms": _with("election", _ComparesLengthsOnly),
-    "entries acknowledged before the disk has them": _AcknowledgesBeforeTheDisk,
-    "the leader counts itself before its disk": _CountsItselfBeforeTheDisk,
+    "entries acknowledged before they are durable": _AcknowledgesBeforeDurable,
+    "leader counts its own entries before they are durable": _CountsItselfBeforeDurable,
     "entries of earlier terms committed by counting": _with_leader(_CommitsOldTerms),
     "answers before a majority has the entry": _with_leader(_CommitsWhatItAppends),
     "a late message truncates": _with("log", _TruncatesAlways),
-    "the entry before is not compared": _with("log", _SkipsTheCheck),
-    "commits what was not verified": _with("follower", _TrustsItsOwnEnd),
-    "acknowledges in a later term what an earlier leader sent": _with("follower", _AcknowledgesPastTerms),
+    "the previous entry is not compared": _with("log", _SkipsConsistencyCheck),
+    "commits unverified entries": _with("follower", _CommitsUnverifiedEntries),
+    "acknowledges an earlier leader's entries in a later term": _with("follower", _AcknowledgesPastTerms),
     "forwarded twice, applied twice": _with_leader(_TakesDuplicates),
     "a gap in the batches": _with_leader(_TakesGaps),
     "a snapshot without the sessions": _with("machine", _SnapshotsWithoutSessions),
-    "failure claimed for what may have been appended": _with("origin", _ForgetsOwnBatches),
-    "a leader reads without asking": _with_leader(_ReadsWithoutAsking),
+    "definite failure reported for a sent batch": _with("origin", _ForgetsOwnBatches),
+    "a leader serves reads without confirming its leadership": _with_leader(_ReadsWithoutConfirming),
     "reads before the index is applied": _with("origin", _ReadsWithoutApplying),
     "reads before the term's first entry is committed": _with_leader(_ReadsBeforeTheTermOpens),
     "an answer to an earlier round confirms a read": _with_leader(_CountsEarlierRounds),
@@ -332,8 +332,8 @@ SABOTAGE: dict[str, Build] = {
     "the base is later than the records": _BasesTooLate,
     "a checkpoint forgets the entries after it": _DropsTheTail,
     "a checkpoint forgets the vote": _CheckpointsWithoutTheVote,
-    "a snapshot since an index that was not reached": _with("follower", _InstallsAnywhere),
-    "parts of an old snapshot": _with("follower", _TakesOldChunks),
-    "a snapshot of storage alone": _with_leader(_SendsStorageAlone),
-    "a row that is older than the base": _with("log", _BelievesOldRows),
+    "snapshot installed before its start index is applied": _with("follower", _InstallsAnywhere),
+    "chunks of an old snapshot are accepted": _with("follower", _TakesOldChunks),
+    "snapshot omits dirty records": _with_leader(_OmitsDirtyRecords),
+    "replays a row that is older than the base": _with("log", _ReplaysOldRows),
 }

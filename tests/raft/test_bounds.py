@@ -86,7 +86,7 @@ def test_slow_local_read_is_reported_as_a_disk_problem() -> None:
     assert b"this node's disk has not read" in (result.value or b"")  # type: ignore[operator]
 
 
-def test_a_term_far_ahead_of_all_is_not_followed() -> None:
+def test_far_ahead_term_from_one_peer_is_ignored() -> None:
     """Otherwise one bad message could exhaust the term space on every node."""
     cluster = Cluster(3)
     cluster.elect(1)
@@ -183,7 +183,7 @@ def test_starved_nodes_elect_a_leader() -> None:
                 busy = cluster.commit(node) or busy
         if cluster.leader():
             return
-    raise AssertionError("nobody was elected")
+    raise AssertionError("no leader was elected")
 
 
 def test_slow_disks_do_not_cause_repeated_transfers() -> None:

@@ -44,10 +44,10 @@ ALL = [
 
 
 @pytest.mark.parametrize("message", ALL, ids=lambda message: type(message).__name__)
-def test_a_message_names_itself_and_its_term(message: messages.Message) -> None:
-    (said,) = describe.message(message)
-    assert (said["kind"], said["term"]) == (type(message).__name__, 3)
-    assert json.loads(json.dumps(said)) == said
+def test_description_has_the_message_kind_and_term(message: messages.Message) -> None:
+    (description,) = describe.message(message)
+    assert (description["kind"], description["term"]) == (type(message).__name__, 3)
+    assert json.loads(json.dumps(description)) == description
 
 
 def test_every_message_type_has_an_example() -> None:
@@ -55,20 +55,20 @@ def test_every_message_type_has_an_example() -> None:
 
 
 def test_entry_descriptions_show_operations_and_indexes() -> None:
-    (said,) = describe.message(ALL[0])
-    assert [(entry["index"], entry["operations"]) for entry in said["entries"]] == [
+    (description,) = describe.message(ALL[0])
+    assert [(entry["index"], entry["operations"]) for entry in description["entries"]] == [
         (5, []),
         (6, ["put b x", "get a", "cas \\xff z if y"]),
     ]
-    assert said["entries"][1]["keys"] == ["\\xff", "a", "b"]
+    assert description["entries"][1]["keys"] == ["\\xff", "a", "b"]
     assert list(describe.entries(ALL[0])) == [(5, set()), (6, {b"a", b"b", b"\xff"})]
 
 
 def test_applied_entry_is_described_from_its_encoding() -> None:
     entry = Entry(3, 100, 0, (BATCH,))
     entry.batches = ()
-    (said,) = describe.message(messages.Append(3, 4, 2, 4, 9, (entry,)))
-    assert len(said["entries"][0]["operations"]) == 3
+    (description,) = describe.message(messages.Append(3, 4, 2, 4, 9, (entry,)))
+    assert len(description["entries"][0]["operations"]) == 3
 
 
 def test_message_keys_are_listed() -> None:

@@ -12,7 +12,7 @@ def put(value: bytes, key: bytes = b"k") -> Operation:
     return Operation(operations.PUT, key, value, deadline=1e9)
 
 
-def stand(cluster: Cluster, number: int, other: int) -> None:
+def win_pre_vote(cluster: Cluster, number: int, other: int) -> None:
     """Let a node time out and win the pre-vote with `other`, leaving its vote requests in flight."""
     election = cluster.engine(number).election
     while election.role != PRE_CANDIDATE:
@@ -23,10 +23,10 @@ def stand(cluster: Cluster, number: int, other: int) -> None:
     cluster.packets = [packet for packet in cluster.packets if packet.message.term == election.term]
 
 
-def test_nobody_leads_before_its_own_vote_is_on_its_disk() -> None:
+def test_candidate_does_not_lead_until_its_own_vote_is_durable() -> None:
     """This holds even when the other nodes' votes form a majority."""
     cluster = Cluster()
-    stand(cluster, 1, 3)
+    win_pre_vote(cluster, 1, 3)
     for other in (2, 3):
         cluster.hand(1, other)
         cluster.commit(other)
@@ -90,18 +90,18 @@ def test_crashed_candidate_cannot_lead_the_same_term_twice() -> None:
 def test_a_vote_is_given_once_in_a_term() -> None:
     """Figure 2, RequestVote, rule 2: votedFor is null or candidateId."""
     cluster = Cluster()
-    assert cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False)) == [], "it waits for the disk"
+    assert cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False)) == [], "the vote is not durable yet"
     cluster.commit(3)
     [packet] = cluster.of(3, 1, messages.Vote)
     assert isinstance(packet.message, messages.Vote)
     assert packet.message.granted
     assert granted(cluster.say(2, 3, messages.VoteRequest(1, 0, 0, False, False))) == [False]
-    assert granted(cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False))) == [True], "again to the same"
+    assert granted(cluster.say(1, 3, messages.VoteRequest(1, 0, 0, False, False))) == [True], "same candidate"
     assert granted(cluster.say(2, 3, messages.VoteRequest(0, 0, 0, False, False))) == [False], "rule 1: a past term"
 
 
-def granted(said: list[messages.Message]) -> list[bool]:
-    return [message.granted for message in said if isinstance(message, messages.Vote)]
+def granted(replies: list[messages.Message]) -> list[bool]:
+    return [message.granted for message in replies if isinstance(message, messages.Vote)]
 
 
 def test_only_durable_votes_are_sent_and_they_survive_a_crash() -> None:
@@ -118,7 +118,7 @@ def test_only_durable_votes_are_sent_and_they_survive_a_crash() -> None:
 
 
 def test_candidate_with_a_stale_log_gets_no_vote() -> None:
-    """Section 3.6.1: the later last term, and in the same term the longer log."""
+    """Section 3.6.1: the log with the later last term is newer. With equal terms, the longer log is."""
     cluster = Cluster()
     cluster.elect(1)
     cluster.run(1, put(b"x"))
@@ -135,8 +135,8 @@ def test_candidate_with_a_stale_log_gets_no_vote() -> None:
             (index + 1, term, []),
         ]
     ):
-        said = cluster.say(3, 2, messages.VoteRequest(term + 1 + number, last_index, last_term, False, True))
-        assert granted(said) == votes, "what is granted waits for the disk"
+        replies = cluster.say(3, 2, messages.VoteRequest(term + 1 + number, last_index, last_term, False, True))
+        assert granted(replies) == votes, "a granted vote is sent only once durable"
         cluster.commit(2)
         given = [packet.message.granted for packet in cluster.of(2, 3, messages.Vote)]  # type: ignore[union-attr]
         assert given == ([] if votes else [True])
@@ -158,14 +158,14 @@ def test_election_timeouts_are_randomized() -> None:
     assert len(set(waits)) > 190
 
 
-def test_a_candidate_that_hears_of_a_leader_of_its_term_follows_it() -> None:
+def test_candidate_follows_a_leader_of_its_term() -> None:
     cluster = Cluster()
-    stand(cluster, 1, 3)
+    win_pre_vote(cluster, 1, 3)
     cluster.say(2, 1, messages.Append(1, 0, 0, 0, 0, []))
     assert (cluster.engine(1).election.role, cluster.engine(1).election.leader) == ("follower", 2)
 
 
-def test_split_votes_end() -> None:
+def test_split_votes_are_resolved() -> None:
     for seed in range(20):
         cluster = Cluster(nodes=4, seed=seed)
         cluster.settle(10.0, until=lambda cluster=cluster: bool(cluster.leader()))  # type: ignore[misc]
@@ -200,7 +200,7 @@ def test_resumed_node_waits_before_it_campaigns() -> None:
 
 
 def test_retiring_node_transfers_leadership_and_does_not_campaign() -> None:
-    """Section 3.10: a leader that is stopped costs its clients a round trip or two, not an election time-out."""
+    """Section 3.10: stopping a leader costs its clients a round trip or two, not an election timeout."""
     cluster = Cluster()
     cluster.elect(1)
     began = cluster.now
@@ -236,12 +236,12 @@ def test_invalid_transfer_is_refused_with_a_reason() -> None:
     assert "one of the nodes 2, 3, not 9" in cluster.engine(1).command("raft-transfer", 9, now)
     assert "one of the nodes 2, 3, not '2'" in cluster.engine(1).command("raft-transfer", "2", now)
     assert "unknown command" in cluster.engine(1).command("compact", None, now)
-    assert cluster.engine(1).command("raft-transfer", 1, now) == "", "it does already"
+    assert cluster.engine(1).command("raft-transfer", 1, now) == "", "it already leads"
     cluster.crash(3)
     assert "cannot be reached" in cluster.engine(1).command("raft-transfer", 3, cluster.now)
 
 
-def test_a_leader_that_is_lost_is_logged_once() -> None:
+def test_loss_of_the_leader_is_logged_once() -> None:
     cluster = Cluster()
     cluster.elect(1)
     engine = cluster.engine(2)

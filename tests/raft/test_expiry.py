@@ -46,7 +46,7 @@ def test_the_leaders_clock_decides_and_all_replicas_agree() -> None:
     set_clocks(cluster, 1_000)
     cluster.run(2, put(b"v", 2_000))
     set_clocks(cluster, 3_000, 2)
-    assert cluster.run(2, get()).value == b"v", "the log has not said yet that it is gone"
+    assert cluster.run(2, get()).value == b"v", "the leader's clock has not expired it"
     set_clocks(cluster, 3_000, 1)
     assert cluster.run(2, get()).value is None
     set_clocks(cluster, 0)

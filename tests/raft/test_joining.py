@@ -18,7 +18,7 @@ def run_and_join(cluster, seconds):
         cluster.settle(seconds)
 
 
-def lose_the_disk_behind_a_commit():
+def lose_a_disk_after_a_commit():
     cluster = Cluster(3)
     cluster.elect(1)
     cluster.crash(2)
@@ -37,7 +37,7 @@ def lose_the_disk_behind_a_commit():
 
 
 def test_a_joining_node_votes_only_once_it_has_every_committed_entry():
-    cluster = lose_the_disk_behind_a_commit()
+    cluster = lose_a_disk_after_a_commit()
     assert not cluster.leader()
     cluster.restart(1)
     run_and_join(cluster, 10.0)
@@ -48,4 +48,4 @@ def test_a_joining_node_votes_only_once_it_has_every_committed_entry():
 @pytest.mark.parametrize("name", ["a joining node votes", "a joining node votes as soon as it runs"])
 def test_an_earlier_vote_elects_a_leader_that_lacks_the_entry(name):
     with planted(next(each for each in RAFT if each.name == name)), pytest.raises(Unsafe):
-        lose_the_disk_behind_a_commit()
+        lose_a_disk_after_a_commit()

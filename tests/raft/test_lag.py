@@ -10,7 +10,7 @@ from paxoskv.raft.lag import Lag
 from paxoskv.raft.origin import BEHIND, LEADERLESS
 
 
-def returned() -> Cluster:
+def lagging_cluster() -> Cluster:
     """Node 3 has missed an entry, and needs a record from its disk to apply it."""
     cluster = Cluster()
     cluster.elect(1)
@@ -22,7 +22,7 @@ def returned() -> Cluster:
     return cluster
 
 
-def without_loads(cluster: Cluster, seconds: float) -> None:
+def run_without_loads(cluster: Cluster, seconds: float) -> None:
     for _ in range(round(seconds / 0.05)):
         cluster.tick(0.05)
         while cluster.packets or any([cluster.commit(number) for number in cluster.up]):
@@ -32,9 +32,9 @@ def without_loads(cluster: Cluster, seconds: float) -> None:
 
 @pytest.mark.parametrize(("seconds", "status", "value"), [(1.5, OK, b"v"), (2.5, BEHIND.status, None)])
 def test_write_waits_until_follower_lag_is_known(seconds: float, status: int, value: bytes | None) -> None:
-    cluster = returned()
+    cluster = lagging_cluster()
     cluster.submit(3, write := Operation(PUT, b"k", b"v", deadline=cluster.now + 5))
-    without_loads(cluster, seconds)
+    run_without_loads(cluster, seconds)
     assert b"k" not in cluster.engine(1).records.resident
     cluster.settle()
     assert (result := cluster.result(write)) is not None
@@ -59,7 +59,7 @@ def test_slightly_lagging_follower_forwards_immediately(steps: int) -> None:
     for before, key in zip([*[None] * steps, *keys], keys, strict=False):
         cluster.submit(3, Operation(APPEND, key, b"w"))
         assert cluster.of(3, 1, messages.Forward)
-        without_loads(cluster, 0.4)
+        run_without_loads(cluster, 0.4)
         if before is not None:
             engine.loaded({before: disk.records[before]}, cluster.now)
             cluster.turn(3)
@@ -71,7 +71,7 @@ def test_follower_cut_off_from_the_leader_refuses_requests() -> None:
     cluster = Cluster()
     cluster.elect(1)
 
-    def without_the_link(seconds: float) -> None:
+    def run_without_the_link(seconds: float) -> None:
         for _ in range(round(seconds / 0.05)):
             cluster.tick(0.05)
             while cluster.packets:
@@ -81,10 +81,10 @@ def test_follower_cut_off_from_the_leader_refuses_requests() -> None:
                     cluster.deliver(cluster.packets[0])
 
     early, late = (Operation(GET, b"k", deadline=1e9) for _ in range(2))
-    without_the_link(1.0)
+    run_without_the_link(1.0)
     cluster.submit(3, early)
-    assert cluster.result(early) is None, "an election may take so long"
-    without_the_link(2.0)
+    assert cluster.result(early) is None, "an election could still be in progress"
+    run_without_the_link(2.0)
     cluster.submit(3, late)
     assert (cluster.leader(), cluster.result(early), cluster.result(late)) == (1, LEADERLESS, LEADERLESS)
     cluster.settle(0.2)
@@ -116,7 +116,7 @@ def test_follower_needs_to_reach_only_the_leader() -> None:
     cluster.elect(1)
     for peer in (2, 3, 4):
         cluster.engine(5).peer_lost(peer, cluster.now)
-    without_loads(cluster, 5.0)
+    run_without_loads(cluster, 5.0)
     assert cluster.run(5, Operation(PUT, b"k", b"v", deadline=1e9)).status == OK
     cluster.engine(5).peer_lost(1, cluster.now)
     cluster.submit(5, read := Operation(GET, b"k", deadline=1e9))

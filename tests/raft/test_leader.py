@@ -1,4 +1,4 @@
-"""What a leader does: dissertation, sections 3.5, 3.6.2, 10.2.1 and 10.2.2; the paper's figure 2, Leaders."""
+"""The leader role: dissertation, sections 3.5, 3.6.2, 10.2.1 and 10.2.2; the paper's figure 2, Leaders."""
 
 from harness.raft import Cluster
 
@@ -14,7 +14,7 @@ def put(value: bytes, key: bytes = b"k") -> Operation:
     return Operation(operations.PUT, key, value, deadline=1e9)
 
 
-def led(nodes: int = 3, **options: int) -> tuple[Cluster, Leader, int]:
+def led_cluster(nodes: int = 3, **options: int) -> tuple[Cluster, Leader, int]:
     """Return a cluster led by node 1, its Leader and the term."""
     cluster = Cluster(nodes, **options)
     cluster.elect(1)
@@ -29,15 +29,15 @@ def appends(cluster: Cluster, target: int) -> list[Append]:
 
 
 def test_term_begins_with_a_no_op() -> None:
-    """Section 6.4: with it the leader learns what is committed."""
-    cluster, leader, term = led()
+    """Section 6.4: committing it tells the leader the commit index."""
+    cluster, leader, term = led_cluster()
     log = cluster.engine(1).log
     assert (log.term_at(leader.first), log.committed) == (term, leader.first)
     assert cluster.engine(1).machine.applied_operations == 0
 
 
 def test_an_entry_is_committed_when_a_majority_of_disks_has_it() -> None:
-    cluster, _, term = led(5)
+    cluster, _, term = led_cluster(5)
     log = cluster.engine(1).log
     before = log.committed
     operation = put(b"x")
@@ -49,9 +49,9 @@ def test_an_entry_is_committed_when_a_majority_of_disks_has_it() -> None:
     cluster.hand(2, 1)
     assert (log.committed, cluster.result(operation)) == (before, None)
     cluster.say(2, 1, Appended(term, index, 0))
-    assert log.committed == before, "the same one again is no other"
+    assert log.committed == before, "a duplicate acknowledgement does not count twice"
     cluster.hand(1, 3)
-    assert log.committed == before, "it waits for the disk"
+    assert log.committed == before, "node 3's copy is not durable yet"
     cluster.commit(3)
     cluster.hand(3, 1)
     assert log.committed == index
@@ -60,10 +60,10 @@ def test_an_entry_is_committed_when_a_majority_of_disks_has_it() -> None:
 
 def test_leader_disk_counts_as_one_replica() -> None:
     """Section 10.2.1: the leader writes in parallel, and a majority of followers can commit without it."""
-    cluster, _, _ = led()
+    cluster, _, _ = led_cluster()
     cluster.submit(1, put(b"x"))
     index = cluster.engine(1).log.last_index
-    assert [message.previous_index for message in appends(cluster, 2)] == [index - 1], "sent before it is on the disk"
+    assert [message.previous_index for message in appends(cluster, 2)] == [index - 1], "sent before it is durable"
     for number in (2, 3):
         assert cluster.engine(1).log.committed == index - 1
         cluster.hand(1, number)
@@ -74,7 +74,7 @@ def test_leader_disk_counts_as_one_replica() -> None:
 
 def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
     """Figure 2, Leaders: log[N].term == currentTerm. See also transcripts/figure-3-7."""
-    cluster, leader, term = led(5)
+    cluster, leader, term = led_cluster(5)
     engine = cluster.engine(1)
     cluster.submit(1, put(b"x"))
     index = engine.log.last_index
@@ -88,7 +88,7 @@ def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
 
 def test_appends_are_pipelined() -> None:
     """Section 10.2.1, pipelining."""
-    cluster, leader, term = led()
+    cluster, leader, term = led_cluster()
     before = leader.followers[2].next
     for number in range(10):
         cluster.submit(1, put(b"%d" % number))
@@ -99,7 +99,7 @@ def test_appends_are_pipelined() -> None:
 
 
 def test_messages_in_flight_are_bounded_per_follower() -> None:
-    cluster, leader, _ = led()
+    cluster, leader, _ = led_cluster()
     for number in range(3 * Flow().window_messages):
         cluster.submit(1, put(b"%d" % number))
         cluster.commit(1)
@@ -112,16 +112,16 @@ def test_messages_in_flight_are_bounded_per_follower() -> None:
 
 
 def test_all_followers_and_the_journal_get_the_same_bytes() -> None:
-    cluster, _, _ = led(5)
+    cluster, _, _ = led_cluster(5)
     cluster.submit(1, put(b"x"))
     sent = {id(message.encoded) for number in (2, 3, 4, 5) for message in appends(cluster, number)}
-    [row] = [row for _, row, said in cluster.nodes[1].disk.queued if said]
+    [row] = [row for _, row, journal in cluster.nodes[1].disk.queued if journal]
     assert len(sent) == 1
     assert id(row[0]) in sent
 
 
 def test_one_iteration_produces_one_entry() -> None:
-    cluster, _, _ = led()
+    cluster, _, _ = led_cluster()
     log = cluster.engine(1).log
     before = log.last_index
     cluster.submit(1, *[put(b"%d" % number) for number in range(100)])
@@ -129,7 +129,7 @@ def test_one_iteration_produces_one_entry() -> None:
 
 
 def test_lost_append_is_retransmitted() -> None:
-    cluster, leader, _ = led()
+    cluster, leader, _ = led_cluster()
     cluster.submit(1, put(b"lost"))
     cluster.packets.clear()
     cluster.submit(1, put(b"arrives"))
@@ -137,17 +137,17 @@ def test_lost_append_is_retransmitted() -> None:
 
 
 def test_acknowledgement_beyond_the_log_is_ignored() -> None:
-    cluster, leader, term = led()
+    cluster, leader, term = led_cluster()
     cluster.say(2, 1, Appended(term, cluster.engine(1).log.last_index + 5, 0))
     assert leader.followers[2].match <= cluster.engine(1).log.last_index
 
 
 def test_stale_and_invalid_rejections_do_not_rewind_progress() -> None:
-    cluster, leader, term = led()
+    cluster, leader, term = led_cluster()
     follower = leader.followers[2]
     match = follower.match
     cluster.say(2, 1, messages.Rejected(term, 0, 0, 0, 0, 0))
-    assert (follower.match, follower.probing) == (match, False), "it says less than was acknowledged already"
+    assert (follower.match, follower.probing) == (match, False), "the rejection is below the match index"
     last = cluster.engine(1).log.last_index
     cluster.say(2, 1, messages.Rejected(term, last + 1, last + 10, term, last + 10, 0))
     assert follower.next <= last + 1
@@ -155,7 +155,7 @@ def test_stale_and_invalid_rejections_do_not_rewind_progress() -> None:
 
 def test_leader_with_a_hung_disk_transfers_leadership() -> None:
     """Until the transfer, entries commit on the followers' disks."""
-    cluster, _, _ = led()
+    cluster, _, _ = led_cluster()
     operation = put(b"x")
     cluster.submit(1, operation)
     for _ in range(100):
@@ -173,7 +173,7 @@ def test_leader_with_a_hung_disk_transfers_leadership() -> None:
 
 
 def test_bytes_in_flight_are_bounded_per_follower() -> None:
-    cluster, leader, _ = led()
+    cluster, leader, _ = led_cluster()
     for _ in range(12):
         cluster.submit(1, put(bytes(1 << 20)))
         cluster.commit(1)

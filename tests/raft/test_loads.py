@@ -6,7 +6,7 @@ from paxoskv.core import operations
 from paxoskv.core.operations import Operation
 
 
-def test_storage_is_not_asked_for_keys_that_it_has_not_listed() -> None:
+def test_keys_absent_from_the_stored_key_filter_are_not_loaded() -> None:
     cluster = Cluster()
     cluster.elect(1)
     cluster.run(1, Operation(operations.INCR, b"old", 1, deadline=1e9))

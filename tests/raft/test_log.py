@@ -35,11 +35,11 @@ def test_consistency_check_requires_the_previous_entry() -> None:
     assert log.fits(3, 2, [])
     assert log.fits(0, 0, [])
     assert not log.fits(3, 1, []), "another term"
-    assert not log.fits(4, 2, []), "beyond the end: an entry from the future"
+    assert not log.fits(4, 2, []), "past the end of the log"
 
 
 @pytest.mark.parametrize(
-    ("there", "previous", "new", "after"),
+    ("existing", "previous", "new", "after"),
     [
         ((1, 1), 2, (2, 2), [1, 1, 2, 2]),
         ((1, 1, 1), 1, (2,), [1, 2]),
@@ -47,18 +47,18 @@ def test_consistency_check_requires_the_previous_entry() -> None:
         ((1, 1, 2, 2), 2, (2, 3), [1, 1, 2, 3]),
         ((1, 1, 2, 2), 1, (), [1, 1, 2, 2]),
     ],
-    ids=["at the end", "a conflict", "known already", "a conflict behind what is known", "nothing new"],
+    ids=["at the end", "a conflict", "already present", "a conflict after a match", "nothing new"],
 )
 def test_merge_replaces_only_conflicting_entries(
-    there: Sequence[int], previous: int, new: Sequence[int], after: list[int]
+    existing: Sequence[int], previous: int, new: Sequence[int], after: list[int]
 ) -> None:
     """Rules 3 and 4. Entries after a matching prefix are kept, because the message may be delayed."""
-    log = log_of(*there)
+    log = log_of(*existing)
     log.merge(previous, [entry(term) for term in new])
     assert terms_of(log) == after
 
 
-def test_merging_tells_where_the_first_new_entry_is() -> None:
+def test_merge_returns_the_index_of_the_first_new_entry() -> None:
     assert log_of(1, 1).merge(1, [entry(1), entry(1), entry(1)]) == 3
     assert log_of(1, 1).merge(0, [entry(1), entry(2)]) == 2
     assert log_of(1, 1).merge(0, [entry(1)]) == 0
@@ -84,7 +84,7 @@ def test_merge_skips_entries_before_the_base() -> None:
     log.compact(0, 3)
     assert (log.base_index, log.base_term, terms_of(log)) == (3, 2, [2])
     assert log.fits(1, 1, [entry(1), entry(2), entry(2)])
-    assert not log.fits(1, 1, [entry(1), entry(3)]), "another entry than what the records hold"
+    assert not log.fits(1, 1, [entry(1), entry(3)]), "the term differs from the base's"
     assert log.merge(1, [entry(1), entry(2), entry(2), entry(3)]) == 5
     assert terms_of(log) == [2, 3]
 
@@ -134,7 +134,7 @@ def test_size_accounting_matches_the_entries() -> None:
         assert log.unapplied_bytes == sum(len(e.encoded) + ENTRY_BYTES for e in entries[applied - log.base_index :])
 
 
-def test_the_last_entry_of_a_term_is_found_by_both_sides() -> None:
+def test_last_with_term_up_to_skips_entries_of_later_terms() -> None:
     log = log_of(1, 1, 4, 4, 5)
     assert log.last_with_term_up_to(9, 9) == 5
     assert log.last_with_term_up_to(5, 4) == 4
@@ -148,8 +148,8 @@ def _back_offs(leader: Sequence[int], follower: Sequence[int]) -> int:
     count, previous = 0, ours.last_index
     while not theirs.fits(previous, ours.term_at(previous) or 0, []):
         count += 1
-        hint = theirs.last_with_term_up_to(previous, ours.term_at(previous) or 0)
-        previous = ours.last_with_term_up_to(hint, theirs.term_at(hint) or 0)
+        fallback = theirs.last_with_term_up_to(previous, ours.term_at(previous) or 0)
+        previous = ours.last_with_term_up_to(fallback, theirs.term_at(fallback) or 0)
     return count
 
 
@@ -187,7 +187,7 @@ def follower() -> tuple[Cluster, int, int]:
     return cluster, engine.election.term, engine.log.last_index
 
 
-def test_a_message_of_a_past_term_is_refused_with_the_term() -> None:
+def test_append_of_a_past_term_is_rejected_with_the_current_term() -> None:
     """Rule 1: reply false if term < currentTerm."""
     cluster, term, last = follower()
     cluster.say(3, 2, messages.VoteRequest(term + 5, last, term, False, True))
@@ -198,16 +198,16 @@ def test_a_message_of_a_past_term_is_refused_with_the_term() -> None:
     assert cluster.engine(2).log.last_index == last
 
 
-def test_a_gap_is_refused_and_the_last_entry_named() -> None:
+def test_append_after_a_gap_is_rejected_with_the_last_entry() -> None:
     """Rule 2. Out-of-order entries are not buffered."""
     cluster, term, last = follower()
     [answer] = cluster.say(1, 2, messages.Append(term, last + 7, term, 0, 0, [entry(term)]))
     assert isinstance(answer, messages.Rejected)
-    assert (answer.hint_index, answer.hint_term) == (last, term)
+    assert (answer.fallback_index, answer.fallback_term) == (last, term)
     assert cluster.engine(2).log.last_index == last
 
 
-def test_nothing_is_acknowledged_before_it_is_on_the_disk() -> None:
+def test_entries_are_acknowledged_only_once_durable() -> None:
     """Figure 2, state: updated on stable storage before responding."""
     cluster, term, last = follower()
     assert cluster.say(1, 2, messages.Append(term, last, term, 0, 0, [entry(term)])) == []
@@ -233,8 +233,8 @@ def test_higher_term_makes_any_node_a_follower() -> None:
     assert cluster.engine(1).leader is None
 
 
-def test_a_follower_whose_log_is_longer_than_the_leaders_is_cut_back() -> None:
-    """Figure 3.6, (c) and (d): entries that were never committed, of a leader that is gone."""
+def test_follower_log_longer_than_the_leaders_is_truncated() -> None:
+    """Figure 3.6, (c) and (d): a former leader's uncommitted entries."""
     cluster, term, last = follower()
     cluster.say(1, 2, messages.Append(term, last, term, 0, 0, [entry(term)] * 5))
     cluster.commit(2)

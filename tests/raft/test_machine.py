@@ -10,7 +10,7 @@ from paxoskv.raft.records import Record, Records
 KEYS = (b"a", b"b", b"c")
 
 
-def machine(node: int = 1) -> StateMachine:
+def create_machine(node: int = 1) -> StateMachine:
     """Create a state machine whose storage is not empty."""
     records = Records(1 << 20)
     records.complete = False
@@ -23,29 +23,29 @@ def deletes(number: int, origin: int = 1) -> Batch:
 
 def test_entry_resumes_after_a_missing_record_loads() -> None:
     """Otherwise one entry that deletes many large values would exhaust memory on every node, and again on replay."""
-    made = machine()
+    machine = create_machine()
     entry = Entry(1, 1000, 0, (deletes(1), deletes(1, origin=2)))
     for key in KEYS:
-        assert made.apply(1, entry) is None
-        assert made.missing_keys(entry)[0] == key
-        assert made.base().sessions == (), "as of the entry before, until this one is applied"
-        made.records.add(Record(key, b"value", 1))
-    found = made.apply(1, entry)
+        assert machine.apply(1, entry) is None
+        assert machine.missing_keys(entry)[0] == key
+        assert machine.base().sessions == (), "sessions change only once the whole entry is applied"
+        machine.records.add(Record(key, b"value", 1))
+    found = machine.apply(1, entry)
     assert found is not None
     [(number, results)] = found
     assert number == 1
     assert results == [Result(operations.OK, None, 0)] * 3
-    assert made.applied == 1
-    assert made.applied_operations == 6
-    assert [made.records.resident[key].version for key in KEYS] == [1 << POSITION_BITS | at for at in (1, 2, 3)]
+    assert machine.applied == 1
+    assert machine.applied_operations == 6
+    assert [machine.records.resident[key].version for key in KEYS] == [1 << POSITION_BITS | at for at in (1, 2, 3)]
 
 
 def test_partly_applied_operations_are_skipped_after_a_snapshot() -> None:
-    made = machine()
+    machine = create_machine()
     entry = Entry(1, 1000, 0, (deletes(1),))
-    made.records.add(Record(b"a", b"value", 1))
-    assert made.apply(1, entry) is None
-    made.rebase(made.base())
+    machine.records.add(Record(b"a", b"value", 1))
+    assert machine.apply(1, entry) is None
+    machine.rebase(machine.base())
     for key in KEYS[1:]:
-        made.records.add(Record(key, b"value", 1))
-    assert made.apply(1, entry) == [(1, [ALREADY_APPLIED, *[Result(operations.OK, None, 0)] * 2])]
+        machine.records.add(Record(key, b"value", 1))
+    assert machine.apply(1, entry) == [(1, [ALREADY_APPLIED, *[Result(operations.OK, None, 0)] * 2])]

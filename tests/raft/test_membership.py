@@ -5,7 +5,7 @@ import pytest
 from harness.mutants import MethodMutant, Mutant, planted
 from harness.raft import Cluster
 from msgspec.structs import replace
-from raft.test_purge import KEY, delete, get, purging, put, tend
+from raft.test_purge import KEY, delete, get, idle_with_checkpoints, purging, put
 
 from paxoskv.core.cluster.map import ClusterMap, Member
 from paxoskv.raft import messages
@@ -145,10 +145,10 @@ def test_removing_a_dead_node_unblocks_purging():
     cluster.crash(3)
     cluster.run(1, put(b"v"))
     cluster.run(1, delete())
-    tend(cluster, 2)
+    idle_with_checkpoints(cluster, 2)
     assert KEY in cluster.nodes[1].disk.records
     begin(cluster, 1, 2)
-    tend(cluster, 2)
+    idle_with_checkpoints(cluster, 2)
     assert KEY not in cluster.nodes[1].disk.records
     cluster.restart(3)
     await_epoch(cluster, 2)
@@ -232,7 +232,7 @@ def test_newcomer_does_not_resurrect_a_purged_key():
     context.flow = type(context.flow)(append_bytes=1)
     cluster.run(1, put(b"v"))
     cluster.run(1, delete())
-    tend(cluster, 3)
+    idle_with_checkpoints(cluster, 3)
     begin(cluster, 1, 2)
     # Replaying the log would stop between the put and the delete. After its restart, the leader has neither.
     step_until(cluster, lambda: cluster.engine(2).machine.applied >= 2)
@@ -266,7 +266,7 @@ def test_version_floor_holds_across_snapshots_purges_and_restarts():
     cluster.run(1, put(b"v"))
     cluster.run(1, delete())
     cluster.restart(3)
-    tend(cluster)
+    idle_with_checkpoints(cluster)
     assert KEY not in cluster.nodes[3].disk.records
     cluster.crash(3)
     cluster.restart(3)

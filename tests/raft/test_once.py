@@ -11,7 +11,7 @@ def incr(deadline: float = 1e9) -> Operation:
     return Operation(operations.INCR, b"k", 1, deadline=deadline)
 
 
-def led() -> Cluster:
+def led_cluster() -> Cluster:
     cluster = Cluster()
     cluster.elect(1)
     cluster.packets.clear()
@@ -23,7 +23,7 @@ def value(cluster: Cluster) -> bytes | int | None:
 
 
 def test_a_forwarded_batch_that_arrives_twice_is_appended_once() -> None:
-    cluster = led()
+    cluster = led_cluster()
     cluster.submit(2, incr())
     [packet] = cluster.of(2, 1, messages.Forward)
     cluster.deliver(packet, keep=True)
@@ -33,7 +33,7 @@ def test_a_forwarded_batch_that_arrives_twice_is_appended_once() -> None:
 
 
 def test_out_of_order_batch_triggers_a_resend() -> None:
-    cluster = led()
+    cluster = led_cluster()
     first, second = incr(), incr()
     cluster.submit(2, first)
     cluster.packets.clear()
@@ -50,7 +50,7 @@ def test_out_of_order_batch_triggers_a_resend() -> None:
 
 def test_new_leader_does_not_repeat_a_committed_batch() -> None:
     """Node 2 resends a committed batch, and the new leader recognizes its number."""
-    cluster = led()
+    cluster = led_cluster()
     operation = incr()
     cluster.submit(2, operation)
     cluster.hand(2, 1)
@@ -67,7 +67,7 @@ def test_new_leader_does_not_repeat_a_committed_batch() -> None:
 
 
 def test_new_leader_appends_a_lost_batch() -> None:
-    cluster = led()
+    cluster = led_cluster()
     operation = incr()
     cluster.submit(2, operation)
     cluster.hand(2, 1)
@@ -105,7 +105,7 @@ def test_snapshot_carries_the_sessions() -> None:
 
 
 def test_batch_of_an_old_incarnation_is_dropped() -> None:
-    cluster = led()
+    cluster = led_cluster()
     cluster.submit(2, incr())
     [old] = cluster.of(2, 1, messages.Forward)
     cluster.crash(2)
@@ -120,7 +120,7 @@ def test_batch_of_an_old_incarnation_is_dropped() -> None:
 
 
 def test_batch_is_accepted_only_from_its_origin() -> None:
-    cluster = led()
+    cluster = led_cluster()
     cluster.submit(2, incr())
     [packet] = cluster.of(2, 1, messages.Forward)
     last = cluster.engine(1).log.last_index
@@ -153,7 +153,7 @@ def test_waiting_write_runs_once_a_leader_is_elected() -> None:
 
 
 def test_batched_write_never_fails_definitely() -> None:
-    cluster = led()
+    cluster = led_cluster()
     operation = incr(cluster.now + 0.3)
     cluster.submit(2, operation)
     cluster.packets.clear()
@@ -169,7 +169,7 @@ def test_batched_write_never_fails_definitely() -> None:
 
 def test_only_one_of_two_concurrent_creates_succeeds() -> None:
     """Conditions are evaluated once, in log order."""
-    cluster = led()
+    cluster = led_cluster()
     one = Operation(operations.CAS, b"k", b"1", None, deadline=1e9)
     other = Operation(operations.CAS, b"k", b"2", None, deadline=1e9)
     cluster.submit(2, one)

@@ -29,7 +29,7 @@ def stored(keys: list[bytes] = KEYS) -> Cluster:
 
 
 def test_recovery_tolerates_loads_in_any_order() -> None:
-    """Evicting those records would make recovery request them again forever."""
+    """Evicting records that are loaded but not yet used would make recovery request them again forever."""
     cluster = stored()
     # One entry, in reverse key order. Every version condition fails.
     asked = [Operation(operations.PUT, key, b"w", 1, deadline=1e9) for key in reversed(KEYS)]
@@ -48,7 +48,7 @@ def test_recovery_tolerates_loads_in_any_order() -> None:
                 break
             engine.loaded({key: disk.records.get(key) for key in sorted(missing)[:8]}, 0.0)
         else:
-            pytest.fail("it loads the same records for ever")
+            pytest.fail("recovery keeps loading the same records")
 
 
 @pytest.mark.parametrize("late", [0, 1])
@@ -191,7 +191,7 @@ def test_bytes_copied_per_iteration_are_bounded() -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: bool) -> None:
+def test_applying_small_entries_that_create_large_values_waits_for_checkpoints(restarts: bool) -> None:
     """Memory stays bounded both during catch-up and during recovery."""
     build = partial(RaftEngine, capacity=Capacity(backlog_bytes=2 * VALUE, excess_bytes=2 * VALUE))
     cluster = Cluster(1, cache_bytes=8 * VALUE, build=build)
@@ -201,7 +201,7 @@ def test_a_short_log_that_makes_large_values_waits_for_checkpoints(restarts: boo
     far = VALUE.to_bytes(operations.OFFSET_BYTES, "big") + b"v"
     cluster.submit(1, *[Operation(operations.SETRANGE, key, far, deadline=1e9) for key in KEYS])
     cluster.commit(1)
-    cluster.submit(1, Operation(operations.PUT, b"its row says that they are committed", b"v", deadline=1e9))
+    cluster.submit(1, Operation(operations.PUT, b"journals the commit index", b"v", deadline=1e9))
     cluster.commit(1)
     if restarts:
         cluster.crash(1)
@@ -220,7 +220,7 @@ def test_prefetch_is_bounded_by_the_cache() -> None:
     assert 0 < len(cluster.nodes[1].loads) <= 8
 
 
-def patient(kind: int, key: bytes, value: bytes | None = None) -> Operation:
+def without_deadline(kind: int, key: bytes, value: bytes | None = None) -> Operation:
     return Operation(kind, key, value, deadline=1e9)
 
 
@@ -230,7 +230,7 @@ def test_replayed_chunk_does_not_roll_back_a_partly_applied_entry() -> None:
     )
     cluster.elect(1)
     cluster.crash(3)
-    cluster.run(1, patient(operations.PUT, b"a", b"old"))
+    cluster.run(1, without_deadline(operations.PUT, b"a", b"old"))
     leader = cluster.engine(1)
     leader.log.compact(0, leader.machine.applied)
     cluster.restart(3)
@@ -247,8 +247,11 @@ def test_replayed_chunk_does_not_roll_back_a_partly_applied_entry() -> None:
     cached.cache_bytes = 4000
 
     # A duplicate chunk arrives while node 3 is loading records for an entry whose commit is journaled.
-    fill = [patient(operations.SWAP, b"f%02d" % number, bytes(8000)) for number in range(12)]
-    for entry in ([patient(operations.PUT, b"a", b"new"), *fill], [patient(operations.PUT, b"z", b"")]):
+    fill = [without_deadline(operations.SWAP, b"f%02d" % number, bytes(8000)) for number in range(12)]
+    for entry in (
+        [without_deadline(operations.PUT, b"a", b"new"), *fill],
+        [without_deadline(operations.PUT, b"z", b"")],
+    ):
         cluster.submit(1, *entry)
         cluster.hand(1, 3)
         cluster.commit(1)
@@ -270,4 +273,4 @@ def test_replayed_chunk_does_not_roll_back_a_partly_applied_entry() -> None:
         for number in cluster.up:
             cluster.checkpoint(number)
         cluster.settle(0.5)
-    assert cluster.run(3, patient(operations.GET, b"a")).value == b"new"
+    assert cluster.run(3, without_deadline(operations.GET, b"a")).value == b"new"

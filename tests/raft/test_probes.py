@@ -7,7 +7,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.raft.messages import Append, Rejected
 
 
-def test_a_rejected_probe_leads_to_an_earlier_one_also_when_it_carried_entries() -> None:
+def test_rejected_probe_with_entries_is_followed_by_an_earlier_probe() -> None:
     """A rejection is matched by the probe's previous index. Otherwise the follower would never catch up."""
     cluster = Cluster()
     cluster.elect(1)

@@ -50,7 +50,7 @@ def purging(nodes: int = 3, log_bytes: int = 0, timer_wheel_bytes: int = 1 << 20
     return cluster
 
 
-def tend(cluster: Cluster, rounds: int = 6) -> None:
+def idle_with_checkpoints(cluster: Cluster, rounds: int = 6) -> None:
     """Let the cluster idle and run the checkpoints that nodes request."""
     for _ in range(rounds):
         cluster.settle(0.3)
@@ -64,7 +64,7 @@ def stored(cluster: Cluster, number: int) -> set[bytes]:
     return set(cluster.nodes[number].disk.records) - {BASE_KEY}
 
 
-def without(rule: str, scenario: Callable[[], None]) -> None:
+def assert_fails_with_mutant(rule: str, scenario: Callable[[], None]) -> None:
     """The scenario must fail when the engine lacks a rule."""
     mutant = next(mutant for mutant in RAFT + RAFT_RARE if mutant.name == rule)
     with planted(mutant), pytest.raises(AssertionError):
@@ -79,11 +79,11 @@ def test_idle_cluster_purges_tombstones(nodes: int, timer_wheel_bytes: int) -> N
         cluster.run(1, put(b"v", key=b"%d" % number))
         if number % 3:
             cluster.run(1, delete(key=b"%d" % number))
-    tend(cluster)
+    idle_with_checkpoints(cluster)
     for number in cluster.nodes:
         assert stored(cluster, number) == {b"0", b"3", b"6", b"9"}
         assert cluster.engine(number).status()["cached_keys"] == 4
-        assert not cluster.engine(number).wants_checkpoint, "there is nothing more to do"
+        assert not cluster.engine(number).wants_checkpoint, "no tombstone is left to purge"
 
 
 def test_purging_continues_under_writes() -> None:
@@ -93,7 +93,7 @@ def test_purging_continues_under_writes() -> None:
         cluster.run(1, put(b"v", key=b"%d" % number))
         cluster.run(1, delete(key=b"%d" % number))
         if number % 10 == 0:
-            tend(cluster, 1)
+            idle_with_checkpoints(cluster, 1)
             most = max(most, *[len(stored(cluster, node)) for node in cluster.nodes])
     assert most <= 50
 
@@ -103,7 +103,7 @@ def test_expired_keys_are_purged() -> None:
     cluster.run(1, Operation(operations.PUT, KEY, b"v", expiry=2_000))
     for number in cluster.nodes:
         cluster.engine(number).wall(3_000)
-    tend(cluster, 12)
+    idle_with_checkpoints(cluster, 12)
     assert [stored(cluster, number) for number in cluster.nodes] == [set()] * 3
 
 
@@ -111,13 +111,13 @@ def test_purged_key_behaves_as_never_written() -> None:
     cluster = purging()
     cluster.run(1, put(b"v"))
     cluster.run(1, delete())
-    tend(cluster)
+    idle_with_checkpoints(cluster)
     assert cluster.run(2, get()) == Result(operations.OK, None, 0)
     assert cluster.run(2, put(b"w", operations.EXISTS)).status == operations.CONDITION_FAILED
     made = cluster.run(2, put(b"w", 0))
     assert made.status == operations.OK
     assert cluster.run(3, get()) == Result(operations.OK, b"w", made.version)
-    tend(cluster)
+    idle_with_checkpoints(cluster)
     for number in cluster.nodes:
         cluster.crash(number)
         cluster.restart(number)
@@ -134,15 +134,15 @@ def test_down_node_blocks_purging() -> None:
         cluster.checkpoint(3)
         cluster.crash(3)
         cluster.run(1, delete())
-        tend(cluster)
+        idle_with_checkpoints(cluster)
         cluster.restart(3)
-        tend(cluster, 1)
+        idle_with_checkpoints(cluster, 1)
         assert cluster.run(3, get()).value is None
-        tend(cluster)
+        idle_with_checkpoints(cluster)
         assert [stored(cluster, number) for number in cluster.nodes] == [set()] * 3
 
     scenario()
-    without("tombstones go without regard to the others", scenario)
+    assert_fails_with_mutant("tombstones go without regard to the others", scenario)
 
 
 def test_purging_waits_for_peer_checkpoints() -> None:
@@ -173,12 +173,10 @@ def test_purging_waits_for_peer_checkpoints() -> None:
         assert cluster.run(3, get()).value is None
 
     scenario()
-    without("tombstones go as soon as all have applied them", scenario)
+    assert_fails_with_mutant("tombstones purged once all nodes have applied them", scenario)
 
 
-@pytest.mark.parametrize(
-    "rule", ["tombstones go before the own base is past them", "a base counts before it is stored"]
-)
+@pytest.mark.parametrize("rule", ["tombstones purged ahead of the local base", "a base counts before it is stored"])
 def test_purging_waits_for_the_local_checkpoint(rule: str) -> None:
     """Otherwise a crash during a checkpoint leaves an old base without the key's record, and replayed conditions have
     different results."""
@@ -201,14 +199,14 @@ def test_purging_waits_for_the_local_checkpoint(rule: str) -> None:
         cluster.step_checkpoint(1)
         cluster.settle(0.5)
         cluster.step_checkpoint(1)
-        assert node.disk.records[BASE_KEY] == base, "the new one is written last"
+        assert node.disk.records[BASE_KEY] == base, "the new base is written last"
         cluster.crash(1)
         cluster.restart(1)
         cluster.settle()
         assert cluster.run(1, get()).value is None
 
     scenario()
-    without(rule, scenario)
+    assert_fails_with_mutant(rule, scenario)
 
 
 def test_tombstones_skipped_by_replay_are_purged() -> None:
@@ -228,7 +226,7 @@ def test_tombstones_skipped_by_replay_are_purged() -> None:
     assert disk.records[BASE_KEY] == base
     cluster.crash(3)
     cluster.restart(3)
-    tend(cluster)
+    idle_with_checkpoints(cluster)
     assert [stored(cluster, number) for number in cluster.nodes] == [set()] * 3
 
 
@@ -261,7 +259,7 @@ def test_stale_storage_page_does_not_purge_a_rewritten_key() -> None:
         assert cluster.run(1, get()).value == b"new"
 
     scenario()
-    without("a page of storage is believed after its keys have changed", scenario)
+    assert_fails_with_mutant("a stale storage page is trusted", scenario)
 
 
 def test_replay_skips_chunks_older_than_the_base() -> None:
@@ -271,7 +269,7 @@ def test_replay_skips_chunks_older_than_the_base() -> None:
         cluster = purging()
         cluster.run(1, put(b"v"))
         cluster.run(1, delete())
-        tend(cluster)
+        idle_with_checkpoints(cluster)
         part = messages.Chunk(1, 1, 1, 1, (KEY,), (Record(KEY, b"v", OLD).to_blob(),))
         cluster.nodes[2].disk.rows.insert(0, [raft.CODEC.encode(part)])
         cluster.crash(2)
@@ -279,7 +277,7 @@ def test_replay_skips_chunks_older_than_the_base() -> None:
         assert cluster.run(2, get()).value is None
 
     scenario()
-    without("parts of a snapshot that the base is past are taken again", scenario)
+    assert_fails_with_mutant("chunks older than the base are replayed", scenario)
 
 
 def test_checkpoint_report_does_not_depose_the_leader() -> None:
@@ -314,14 +312,14 @@ def test_memory_is_bounded_by_checkpoints(monkeypatch: pytest.MonkeyPatch, timer
 def test_new_tombstones_need_no_storage_scan() -> None:
     """Occasional deletions must not trigger full storage scans."""
     cluster = purging()
-    tend(cluster)
+    idle_with_checkpoints(cluster)
     asked: list[bytes] = []
     cluster.engine(2).pages.saved = lambda start, found: asked.append(start)  # type: ignore[method-assign]
     cluster.engine(2).records.cache_bytes = 0
     for _ in range(3):
         cluster.run(1, put(b"w"))
         cluster.run(1, delete())
-        tend(cluster)
+        idle_with_checkpoints(cluster)
     assert not asked
     assert not stored(cluster, 2)
 
@@ -334,7 +332,7 @@ def test_tombstones_from_before_startup_are_found_by_a_scan() -> None:
     cluster.checkpoint(3)
     cluster.crash(3)
     cluster.restart(3)
-    tend(cluster)
+    idle_with_checkpoints(cluster)
     assert not stored(cluster, 3)
 
 

@@ -16,7 +16,7 @@ def get(deadline: float = 1e9) -> Operation:
     return Operation(operations.GET, b"k", deadline=deadline)
 
 
-def led(nodes: int = 3, lease_reads: bool = False) -> tuple[Cluster, Leader]:
+def led_cluster(nodes: int = 3, lease_reads: bool = False) -> tuple[Cluster, Leader]:
     cluster = Cluster(nodes, lease_reads=lease_reads)
     cluster.elect(1)
     cluster.run(1, put(b"x"))
@@ -27,14 +27,14 @@ def led(nodes: int = 3, lease_reads: bool = False) -> tuple[Cluster, Leader]:
     return cluster, leader
 
 
-def beat(cluster: Cluster, leader: int, *others: int) -> None:
+def exchange_heartbeat(cluster: Cluster, leader: int, *others: int) -> None:
     """Exchange one heartbeat between the leader and `others`."""
     cluster.tick(0.05, leader)
     cluster.exchange(leader, *others)
 
 
-def test_a_leader_asks_a_majority_before_it_answers() -> None:
-    cluster, _ = led()
+def test_leader_confirms_its_leadership_before_a_read() -> None:
+    cluster, _ = led_cluster()
     read = get()
     cluster.submit(1, read)
     assert cluster.result(read) is None
@@ -46,7 +46,7 @@ def test_a_leader_asks_a_majority_before_it_answers() -> None:
 
 
 def test_one_round_serves_all_reads_that_wait() -> None:
-    cluster, leader = led(5)
+    cluster, leader = led_cluster(5)
     before = leader.counters["read_rounds"]
     reads = [get() for _ in range(300)]
     cluster.submit(1, *reads)
@@ -55,12 +55,12 @@ def test_one_round_serves_all_reads_that_wait() -> None:
     cluster.exchange(1, 2, 3)
     assert all(cluster.result(read) is not None for read in reads)
     assert leader.counters["read_rounds"] - before <= 2
-    assert cluster.engine(1).log.last_index == 2, "the log is as it was"
+    assert cluster.engine(1).log.last_index == 2, "reads append no entries"
 
 
-def test_an_answer_to_an_earlier_round_proves_nothing() -> None:
+def test_reply_to_an_earlier_round_does_not_confirm_a_read() -> None:
     """Another leader may have been elected between the rounds."""
-    cluster, _ = led()
+    cluster, _ = led_cluster()
     cluster.submit(1, get())
     cluster.hand(1, 2)
     [early] = cluster.of(2, 1)
@@ -74,7 +74,7 @@ def test_an_answer_to_an_earlier_round_proves_nothing() -> None:
 
 def test_follower_request_confirms_a_read_with_three_voters() -> None:
     """Follower and leader form a majority, and both were in this term after the read arrived."""
-    cluster, leader = led()
+    cluster, leader = led_cluster()
     rounds = leader.counters["read_rounds"]
     read = get()
     cluster.submit(3, read)
@@ -85,7 +85,7 @@ def test_follower_request_confirms_a_read_with_three_voters() -> None:
 
 
 def test_follower_request_needs_a_round_with_five_voters() -> None:
-    cluster, _ = led(5)
+    cluster, _ = led_cluster(5)
     read = get()
     cluster.submit(3, read)
     cluster.hand(3, 1)
@@ -113,7 +113,7 @@ def test_deposed_leader_does_not_suppress_replies_to_the_current_one() -> None:
 
 
 def test_follower_read_waits_for_its_read_index() -> None:
-    cluster, _ = led()
+    cluster, _ = led_cluster()
     cluster.submit(1, put(b"y"))
     cluster.exchange(1, 3)
     read = get()
@@ -129,7 +129,7 @@ def test_follower_read_waits_for_its_read_index() -> None:
 
 def test_a_new_leader_answers_no_read_before_an_entry_of_its_term_is_committed() -> None:
     """Section 6.4, step 1: until then its commit index may be stale."""
-    cluster, _ = led(5)
+    cluster, _ = led_cluster(5)
     cluster.submit(1, put(b"y"))
     cluster.exchange(1, 2, 3)
     assert cluster.answers[-1][0].argument == b"y"
@@ -152,7 +152,7 @@ def test_a_new_leader_answers_no_read_before_an_entry_of_its_term_is_committed()
 
 
 def test_read_is_resent_to_the_next_leader() -> None:
-    cluster, _ = led()
+    cluster, _ = led_cluster()
     read = get()
     cluster.submit(1, read)
     cluster.packets.clear()
@@ -168,7 +168,7 @@ def test_read_is_resent_to_the_next_leader() -> None:
 
 
 def test_read_without_a_leader_fails_at_its_deadline() -> None:
-    cluster, _ = led()
+    cluster, _ = led_cluster()
     cluster.crash(2)
     cluster.crash(3)
     read = get(cluster.now + 0.3)
@@ -185,8 +185,8 @@ def test_read_without_a_leader_fails_at_its_deadline() -> None:
 
 
 def test_lease_serves_reads_locally_until_it_expires() -> None:
-    cluster, leader = led(lease_reads=True)
-    beat(cluster, 1, 2)
+    cluster, leader = led_cluster(lease_reads=True)
+    exchange_heartbeat(cluster, 1, 2)
     rounds = leader.counters["leases_used"]
     read = get()
     cluster.submit(1, read)
@@ -203,16 +203,16 @@ def test_lease_serves_reads_locally_until_it_expires() -> None:
 
 
 def test_without_the_option_there_are_no_leases() -> None:
-    cluster, leader = led()
-    beat(cluster, 1, 2)
+    cluster, leader = led_cluster()
+    exchange_heartbeat(cluster, 1, 2)
     cluster.submit(1, get())
     assert leader.counters["leases_used"] == 0
 
 
 def test_lease_promise_survives_disconnection_and_restart() -> None:
     """A lease assumes that no leader is elected for one election timeout after a majority replies."""
-    cluster, _ = led(lease_reads=True)
-    beat(cluster, 1, 2)
+    cluster, _ = led_cluster(lease_reads=True)
+    exchange_heartbeat(cluster, 1, 2)
     cluster.crash(2, notice=False)
     cluster.restart(2)
     cluster.engine(3).peer_lost(1, cluster.now)
@@ -226,15 +226,15 @@ def test_lease_promise_survives_disconnection_and_restart() -> None:
     end = cluster.now + election_s
     while cluster.now + 0.051 < end:
         cluster.tick(0.05, 2)
-        assert cluster.engine(2).election.counters["trials"] == trials, "nor does it stand itself"
+        assert cluster.engine(2).election.counters["trials"] == trials, "it does not campaign either"
     cluster.tick(0.1, 2)
-    assert cluster.say(3, 2, request) == [], "from then on it may; the vote waits for the disk"
+    assert cluster.say(3, 2, request) == [], "the vote is granted, and waits until it is durable"
 
 
 def test_a_handover_ends_the_lease() -> None:
     """A transfer election overrides the followers' promises."""
-    cluster, _ = led(lease_reads=True)
-    beat(cluster, 1, 2, 3)
+    cluster, _ = led_cluster(lease_reads=True)
+    exchange_heartbeat(cluster, 1, 2, 3)
     cluster.engine(1).command("raft-transfer", 2, cluster.now)
     cluster.turn(1)
     read = get()

@@ -23,7 +23,7 @@ def put(key: bytes, value: bytes) -> Operation:
     return Operation(operations.PUT, key, value, deadline=1e9)
 
 
-def held(cluster: Cluster, number: int, key: bytes = b"k") -> bytes | None:
+def read_value(cluster: Cluster, number: int, key: bytes = b"k") -> bytes | None:
     return cluster.run(number, Operation(operations.GET, key, deadline=1e9)).value  # type: ignore[return-value]
 
 
@@ -70,7 +70,7 @@ def test_recovery_applies_only_committed_entries() -> None:
     cluster.restart(2)
     engine = cluster.engine(2)
     assert engine.log.last_index == 3
-    assert engine.machine.applied == 2, "entry 3 may yet be taken back"
+    assert engine.machine.applied == 2, "entry 3 is not committed"
     assert engine.records.resident[b"k"].value == b"v"
 
 
@@ -89,7 +89,7 @@ def test_any_journal_prefix_is_recoverable(rows: int) -> None:
     cluster.restart(2)
     assert cluster.engine(2).log.last_index == 1 + rows
     cluster.settle()
-    assert held(cluster, 2) == b"4"
+    assert read_value(cluster, 2) == b"4"
 
 
 def test_replay_repeats_a_truncation() -> None:
@@ -110,7 +110,7 @@ def test_replay_repeats_a_truncation() -> None:
 
 @pytest.mark.parametrize("steps", range(8))
 def test_a_crash_in_the_middle_of_a_checkpoint_loses_nothing(steps: int) -> None:
-    """(L12): some records are written and others are not, the base is or is not, the rows are trimmed or not."""
+    """The crash comes between slices, before or after the base, or before or after the trim (L12)."""
     cluster = Cluster()
     cluster.elect(1)
     for number in range(8):
@@ -126,8 +126,8 @@ def test_a_crash_in_the_middle_of_a_checkpoint_loses_nothing(steps: int) -> None
     cluster.crash(1)
     cluster.restart(1)
     cluster.settle()
-    assert [held(cluster, 1, b"k%d" % number) for number in range(8)] == [b"new"] * 8
-    assert held(cluster, 1, b"n") == b"%d" % (1 + steps)
+    assert [read_value(cluster, 1, b"k%d" % number) for number in range(8)] == [b"new"] * 8
+    assert read_value(cluster, 1, b"n") == b"%d" % (1 + steps)
 
 
 def test_base_preserves_term_vote_and_tail_after_trimming() -> None:
@@ -174,7 +174,7 @@ def test_acknowledged_writes_survive_repeated_full_crashes(seed: int) -> None:
         cluster.packets.clear()
         for number in cluster.nodes:
             cluster.restart(number)
-    value = int(held(cluster, rng.choice(cluster.up), b"n") or 0)
+    value = int(read_value(cluster, rng.choice(cluster.up), b"n") or 0)
     assert acknowledged <= value <= 30
 
 
@@ -211,4 +211,4 @@ def test_a_long_journal_that_does_not_fit_into_memory_stays_until_it_is_applied(
     cluster.crash(3)
     cluster.restart(3)
     cluster.settle(1.0)
-    assert {key: held(cluster, 3, key) for key in values} == values
+    assert {key: read_value(cluster, 3, key) for key in values} == values

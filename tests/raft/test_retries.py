@@ -5,7 +5,7 @@ import random
 import msgspec
 import pytest
 from harness.mutants import Mutant, planted
-from raft.test_purge import KEY, delete, get, purging, put, tend
+from raft.test_purge import KEY, delete, get, idle_with_checkpoints, purging, put
 
 from paxoskv.core import operations
 from paxoskv.core.limits import Limits, Retention
@@ -53,7 +53,7 @@ def test_result_survives_a_snapshot_a_purge_and_a_restart():
     result = cluster.run(1, append(FIRST))
     cluster.run(1, delete())
     cluster.restart(3)
-    tend(cluster)
+    idle_with_checkpoints(cluster)
     assert cluster.engine(3).follower.counters["snapshots_taken"]
     assert KEY not in cluster.nodes[3].disk.records
     cluster.crash(3)

@@ -22,7 +22,7 @@ def scan(cluster: Cluster, number: int, prefix: bytes = b"", keys_only: bool = F
         result = cluster.run(number, operation)
         assert result.status == operations.OK
         found += operation.items
-        assert operation.following is None or operation.following > start, "it gets on"
+        assert operation.following is None or operation.following > start, "the scan makes progress"
         start = operation.following
     return found
 
@@ -82,11 +82,11 @@ def test_page_respects_its_limit_and_resumes(checkpointed: bool) -> None:
             pages.append(len(operation.items))
             found += [item.key for item in operation.items]
             start = operation.following
-        assert pages == [3, 4, 4, 3], "the deleted one counts in the first, and the last is the rest"
+        assert pages == [3, 4, 4, 3], "the tombstone counts towards the first page's limit"
         assert found == [name for name in names[3:18] if name != b"05"]
 
 
-def test_a_scan_through_any_node_sees_what_was_acknowledged_before_it() -> None:
+def test_a_scan_through_any_node_sees_acknowledged_writes() -> None:
     cluster = Cluster()
     for number in range(20):
         name = b"%d" % number
@@ -94,7 +94,7 @@ def test_a_scan_through_any_node_sees_what_was_acknowledged_before_it() -> None:
         assert name in {item.key for item in scan(cluster, (number + 1) % 3 + 1)}
 
 
-def test_absent_keys_are_in_no_scan() -> None:
+def test_scans_omit_deleted_and_expired_keys() -> None:
     cluster = Cluster()
     for name in (b"a", b"b", b"c"):
         cluster.run(1, put(name))

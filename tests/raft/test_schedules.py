@@ -13,11 +13,11 @@ SEEDS = {
     "a vote is not on disk": 10,
     "a term is not on disk": 10,
     "two votes in a term": 10,
-    "a vote before the disk has it": 10,
+    "vote sent before it is durable": 10,
     "a leader whose own vote is not on its disk": 60,
     "votes for any log": 40,
-    "entries acknowledged before the disk has them": 10,
-    "the leader counts itself before its disk": 10,
+    "entries acknowledged before they are durable": 10,
+    "leader counts its own entries before they are durable": 10,
     "answers before a majority has the entry": 10,
     "forwarded twice, applied twice": 10,
     "a gap in the batches": 20,
@@ -27,7 +27,7 @@ SEEDS = {
     "entries applied again to newer records": 60,
     "the base is later than the records": 30,
     "a checkpoint forgets the entries after it": 10,
-    "parts of an old snapshot": 350,
+    "chunks of an old snapshot are accepted": 350,
 }
 
 
@@ -48,4 +48,4 @@ def test_random_schedules_catch_a_broken_engine(name: str) -> None:
             Schedule(seed, build=SABOTAGE[name]).run()
         except AssertionError:  # Any other exception is a bug in the mutant itself.
             return
-    pytest.fail(f"{SEEDS[name]} schedules do not notice: {name}")
+    pytest.fail(f"{SEEDS[name]} schedules do not catch: {name}")

@@ -54,11 +54,11 @@ def test_slow_link_does_not_cause_repeated_chunks() -> None:
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
     write_without_node_3(cluster, 30)
-    parts: list[int] = []
+    chunks: list[int] = []
     for _ in range(60):
         for packet in list(cluster.packets):
             if type(packet.message) is messages.Chunk:
-                parts.append(packet.message.number)
+                chunks.append(packet.message.number)
                 cluster.packets.remove(packet)
             else:
                 cluster.deliver(packet)
@@ -66,7 +66,7 @@ def test_slow_link_does_not_cause_repeated_chunks() -> None:
             cluster.commit(number)
             cluster.load(number)
         cluster.tick(0.05)
-    assert len(set(parts)) < len(parts) <= 2 * len(set(parts))
+    assert len(set(chunks)) < len(chunks) <= 2 * len(set(chunks))
 
 
 def through_a_slow_link(
@@ -191,7 +191,7 @@ def test_lost_data_is_resent_despite_bursty_replies(kind: type, burst_steps: int
 
 
 def test_reply_to_an_earlier_probe_does_not_confirm_a_batch() -> None:
-    """Everything takes three seconds from node 3 to the leader."""
+    """Messages from node 3 to the leader take three seconds."""
     cluster = Cluster()
     cluster.elect(1)
     writes = [put(number) for number in range(3)]

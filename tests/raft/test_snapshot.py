@@ -17,8 +17,8 @@ def put(key: int, value: bytes) -> Operation:
     return Operation(operations.PUT, b"%06d" % key, value, deadline=1e9)
 
 
-def behind(keys: int = 20, nodes: int = 3, log_bytes: int = 0) -> Cluster:
-    """Node 3 was away while the log it needs was compacted."""
+def lagging_cluster(keys: int = 20, nodes: int = 3, log_bytes: int = 0) -> Cluster:
+    """Return a cluster whose log was compacted while node 3 was down."""
     cluster = Cluster(nodes, log_bytes=log_bytes)
     cluster.elect(1)
     cluster.crash(3)
@@ -29,7 +29,7 @@ def behind(keys: int = 20, nodes: int = 3, log_bytes: int = 0) -> Cluster:
     return cluster
 
 
-def same(cluster: Cluster) -> bool:
+def is_converged(cluster: Cluster) -> bool:
     """Whether all running nodes have the same state."""
     states = []
     for number in cluster.up:
@@ -50,15 +50,15 @@ def chunks(packets: list[Packet]) -> list[int]:
 
 
 def test_follower_behind_the_log_gets_a_snapshot() -> None:
-    cluster = behind()
+    cluster = lagging_cluster()
     cluster.restart(3)
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     assert cluster.engine(3).status()["engine"]["snapshots_taken"] == 1
     assert cluster.engine(1).status()["engine"]["snapshots_sent"] == 1
 
 
 def test_chunks_in_flight_are_bounded(small_chunks: None) -> None:
-    cluster = behind()
+    cluster = lagging_cluster()
     cluster.restart(3)
     while not chunks(cluster.packets):
         cluster.tick(0.05, 1)
@@ -66,27 +66,27 @@ def test_chunks_in_flight_are_bounded(small_chunks: None) -> None:
         if not chunks(cluster.packets):
             cluster.hand(1, 3)
     assert chunks(cluster.packets) == [1, 2]
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     assert cluster.engine(1).status()["engine"]["chunks_sent"] > 5
 
 
 def test_snapshot_resumes_after_a_follower_crash(small_chunks: None) -> None:
-    cluster = behind()
+    cluster = lagging_cluster()
     cluster.restart(3)
     cluster.settle(until=lambda: cluster.engine(3).status()["engine"]["chunks_taken"] == 5)
     cluster.crash(3)
     sent = cluster.engine(1).status()["engine"]["chunks_sent"]
     cluster.restart(3)
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     engine = cluster.engine(1).status()["engine"]
-    assert engine["snapshots_sent"] == 1, "not from the beginning"
+    assert engine["snapshots_sent"] == 1, "the snapshot did not restart"
     assert engine["chunks_sent"] > sent
 
 
 @pytest.mark.parametrize("lost", [1, 2, 4, 5])
 def test_torn_or_lost_chunk_is_resent(small_chunks: None, lost: int) -> None:
     """The follower crashes before a chunk is durable, or the chunk is dropped."""
-    cluster = behind(10)
+    cluster = lagging_cluster(10)
     cluster.restart(3)
     for _ in range(400):
         for packet in list(cluster.packets):
@@ -94,7 +94,7 @@ def test_torn_or_lost_chunk_is_resent(small_chunks: None, lost: int) -> None:
                 cluster.deliver(packet)
                 cluster.crash(3)
                 cluster.restart(3)
-                cluster.settle(until=lambda: same(cluster))
+                cluster.settle(until=lambda: is_converged(cluster))
                 return
             if packet in cluster.packets:
                 cluster.deliver(packet)
@@ -102,17 +102,17 @@ def test_torn_or_lost_chunk_is_resent(small_chunks: None, lost: int) -> None:
             cluster.commit(number)
             cluster.load(number)
         cluster.tick(0.01)
-    pytest.fail("there are fewer parts")
+    pytest.fail("the snapshot has too few chunks")
 
 
 def test_new_leader_restarts_the_snapshot(small_chunks: None) -> None:
-    cluster = behind(nodes=5)
+    cluster = lagging_cluster(nodes=5)
     cluster.restart(3)
     cluster.settle(until=lambda: cluster.engine(3).status()["engine"]["chunks_taken"] == 3)
     cluster.crash(1)
     cluster.settle(10.0, until=lambda: bool(cluster.leader()) and cluster.leader() != 1)
     cluster.run(2, put(0, b"new"))
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     assert cluster.engine(3).records.resident[b"000000"].value == b"new"
 
 
@@ -128,9 +128,9 @@ def test_dead_follower_does_not_block_other_snapshots(small_chunks: None) -> Non
     cluster.settle(until=lambda: cluster.engine(3).status()["engine"]["chunks_taken"] == 2)
     cluster.crash(3)
     cluster.restart(4)
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     cluster.restart(3)
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
 
 
 def test_snapshot_is_incremental() -> None:
@@ -144,10 +144,10 @@ def test_snapshot_is_incremental() -> None:
         cluster.submit(1, put(key, b"w"))
         cluster.exchange(1, 2)
     cluster.restart(3)
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     dirty = len(cluster.engine(3).records.dirty)
     assert cluster.engine(3).status()["engine"]["chunks_taken"] >= 1
-    assert dirty == 50, "the others it has in its own journal"
+    assert dirty == 50, "the other 47 records come from its own journal"
 
 
 def test_far_behind_follower_refuses_requests_immediately(small_chunks: None) -> None:
@@ -166,12 +166,12 @@ def test_far_behind_follower_refuses_requests_immediately(small_chunks: None) ->
     results = [cluster.result(write), cluster.result(read)]
     assert [result and result.status for result in results] == [18, 18], "unavailable: definite, and retried elsewhere"
     assert cluster.engine(3).status()["engine"]["refused_while_behind"] == 2
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     assert cluster.run(3, put(2, b"w")).status == operations.OK
 
 
 def test_checkpoint_during_a_snapshot_causes_no_duplicate_records(small_chunks: None) -> None:
-    cluster = behind(20)
+    cluster = lagging_cluster(20)
     cluster.step_checkpoint(1)
     cluster.step_checkpoint(1)
     cluster.restart(3)
@@ -191,7 +191,7 @@ def test_checkpoint_during_a_snapshot_causes_no_duplicate_records(small_chunks: 
     assert sorted(sent) == [b"%06d" % key for key in range(20)]
 
 
-def test_deleted_keys_are_gone_for_the_follower_too() -> None:
+def test_snapshot_carries_deletions() -> None:
     cluster = Cluster(log_bytes=0)
     cluster.elect(1)
     cluster.run(1, put(1, b"v"))
@@ -202,19 +202,19 @@ def test_deleted_keys_are_gone_for_the_follower_too() -> None:
     cluster.submit(1, put(2, b"v"))
     cluster.exchange(1, 2)
     cluster.restart(3)
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     assert cluster.run(3, Operation(operations.GET, b"000001", deadline=1e9)).value is None
 
 
 def test_snapshot_preserves_expiry() -> None:
     """Otherwise a leader that never applied the entry would not sweep the key."""
-    cluster = behind()
+    cluster = lagging_cluster()
     cluster.submit(1, Operation(operations.PUT, b"expires", b"v", deadline=1e9, expiry=10**15))
     cluster.exchange(1, 2)
     cluster.submit(1, put(1, b"v"))
     cluster.exchange(1, 2)
     cluster.restart(3)
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     assert cluster.engine(3).machine.expiry_seen
     cluster.crash(3)
     cluster.restart(3)
@@ -223,7 +223,7 @@ def test_snapshot_preserves_expiry() -> None:
 
 def test_one_snapshot_suffices_under_load(small_chunks: None) -> None:
     """Entries after the snapshot's base are retained beyond the usual log size limit."""
-    cluster = behind(100, log_bytes=4_000)
+    cluster = lagging_cluster(100, log_bytes=4_000)
     cluster.restart(3)
     for key in range(400):
         # Advance the cluster one step per write.
@@ -234,12 +234,12 @@ def test_one_snapshot_suffices_under_load(small_chunks: None) -> None:
             cluster.commit(number)
             cluster.load(number)
         cluster.tick(0.001)
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     assert cluster.engine(1).status()["engine"]["snapshots_sent"] == 1
 
 
 def test_entries_after_a_snapshot_are_retained_for_the_follower(small_chunks: None) -> None:
-    cluster = behind(60, log_bytes=8_000)
+    cluster = lagging_cluster(60, log_bytes=8_000)
     cluster.restart(3)
     # Drop the follower's entries while writes continue.
     for key in range(90):
@@ -256,12 +256,12 @@ def test_entries_after_a_snapshot_are_retained_for_the_follower(small_chunks: No
             cluster.load(number)
         cluster.tick(0.003)
     assert cluster.engine(3).status()["engine"]["snapshots_taken"] == 1
-    cluster.settle(until=lambda: same(cluster))
+    cluster.settle(until=lambda: is_converged(cluster))
     assert cluster.engine(1).status()["engine"]["snapshots_sent"] == 1
 
 
 def test_stalled_follower_delays_compaction_only_up_to_a_limit(small_chunks: None) -> None:
-    cluster = behind(40, log_bytes=4_000)
+    cluster = lagging_cluster(40, log_bytes=4_000)
     cluster.restart(3)
     cluster.settle(until=lambda: cluster.engine(3).status()["engine"]["chunks_taken"] == 2)
     for key in range(400):
@@ -272,7 +272,7 @@ def test_stalled_follower_delays_compaction_only_up_to_a_limit(small_chunks: Non
         # The follower responds, but stores no chunks.
         cluster.say(3, 1, messages.Appended(cluster.engine(1).election.term, 0, 0))
     assert cluster.engine(1).log.bytes < 6 * 4_000
-    cluster.settle(20.0, until=lambda: same(cluster))
+    cluster.settle(20.0, until=lambda: is_converged(cluster))
 
 
 def test_chunks_older_than_the_applied_index_are_ignored() -> None:
@@ -287,7 +287,7 @@ def test_chunks_older_than_the_applied_index_are_ignored() -> None:
     assert not cluster.nodes[2].disk.queued
 
 
-def test_a_snapshot_since_an_index_that_was_not_reached_is_not_installed() -> None:
+def test_snapshot_is_rejected_until_its_start_index_is_applied() -> None:
     """The follower lost its log tail in a crash after reporting its applied index."""
     cluster = Cluster()
     cluster.elect(1)
@@ -300,7 +300,7 @@ def test_a_snapshot_since_an_index_that_was_not_reached_is_not_installed() -> No
 
 def test_storage_is_asked_for_one_snapshot_at_a_time() -> None:
     """With two scans in one iteration, one snapshot would never get its result."""
-    cluster = behind(nodes=5)
+    cluster = lagging_cluster(nodes=5)
     engine = cluster.engine(1)
     assert engine.leader is not None
     senders = [Sender(engine.context, engine.machine, engine.leader.term, peer, 0) for peer in (4, 5)]
@@ -312,7 +312,7 @@ def test_storage_is_asked_for_one_snapshot_at_a_time() -> None:
 
 
 def test_evicted_record_is_sent_from_storage() -> None:
-    cluster = behind(4)
+    cluster = lagging_cluster(4)
     engine = cluster.engine(1)
     assert engine.leader is not None
     sender = Sender(engine.context, engine.machine, engine.leader.term, 1, 0)
@@ -402,9 +402,9 @@ def test_duplicate_install_is_acknowledged_only_once_durable() -> None:
     engine.receive(1, [end], cluster.now)
     effects = engine.take_effects()
     assert [type(message) for message in effects.journal] == [messages.Install]
-    assert not [said for said in effects.sends.get(1, []) if isinstance(said, messages.Stored)]
+    assert not [reply for reply in effects.sends.get(1, []) if isinstance(reply, messages.Stored)]
     engine.committed(effects.sequence, cluster.now)
-    stored = [said for said in engine.take_effects().sends[1] if isinstance(said, messages.Stored)]
+    stored = [reply for reply in engine.take_effects().sends[1] if isinstance(reply, messages.Stored)]
     assert len(stored) == 2
 
 

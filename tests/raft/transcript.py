@@ -3,25 +3,25 @@
 A transcript consists of blocks, as in `scenarios.runner`. Each block's output lists the messages sent and the replies
 to clients. Entries are written as `index/term`.
 
-    elect 1                      node 1 stands for election, and everything works until all follow it
-    stand 1                      node 1 times out and sends pre-vote requests to the other nodes; `stand 3 beside 1
-                                 2` meanwhile everything works among those
+    elect 1                      node 1 campaigns, and the cluster runs until all nodes follow it
+    stand 1                      node 1 times out and sends pre-vote requests to the other nodes;
+                                 with `stand 3 beside 1 2`, nodes 1 and 2 keep running meanwhile
     submit 1 put k x             node 1 receives a client request; `get k`, `append k x`
     deliver 1>2                  the oldest message on that link arrives; `deliver 1>2 Append` the oldest of that kind;
-                                 `deliver *` all that is in flight arrives, and what that causes stays in flight
-    split 1>2 1                  the oldest Append on that link is two, of which the first has one entry
-    duplicate 1>2, drop 1>2      it arrives and stays in flight all the same, or never arrives; `drop *`
-    commit 1                     the node's disk finishes the oldest row that it was given; `commit *` all of them
-    exchange 1 2                 among these nodes everything works, until nothing happens any more; the rest is lost
-    crash 1                      with nothing more on its disk; `crash 1 keeping 1` with one more row
+                                 `deliver *` all messages in flight arrive, and the replies stay in flight
+    split 1>2 1                  split the oldest Append on that link in two, with one entry in the first
+    duplicate 1>2, drop 1>2      deliver the oldest message and keep it in flight, or drop it; `drop *`
+    commit 1                     the node's disk commits its oldest queued row; `commit *` commits all rows
+    exchange 1 2                 these nodes run until they are idle; messages to or from others are lost
+    crash 1                      queued rows are lost; `crash 1 keeping 1` commits one of them first
     restart 1, checkpoint 1, load 1
     cut 3, join 3                partition node 3, or heal the partition
-    transfer 1 2                 node 1, which leads, is told to hand over to node 2
+    transfer 1 2                 the leader, node 1, transfers leadership to node 2
     move 1 to 1 2 3              node 1 proposes these members
     start 3                      a new member starts on an empty disk
     members                      print each node's chosen map and voters
     pass 0.1                     advance time in seconds; `pass 0.1 1 2` ticks only those nodes
-    settle                       everything works and time passes until nothing happens any more
+    settle                       run the whole cluster without faults while time passes
     logs                         print each node's role, term, log and commit index
     stored                       print the records on each node's disk
 """
@@ -206,8 +206,10 @@ def _words(message: Message) -> str:
     if isinstance(message, messages.Appended):
         return f"Appended term={message.term} match={message.match}" + (f" round={message.round}" * bool(message.round))
     if isinstance(message, messages.Rejected):
-        hint = f"{message.hint_index}/{message.hint_term}"
-        return f"Rejected term={message.term} after={message.previous_index} hint={hint} applied={message.applied}"
+        fallback = f"{message.fallback_index}/{message.fallback_term}"
+        return (
+            f"Rejected term={message.term} after={message.previous_index} fallback={fallback} applied={message.applied}"
+        )
     if isinstance(message, messages.VoteRequest):
         kind = "PreVoteRequest" if message.is_pre_vote else "VoteRequest"
         last = f"{message.last_index}/{message.last_term}"

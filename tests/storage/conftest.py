@@ -19,7 +19,7 @@ NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 
 
 class Callbacks:
-    """What a storage reported, in order."""
+    """Records a storage's callbacks in order."""
 
     def __init__(self, storage: Storage) -> None:
         self.committed: list[int] = []

@@ -12,7 +12,7 @@ from paxoskv.core.errors import StorageError
 from paxoskv.core.limits import HEAD_BYTES
 from paxoskv.storage.contract import Storage
 
-BIG = bytes(range(256)) * 64  # needs pages of its own, so a full disk shows
+BIG = bytes(range(256)) * 64  # Needs new pages, so that writing it fails on a full disk.
 
 
 async def until_full(storage: Storage) -> None:
@@ -24,7 +24,7 @@ async def until_full(storage: Storage) -> None:
 # Identity
 
 
-async def test_the_incarnation_is_one_more_at_every_open(kit: Any) -> None:
+async def test_every_open_increments_the_incarnation(kit: Any) -> None:
     for expected in (1, 2, 3):
         storage = await kit.open()
         assert storage.incarnation == expected
@@ -74,7 +74,7 @@ async def test_another_identity_is_refused_without_side_effects(kit: Any, other:
     assert (await kit.open()).incarnation == 2
 
 
-async def test_a_disk_keeps_its_nodes_and_its_highest_applied_epoch(kit: Any) -> None:
+async def test_a_disk_keeps_its_nodes_and_its_highest_applied_file_epoch(kit: Any) -> None:
     """This covers persistence. test_membership.py covers which changes are allowed."""
     storage = await kit.open()
     assert (storage.membership.founding, storage.membership.joining) == (True, True)
@@ -126,7 +126,7 @@ async def test_a_disk_cannot_be_opened_twice(kit: Any) -> None:
     assert (await kit.open()).incarnation == 2
 
 
-async def test_peers_are_remembered_over_a_crash(kit: Any) -> None:
+async def test_peers_survive_a_crash(kit: Any) -> None:
     storage = await kit.open()
     assert dict(storage.peers) == {}
     await storage.remember_peer(2, "uuid-2")
@@ -197,7 +197,7 @@ async def test_callbacks_are_optional(kit: Any, read_journal: Any) -> None:
     assert await read_journal(await kit.open()) == [b"row"]
 
 
-async def test_close_commits_what_is_queued(kit: Any, record_callbacks: Any, read_journal: Any) -> None:
+async def test_close_commits_queued_rows(kit: Any, record_callbacks: Any, read_journal: Any) -> None:
     storage = await kit.open()
     callbacks = record_callbacks(storage)
     for sequence in range(1, 101):
@@ -225,7 +225,7 @@ async def test_after_a_crash_the_journal_is_a_prefix(kit: Any, record_callbacks:
 # Trimming
 
 
-async def test_trim_forgets_up_to_the_boundary_and_nothing_beyond(
+async def test_trim_discards_exactly_the_rows_up_to_the_boundary(
     kit: Any, record_callbacks: Any, read_journal: Any
 ) -> None:
     storage = await kit.open()
@@ -251,7 +251,9 @@ async def test_trim_forgets_up_to_the_boundary_and_nothing_beyond(
     assert await read_journal(await kit.open()) == []
 
 
-async def test_an_older_boundary_brings_nothing_back(kit: Any, record_callbacks: Any, read_journal: Any) -> None:
+async def test_trimming_to_an_older_boundary_restores_no_rows(
+    kit: Any, record_callbacks: Any, read_journal: Any
+) -> None:
     storage = await kit.open()
     callbacks = record_callbacks(storage)
     boundaries = []
@@ -265,7 +267,7 @@ async def test_an_older_boundary_brings_nothing_back(kit: Any, record_callbacks:
     assert await read_journal(await kit.open()) == [b"3"]
 
 
-async def test_the_boundary_leaves_out_what_is_not_committed(kit: Any, record_callbacks: Any, run_loop: Any) -> None:
+async def test_the_boundary_excludes_uncommitted_rows(kit: Any, record_callbacks: Any, run_loop: Any) -> None:
     storage = await kit.open()
     callbacks = record_callbacks(storage)
     storage.append(1, b"one")
@@ -404,7 +406,7 @@ async def test_a_full_disk_keeps_rows_queued_until_there_is_space(
     storage.stall(True)
     storage.append(2, BIG)
     await run_loop()
-    storage.append(3, b"meanwhile")  # queued when the commit of row 2 finds no room, and must not overtake it
+    storage.append(3, b"meanwhile")  # Must not overtake row 2, whose commit finds the disk full.
     storage.stall(False)
     await until_full(storage)
     await run_loop()
@@ -499,26 +501,26 @@ async def test_the_status_is_json(kit: Any, record_callbacks: Any) -> None:
 @pytest.mark.parametrize("seed", range(6))
 async def test_random_operations_match_the_model(kit: Any, record_callbacks: Any, read_journal: Any, seed: int) -> None:
     """Appends, writes, trims, closes and crashes in random order, against lists and dicts."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     journal: list[bytes] = []
     records: dict[bytes, bytes] = {}
     storage = await kit.open()
     callbacks = record_callbacks(storage)
     sequence = 0
     for _ in range(60):
-        match chance.choice(["append", "append", "append", "write", "trim", "close", "crash"]):
+        match rng.choice(["append", "append", "append", "write", "trim", "close", "crash"]):
             case "append":
-                for _ in range(chance.randint(1, 5)):
+                for _ in range(rng.randint(1, 5)):
                     sequence += 1
-                    row = chance.randbytes(chance.choice([0, 10, 5000]))
+                    row = rng.randbytes(rng.choice([0, 10, 5000]))
                     storage.append(sequence, row)
                     journal.append(row)
-                if chance.random() < 0.5:
+                if rng.random() < 0.5:
                     await callbacks.until_committed(sequence)
             case "write":
                 pairs = [
-                    (b"key %d" % chance.randrange(50), chance.randbytes(chance.choice([0, 20, 9000])))
-                    for _ in range(chance.randint(1, 300))
+                    (b"key %d" % rng.randrange(50), rng.randbytes(rng.choice([0, 20, 9000])))
+                    for _ in range(rng.randint(1, 300))
                 ]
                 await storage.write_records(pairs)
                 records.update(pairs)
@@ -601,7 +603,7 @@ async def test_a_delete_during_a_scan_is_not_corruption(kit: Any) -> None:
         await scanning
 
 
-async def test_long_keys_count_for_the_size_of_a_page(kit: Any) -> None:
+async def test_key_bytes_count_towards_the_page_size(kit: Any) -> None:
     """Rows beyond the limit would be read again for the next page."""
     storage = await kit.open()
     await storage.write_records([((b"%03d" % number).ljust(16_384, b"k"), b"v") for number in range(100)])
@@ -611,7 +613,7 @@ async def test_long_keys_count_for_the_size_of_a_page(kit: Any) -> None:
     assert sum([len(keys) async for keys in storage.list_keys()]) == 100
 
 
-async def test_a_scan_leaves_out_what_is_below_its_floor(kit: Any) -> None:
+async def test_a_scan_omits_records_below_its_minimum(kit: Any) -> None:
     storage = await kit.open()
     await storage.write_records([(b"a", b"1"), (b"b", b"3"), (b"c", b"2x")])
     assert await storage.scan(b"", None, b"2") == ([(b"b", b"3"), (b"c", b"2x")], None)
@@ -635,6 +637,6 @@ async def test_a_scan_respects_its_limit(kit: Any) -> None:
     storage = await kit.open()
     await storage.write_records([(b"a", b"1"), (b"b", b"3"), (b"c", b"2x")])
     assert await storage.scan(b"", None, b"", 1) == ([(b"a", b"1")], b"a")
-    assert await storage.scan(b"", None, b"2", 2) == ([(b"b", b"3")], b"b"), "what is below the floor counts"
+    assert await storage.scan(b"", None, b"2", 2) == ([(b"b", b"3")], b"b"), "omitted records count too"
     assert await storage.scan(b"b", b"c", b"", 2) == ([(b"b", b"3")], None)
     assert await storage.scan(b"", None, b"", 10**6) == ([(b"a", b"1"), (b"b", b"3"), (b"c", b"2x")], None)

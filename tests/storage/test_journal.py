@@ -28,7 +28,7 @@ def extend(path: Path, begin: int, count: int) -> None:
         journal.extend(file.fileno(), begin, count)
 
 
-class Life:
+class JournalModel:
     """One journal file across restarts, with a model of what must survive."""
 
     def __init__(self, path: Path, rng: random.Random) -> None:
@@ -48,13 +48,13 @@ class Life:
         found = Journal(SALT, self.trimmed, self.extents)
         assert found.read(self.path, max(self.trimmed, self.known)) == ""
         self.known = found.last_id
-        there = [rows for _, rows in groups(self.path, found.found, SALT)]
+        recovered = [rows for _, rows in groups(self.path, found.found, SALT)]
         reported = [rows for last, rows in sorted(self.groups.items()) if last > self.trimmed]
         # The last group may be durable without having been acknowledged.
-        assert there[: len(reported)] == reported
-        assert len(there) <= len(reported) + 1
-        if len(there) > len(reported):
-            self.groups[found.last_id] = there[-1]
+        assert recovered[: len(reported)] == reported
+        assert len(recovered) <= len(reported) + 1
+        if len(recovered) > len(reported):
+            self.groups[found.last_id] = recovered[-1]
         return found
 
     def write(self, found: Journal, rows: list[bytes], torn: bool) -> bool:
@@ -89,80 +89,84 @@ class Life:
                 os.truncate(self.path, self.extents * journal.EXTENT_BYTES)
 
 
-def live(path: Path, seed: int) -> int:
+def run_random_crashes(path: Path, seed: int) -> int:
     """Write, trim, shrink and crash at random. Return how often the file shrank."""
     rng = random.Random(seed)
-    life = Life(path, rng)
+    model = JournalModel(path, rng)
     longest = 0
     for _ in range(12):
-        found = life.start()
+        found = model.start()
         for _ in range(rng.randrange(1, 40)):
             rows = [rng.randbytes(rng.choice((10, 3000, 9000, 30_000))) for _ in range(rng.randint(1, 2))]
-            if not life.write(found, rows, torn=rng.random() < 0.05):
+            if not model.write(found, rows, torn=rng.random() < 0.05):
                 break
             if rng.random() < 0.2:
-                life.trimmed = rng.choice([last for last in life.groups if last >= life.trimmed])
-                found.trim(life.trimmed)
+                model.trimmed = rng.choice([last for last in model.groups if last >= model.trimmed])
+                found.trim(model.trimmed)
             if rng.random() < 0.1:
-                life.shrink(found)
+                model.shrink(found)
             # Otherwise nothing would grow the file, and the next record could wait forever.
             assert found.needs_extent == (found._free() is None)
-        longest = max(longest, life.extents)
+        longest = max(longest, model.extents)
     assert longest < 100
-    return life.shrunk
+    return model.shrunk
 
 
 @pytest.mark.interpreted
 def test_acknowledged_groups_survive_random_crashes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "EXTENT_BYTES", 8 * BLOCK_BYTES)
     monkeypatch.setattr(journal, "PART_BYTES", 5 * BLOCK_BYTES)
-    assert sum([live(tmp_path / f"journal-{seed}", seed) for seed in range(30)]) > 10
+    assert sum([run_random_crashes(tmp_path / f"journal-{seed}", seed) for seed in range(30)]) > 10
 
 
 def test_a_gap_is_not_treated_as_a_torn_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "EXTENT_BYTES", 8 * BLOCK_BYTES)
-    life = Life(tmp_path / "journal", random.Random(0))
-    found = life.start()
+    model = JournalModel(tmp_path / "journal", random.Random(0))
+    found = model.start()
     for number in range(20):
-        life.write(found, [b"%d" % number], torn=False)
-    with life.path.open("r+b") as file:
+        model.write(found, [b"%d" % number], torn=False)
+    with model.path.open("r+b") as file:
         file.seek(4 * BLOCK_BYTES)
         file.write(bytes(BLOCK_BYTES))
-    assert Journal(SALT, 3, life.extents).read(life.path, 0) == "its record 4 cannot be read, and there are later ones"
-    assert Journal(SALT, 4, life.extents).read(life.path, 0) == ""
+    assert (
+        Journal(SALT, 3, model.extents).read(model.path, 0) == "its record 4 cannot be read, and there are later ones"
+    )
+    assert Journal(SALT, 4, model.extents).read(model.path, 0) == ""
 
 
-def test_the_newest_record_stays_until_the_next_one_is_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_newest_record_is_kept_until_the_next_one_is_durable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The newest record is trimmed and in the last extent. Without it, a crash would look like data loss."""
     monkeypatch.setattr(journal, "EXTENT_BYTES", 2 * BLOCK_BYTES)
-    life = Life(tmp_path / "journal", random.Random(0))
-    found = life.start()
+    model = JournalModel(tmp_path / "journal", random.Random(0))
+    found = model.start()
     row = bytes(2 * BLOCK_BYTES - 100)
     for _ in range(9):
-        life.write(found, [row], torn=False)
-    life.trimmed = found.last_id
-    found.trim(life.trimmed)
-    assert not found.shrink(), "so many were needed until now"
+        model.write(found, [row], torn=False)
+    model.trimmed = found.last_id
+    found.trim(model.trimmed)
+    assert not found.shrink(), "recent peak use needed all extents"
     assert found.place(len(row)) == 0
-    life.shrink(found)
-    life.start()
+    model.shrink(found)
+    model.start()
 
 
-@pytest.mark.parametrize("now", ["flipped", "another one"])
-def test_a_record_that_is_damaged_after_it_was_found_is_not_replayed(tmp_path: Path, now: str) -> None:
+@pytest.mark.parametrize("damage", ["flipped", "replaced"])
+def test_a_record_that_is_damaged_after_it_was_found_is_not_replayed(tmp_path: Path, damage: str) -> None:
     """A record is read twice, and the second read can return different data."""
-    life = Life(tmp_path / "journal", random.Random(0))
-    found = life.start()
+    model = JournalModel(tmp_path / "journal", random.Random(0))
+    found = model.start()
     for number in range(2):
-        life.write(found, [b"%d" % number], torn=False)
-    records = life.start().found
-    with life.path.open("r+b") as file:
+        model.write(found, [b"%d" % number], torn=False)
+    records = model.start().found
+    with model.path.open("r+b") as file:
         file.seek(BLOCK_BYTES)
         first, second = file.read(BLOCK_BYTES), file.read(BLOCK_BYTES)
         file.seek(BLOCK_BYTES)
-        file.write(second if now == "another one" else first.replace(b"0", b"1"))
+        file.write(second if damage == "replaced" else first.replace(b"0", b"1"))
     with pytest.raises(ValueError, match="the checksum of its record 1 is wrong"):
-        list(groups(life.path, records, SALT))
+        list(groups(model.path, records, SALT))
 
 
 class Completions:
@@ -206,8 +210,8 @@ async def test_writes_land_at_their_offsets(tmp_path: Path, lock: int, backend: 
         assert await callbacks.end() is None
         now = path.read_bytes()
         assert now[offset * BLOCK_BYTES :].startswith(b"head" + body)
-        behind = (offset + 1 + len(body) // BLOCK_BYTES) * BLOCK_BYTES
-        assert now[behind:] == before[behind:], "there may be other records"
+        end = (offset + 1 + len(body) // BLOCK_BYTES) * BLOCK_BYTES
+        assert now[end:] == before[end:], "later blocks may hold other records"
     file.close()
     assert path.stat().st_size == 64 * BLOCK_BYTES
 
@@ -230,7 +234,7 @@ async def test_a_hung_disk_does_not_block_the_event_loop(tmp_path: Path, lock: i
     file.close()
 
 
-async def test_a_write_that_fails_says_why(tmp_path: Path, lock: int, backend: type[Any]) -> None:
+async def test_a_failed_write_reports_its_errno(tmp_path: Path, lock: int, backend: type[Any]) -> None:
     """The offset exceeds the maximum file size."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
@@ -276,14 +280,14 @@ async def test_a_rejected_submission_can_be_retried(tmp_path: Path, lock: int) -
         ctypes.set_errno(errno.EAGAIN)
         return -1
 
-    really = file._syscall
+    original = file._syscall
     for body in (b"first", b"second"):
         file._syscall = refuse
         file.write(0, b"head", b"lost")
         failure = await callbacks.end()
         assert failure is not None
         assert failure.errno == errno.EAGAIN
-        file._syscall = really
+        file._syscall = original
         file.write(0, b"head", body)
         assert await callbacks.end() is None
         assert path.read_bytes().startswith(b"head" + body)
@@ -319,12 +323,12 @@ async def test_a_thread_is_used_without_direct_io(tmp_path: Path, lock: int, mon
     """Some file systems refuse O_DIRECT."""
     path = tmp_path / "journal"
     path.write_bytes(bytes(BLOCK_BYTES))
-    really = os.open
+    original = os.open
 
     def refuse(at: Any, flags: int, *mode: Any) -> int:
         if flags & os.O_DIRECT:
             raise OSError(errno.EINVAL, "injected")
-        return really(at, flags, *mode)
+        return original(at, flags, *mode)
 
     monkeypatch.setattr(os, "open", refuse)
     callbacks = Completions()

@@ -1,4 +1,4 @@
-"""Pages that share a statement."""
+"""Batching of concurrent page reads into one SQL statement."""
 
 import asyncio
 import sqlite3
@@ -11,7 +11,7 @@ from paxoskv.storage.listing import Listing
 
 
 class Table:
-    """Rows with the keys 0 to 99, read when the test says so."""
+    """A table with the keys 0 to 99. Reads complete once `answers` is set."""
 
     def __init__(self) -> None:
         self.database = sqlite3.connect(":memory:")
@@ -48,7 +48,7 @@ async def test_each_caller_gets_its_own_page_of_a_batch(table: Table) -> None:
     tasks = [await table.ask(*each) for each in wanted]
     table.answers.set()
     assert await asyncio.gather(*tasks) == [list(range(start, min(start + count, 100))) for start, count in wanted]
-    assert table.statements == 3  # For one, sixteen and four.
+    assert table.statements == 3  # Batches of 1, 16 and 4 pages.
 
 
 async def test_long_pages_are_not_batched(table: Table) -> None:

@@ -5,8 +5,8 @@ import pytest
 from paxoskv.core.cluster.membership import Identity, Membership
 
 
-def identity(epoch: int, *nodes: int) -> Identity:
-    return Identity("c", nodes[0], "paxos", nodes, epoch)
+def identity(file_epoch: int, *nodes: int) -> Identity:
+    return Identity("c", nodes[0], "paxos", nodes, file_epoch)
 
 
 NEW = Membership.of_new_disk(identity(1, 1, 2, 3))

@@ -32,9 +32,9 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite, "WAL_EXTENT_BYTES", 1 << 18)
 
 
-def live(disk: Disk, shim: Path, seed: int, rounds: int, end: str, kind: str = "synced") -> None:
-    """Have a process write to the storage on this disk."""
-    program = (storage_life.__file__, disk.root / DATA, disk.root / power_cut.TOLD, seed, rounds, end, kind)
+def run_writer(disk: Disk, shim: Path, seed: int, rounds: int, end: str, kind: str = "synced") -> None:
+    """Run a process that writes to the storage on this disk."""
+    program = (storage_life.__file__, disk.root / DATA, disk.root / power_cut.ACKNOWLEDGED, seed, rounds, end, kind)
     assert disk.run(shim, [sys.executable, *map(str, program)]) == (storage_life.KILLED if end == "killed" else 0)
 
 
@@ -43,13 +43,13 @@ async def problems_after_cuts(disk: Disk, cuts: Iterable[int], to: Path) -> Asyn
     for cut in sorted(cuts):
         disk.follow(cut)
         disk.cut(to / str(cut))
-        if wrong := await find_problem(to / str(cut) / DATA, disk.told):
+        if problem := await find_problem(to / str(cut) / DATA, disk.acknowledged):
             # Inspection changed the files, so restore them.
             disk.cut(to / str(cut))
-            yield f"a cut after {cut} of {len(disk.log)} operations, which left {to / str(cut)}: {wrong}"
+            yield f"a cut after {cut} of {len(disk.log)} operations, which left {to / str(cut)}: {problem}"
 
 
-async def find_problem(data: Path, told: Mapping[str, int]) -> str:
+async def find_problem(data: Path, acknowledged: Mapping[str, int]) -> str:
     """Return "" if the storage opens with everything acknowledged, or else the problem."""
     try:
         storage = await storage_life.NeverSynced.open(data, storage_life.NODE)
@@ -61,53 +61,57 @@ async def find_problem(data: Path, told: Mapping[str, int]) -> str:
         return str(error)
     finally:
         await storage.close()
-    return ", ".join(f"{name} is {found[name]}, was {told[name]}" for name in told if found[name] < told[name])
+    return ", ".join(
+        f"{name} is {found[name]}, was {acknowledged[name]}"
+        for name in acknowledged
+        if found[name] < acknowledged[name]
+    )
 
 
 @pytest.mark.slow
 async def test_nothing_is_lost_by_a_power_cut(shim: Path, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "disk")
     for seed, end in enumerate(("killed", "closed", "killed", "closed")):
-        live(disk, shim, seed, 60, end)
+        run_writer(disk, shim, seed, 60, end)
     cuts = random.Random(1).sample(range(len(disk.log)), 100)
-    assert [wrong async for wrong in problems_after_cuts(disk, cuts, tmp_path / "after")] == []
+    assert [problem async for problem in problems_after_cuts(disk, cuts, tmp_path / "after")] == []
 
 
 @pytest.mark.slow
-async def test_nothing_is_lost_by_a_second_cut_during_the_start_after_the_first(shim: Path, tmp_path: Path) -> None:
+async def test_nothing_is_lost_by_a_second_power_cut_during_recovery(shim: Path, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "disk")
     for seed in range(2):
-        live(disk, shim, seed, 60, "killed")
+        run_writer(disk, shim, seed, 60, "killed")
     rng = random.Random(2)
     for first in sorted(rng.sample(range(len(disk.log)), 4)):
         disk.follow(first)
         disk.cut(tmp_path / f"disk-{first}")
-        again = Disk(tmp_path / f"disk-{first}", disk.told)
-        # Little more than the start.
-        live(again, shim, 0, 2, "killed")
+        again = Disk(tmp_path / f"disk-{first}", disk.acknowledged)
+        # A short run, so that most cuts fall within startup.
+        run_writer(again, shim, 0, 2, "killed")
         cuts = rng.sample(range(len(again.log)), 15)
-        assert [wrong async for wrong in problems_after_cuts(again, cuts, tmp_path / f"after-{first}")] == []
+        assert [problem async for problem in problems_after_cuts(again, cuts, tmp_path / f"after-{first}")] == []
 
 
 @pytest.mark.slow
 async def test_nothing_is_lost_by_a_power_cut_during_compaction(shim: Path, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "disk")
-    live(disk, shim, 0, 10, "compacted")
+    run_writer(disk, shim, 0, 10, "compacted")
     shrunk = [(at, each.path.name) for at, each in enumerate(disk.log) if each.kind == "truncate"]
     start = next(at for at, name in shrunk if name == "paxoskv.journal")
     assert {"paxoskv.db", "paxoskv.db-wal"} <= {name for at, name in shrunk if at > start}
-    # The most is at stake just before a sync and just after a truncation.
+    # Data is most at risk just before a sync and just after a truncation.
     cuts = [at for at in range(start - 20, len(disk.log)) if disk.log[at].kind == "sync"]
     cuts += [at + 1 for at, _ in shrunk if at >= start]
-    assert [wrong async for wrong in problems_after_cuts(disk, set(cuts), tmp_path / "after")] == []
+    assert [problem async for problem in problems_after_cuts(disk, set(cuts), tmp_path / "after")] == []
 
 
-def test_the_wal_of_a_killed_process_is_synced_before_an_index_is_made_of_it(shim: Path, tmp_path: Path) -> None:
-    """Else a cut could leave an index with a commit that the disk never had, and the node would be refused."""
+def test_after_a_kill_the_wal_is_synced_before_its_index_is_rebuilt(shim: Path, tmp_path: Path) -> None:
+    """Otherwise a cut could leave an index with a commit that the disk never had, and the node would be refused."""
     disk = Disk(tmp_path / "disk")
-    live(disk, shim, 0, 5, "killed")
+    run_writer(disk, shim, 0, 5, "killed")
     killed_at = len(disk.log)
-    live(disk, shim, 1, 1, "closed")
+    run_writer(disk, shim, 1, 1, "closed")
     done = [(operation.kind, operation.path.name[-4:]) for operation in disk.log[killed_at:]]
     assert done.index(("sync", "-wal")) < done.index(("write", "-shm"))
 
@@ -117,6 +121,6 @@ def test_the_wal_of_a_killed_process_is_synced_before_an_index_is_made_of_it(shi
 async def test_a_missing_sync_is_detected(shim: Path, tmp_path: Path, unsynced: str) -> None:
     """The mutants: `synchronous = NORMAL`, and no O_DSYNC."""
     disk = Disk(tmp_path / "disk")
-    live(disk, shim, 0, 60, "killed", f"unsynced {unsynced}")
+    run_writer(disk, shim, 0, 60, "killed", f"unsynced {unsynced}")
     cuts = random.Random(3).sample(range(len(disk.log)), 100)
     assert await anext(problems_after_cuts(disk, cuts, tmp_path / "after"), None) is not None

@@ -120,7 +120,7 @@ def flip_all(path: Path, text: bytes) -> None:
     path.write_bytes(data.replace(text, bytes([text[0] ^ 4]) + text[1:]))
 
 
-# Where in the file a column is: sqlite.org/fileformat2.html, as far as these tables need it.
+# Locates columns in the file. This implements as much of sqlite.org/fileformat2.html as these tables need.
 
 
 def varint(page: bytes, at: int) -> tuple[int, int]:
@@ -173,7 +173,7 @@ def cells(data: bytes, root: int) -> Iterator[list[range]]:
 
 
 @pytest.mark.parametrize("table", ["records", "sqlite_autoindex_records_1", "meta", "sqlite_schema"])
-@pytest.mark.parametrize("checked_bytes_max", [1 << 30, 0], ids=["checked at the start", "too large for that"])
+@pytest.mark.parametrize("checked_bytes_max", [1 << 30, 0], ids=["verified at startup", "too large to verify"])
 async def test_a_flipped_bit_in_any_column_is_never_served(
     closed: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, table: str, checked_bytes_max: int
 ) -> None:
@@ -215,7 +215,7 @@ async def test_the_error_names_file_table_and_row(closed: Path) -> None:
 
 
 def in_record(number: int, offset: int = 40) -> Callable[[Path], None]:
-    """A flipped bit in a record; each has a block, record 0 the first."""
+    """Return a function that flips a bit in a record. Record n occupies block n."""
     return lambda folder: flip(folder / datafile.JOURNAL, number * journal.BLOCK_BYTES + offset, 2)
 
 
@@ -223,9 +223,9 @@ JOURNALS: dict[str, tuple[Callable[[Path], None], str]] = {
     "gone": (lambda folder: (folder / datafile.JOURNAL).unlink(), "is missing"),
     "empty": (lambda folder: os.truncate(folder / datafile.JOURNAL, 0), r"is truncated \(it has 0 bytes"),
     "cut by a byte": (lambda folder: os.truncate(folder / datafile.JOURNAL, (1 << 18) - 1), "is truncated"),
-    "nothing in it": (lambda folder: (folder / datafile.JOURNAL).write_bytes(bytes(1 << 18)), "end with none"),
+    "zeroed": (lambda folder: (folder / datafile.JOURNAL).write_bytes(bytes(1 << 18)), "end with none"),
     "a bit in its first record": (in_record(1), "its record 1 cannot be read"),
-    "a bit of another id": (in_record(5, 9), "its record 5 cannot be read|end with 11|there are later ones"),
+    "a bit in a record id": (in_record(5, 9), "its record 5 cannot be read|end with 11|there are later ones"),
     "a bit in its last record": (in_record(len(ROWS)), "its records end with 11, and there were 12"),
 }
 
@@ -306,9 +306,6 @@ async def test_a_record_corrupted_at_run_time_is_not_served(closed: Path, monkey
     await storage.close()
 
 
-# The WAL
-
-
 async def test_a_duplicate_key_is_not_served(closed: Path) -> None:
     """A corrupt key checksum makes the next upsert insert a duplicate."""
     storage = await SqliteStorage.open(closed, NODE)
@@ -321,6 +318,9 @@ async def test_a_duplicate_key_is_not_served(closed: Path) -> None:
     with pytest.raises(StorageError, match="is damaged"):
         await storage.load([key])
     await storage.close()
+
+
+# The WAL
 
 
 async def test_a_killed_node_recovers_everything(killed: Path, tmp_path: Path) -> None:
@@ -344,12 +344,12 @@ def cut(to: float) -> Callable[[Path], None]:
 
 
 def end_of_frames(folder: Path) -> int:
-    """How many frames of the WAL are valid, as the index has it."""
+    """Return the number of valid WAL frames according to the index."""
     return int.from_bytes((folder / "paxoskv.db-shm").read_bytes()[16:20], "little")
 
 
 def in_frame(number: int) -> Callable[[Path], None]:
-    """A flipped bit in a frame, counted from the last one."""
+    """Return a function that flips a bit in a frame. Frame 0 is the last, and earlier ones are negative."""
 
     def damage(folder: Path) -> None:
         flip(folder / "paxoskv.db-wal", 32 + (end_of_frames(folder) - 1 + number) * (24 + PAGE) + 1000, 3)
@@ -360,14 +360,14 @@ def in_frame(number: int) -> Callable[[Path], None]:
 WALS: dict[str, tuple[Callable[[Path], None], str]] = {
     "gone": (lambda folder: (folder / "paxoskv.db-wal").unlink(), "paxoskv.db-wal is missing"),
     "empty": (cut(0), "paxoskv.db-wal is missing"),
-    "within its header": (cut(0.00002), "the header of paxoskv.db-wal is damaged"),
+    "cut within its header": (cut(0.00002), "the header of paxoskv.db-wal is damaged"),
     "cut to a tenth": (cut(0.1), "it has .* bytes, and had .* at least"),
     "cut by a byte": (cut(0.999999), "it has .* bytes, and had .* at least"),
     "a bit in its header": (
         lambda folder: flip(folder / "paxoskv.db-wal", 17, 0),
         "the header of paxoskv.db-wal is",
     ),
-    "a bit in its last frame but eight": (in_frame(-8), "frames can be read|damaged after frame"),
+    "a bit eight frames before its last": (in_frame(-8), "frames can be read|damaged after frame"),
 }
 
 
@@ -426,7 +426,7 @@ async def test_an_older_wal_is_refused(killed: Path, tmp_path: Path, monkeypatch
         await SqliteStorage.open(crashed, NODE)
 
 
-async def test_an_older_index_is_no_reason_to_refuse(killed: Path, tmp_path: Path) -> None:
+async def test_a_stale_wal_index_is_accepted(killed: Path, tmp_path: Path) -> None:
     """The index is never synced, so a power cut can leave a stale one with a higher frame count."""
     storage = await SqliteStorage.open(killed, NODE)
     await storage.write_records([(b"large", bytes(70 * PAGE))])
@@ -461,7 +461,7 @@ async def test_a_flipped_bit_in_a_killed_nodes_files_is_never_served(killed: Pat
     used = {
         "paxoskv.db": (killed / "paxoskv.db").stat().st_size,
         "paxoskv.db-wal": 32 + end_of_frames(killed) * 4120,
-        # Without the last one: see above.
+        # Damage to the last record is indistinguishable from a torn write.
         "paxoskv.journal": (len(ROWS) - 1) * journal.BLOCK_BYTES,
     }
     refusals = 0

@@ -65,7 +65,7 @@ async def test_a_large_queue_is_committed_in_bounded_groups(
     assert await read_journal(await sqlite_kit.open()) == [b"", *rows]
 
 
-async def test_a_row_is_committed_at_once_and_those_behind_it_share_a_commit(
+async def test_the_first_row_is_committed_at_once_and_later_ones_share_a_commit(
     sqlite_kit: Any, record_callbacks: Any
 ) -> None:
     storage = await sqlite_kit.open()
@@ -76,9 +76,7 @@ async def test_a_row_is_committed_at_once_and_those_behind_it_share_a_commit(
     assert callbacks.committed == [1, 3]
 
 
-async def test_rows_that_wait_for_their_commit_are_not_written_after_a_failure(
-    sqlite_kit: Any, record_callbacks: Any
-) -> None:
+async def test_queued_rows_are_not_written_after_a_failure(sqlite_kit: Any, record_callbacks: Any) -> None:
     storage = await sqlite_kit.open()
     callbacks = record_callbacks(storage)
     writes: list[int] = []
@@ -96,12 +94,12 @@ async def test_rows_that_wait_for_their_commit_are_not_written_after_a_failure(
 
 
 @pytest.mark.interpreted
-async def test_rows_that_wait_for_room_do_not_keep_a_failed_storage_from_closing(
+async def test_rows_waiting_for_space_do_not_block_closing_a_failed_storage(
     sqlite_kit: Any, record_callbacks: Any, run_loop: Any
 ) -> None:
     storage = await sqlite_kit.open()
     callbacks = record_callbacks(storage)
-    # The journal has no room, and gets none.
+    # The journal stays full.
     storage._journal.place = lambda size: None
     storage.append(1, b"row")
     while not storage.writer.is_blocked:
@@ -115,7 +113,7 @@ async def test_rows_that_wait_for_room_do_not_keep_a_failed_storage_from_closing
 async def test_a_commit_that_ends_after_a_failure_is_not_reported(
     sqlite_kit: Any, record_callbacks: Any, run_loop: Any
 ) -> None:
-    """It may have gone to a file that somebody has deleted."""
+    """It may have been written to a deleted file."""
     storage = await sqlite_kit.open()
     callbacks = record_callbacks(storage)
     storage.stall(True)
@@ -157,10 +155,10 @@ async def test_a_commit_does_not_wait_for_database_writes(sqlite_kit: Any, recor
     callbacks = record_callbacks(storage)
     may_end = asyncio.Event()
 
-    async def long_one() -> None:
+    async def slow_write() -> None:
         await may_end.wait()
 
-    changing = asyncio.create_task(storage.queue.submit(long_one))
+    changing = asyncio.create_task(storage.queue.submit(slow_write))
     for sequence in range(1, 4):
         storage.append(sequence, b"row")
         await callbacks.until_committed(sequence)
@@ -213,7 +211,7 @@ async def test_a_grown_journal_shrinks_again(
     async with asyncio.timeout(20):
         while path.stat().st_size > 20_000_000:
             for _ in range(5):
-                # What is written next begins at the front again.
+                # New records reuse the extents at the start of the file.
                 sequence += 1
                 storage.append(sequence, b"%d." % sequence + bytes(1_000_000))
                 await callbacks.until_committed(sequence)
@@ -261,7 +259,7 @@ async def test_an_unrecorded_extent_is_rewritten(sqlite_kit: Any, record_callbac
     assert storage.status()["journal_file_bytes"] == journal.EXTENTS * journal.EXTENT_BYTES
 
 
-async def test_the_wal_starts_over_under_a_constant_load(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_wal_restarts_under_constant_load(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """PASSIVE checkpoints alone never reset the WAL while there are readers."""
     monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 100)
     storage = await sqlite_kit.open()
@@ -276,7 +274,7 @@ async def test_the_wal_starts_over_under_a_constant_load(sqlite_kit: Any, monkey
     while storage.status()["checkpoints"] < 40 or written < 12_000_000:
         await storage.write_records([(b"%d" % n, b"x" * 800) for n in range(100)])
         written += 80_000
-        assert written < 100_000_000, "the WAL never started over"
+        assert written < 100_000_000, "the WAL never restarted"
     reading = False
     await reader
     assert storage._wal_path.stat().st_size < written // 3
@@ -290,10 +288,10 @@ async def test_rows_that_share_pages_share_checkpoints(sqlite_kit: Any) -> None:
     assert 1 <= storage.status()["checkpoints"] < 10
     for number in range(100):
         await storage.write_records([(b"long %d" % number, bytes(250_000))])
-    assert storage._wal_path.stat().st_size < 16 << 20, "long ones share none"
+    assert storage._wal_path.stat().st_size < 16 << 20, "large records still trigger checkpoints"
 
 
-async def test_long_records_below_a_floor_are_not_read(sqlite_kit: Any) -> None:
+async def test_long_records_below_the_scan_minimum_are_not_read(sqlite_kit: Any) -> None:
     """Catching up a follower must not read the leader's whole store."""
     storage = await sqlite_kit.open()
     await storage.write_records([*[(b"%02d" % n, b"\1" * 300_000) for n in range(20)], (b"new", b"\2" * 300_000)])
@@ -301,7 +299,7 @@ async def test_long_records_below_a_floor_are_not_read(sqlite_kit: Any) -> None:
 
 
 async def test_no_write_runs_during_a_wal_checkpoint(sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """SQLite's WAL-reset bug, before 3.51.3: a pass beside the commit that starts the WAL over can lose frames."""
+    """SQLite's WAL-reset bug, before 3.51.3: a checkpoint during the commit that restarts the WAL can lose frames."""
     monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 50)
     storage = await sqlite_kit.open()
     run, change = storage._checkpointer.run, storage.queue.connection.run
@@ -331,7 +329,7 @@ async def test_a_checkpoint_overtakes_writes_that_wait_for_space(sqlite_kit: Any
     storage.queue._is_blocked = True
     writing = asyncio.create_task(storage.write_records([(b"k", b"record")]))
     async with asyncio.timeout(60):
-        while not storage.queue._jobs:  # noqa: ASYNC110 (nobody tells)
+        while not storage.queue._jobs:  # noqa: ASYNC110 (no event signals this)
             await asyncio.sleep(0)
         await storage.queue.submit(storage._maintenance.checkpoint_wal, first=True)
     assert not writing.done()
@@ -364,18 +362,18 @@ async def test_a_retried_write_blocks_neither_checkpoints_nor_journal_growth(
     waiting = asyncio.create_task(storage.queue.submit(too_large))
     while not tries:
         await run_loop(1)
-    # While it is being tried.
+    # The write is in progress.
     await storage.queue.submit(storage._maintenance.checkpoint_wal, first=True)
     extents = storage._journal.extents
     await storage._maintenance._grow_journal()
     assert storage._journal.extents == extents + 1
-    assert storage.disk_full, "a checkpoint that went well is no room"
+    assert storage.disk_full, "a successful checkpoint does not show that there is space"
     has_room.set()
     await waiting
     assert not storage.disk_full
 
 
-async def test_a_journal_that_cannot_grow_does_not_keep_the_wal_from_a_checkpoint(
+async def test_failed_journal_growth_does_not_block_wal_checkpoints(
     sqlite_kit: Any, run_loop: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a full disk, trimming waits for record writes, which wait for a WAL checkpoint."""
@@ -416,7 +414,7 @@ async def test_trims_and_growth_are_recorded_before_they_take_effect(
     assert (storage._journal.trimmed, storage._journal.extents) == (1, extents + 1)
 
 
-async def test_where_the_journal_cannot_grow_its_rows_wait_until_it_is_trimmed(
+async def test_rows_wait_for_a_trim_when_the_journal_cannot_grow(
     sqlite_kit: Any, record_callbacks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(health, "RETRY_S", 60)
@@ -520,7 +518,7 @@ async def test_a_foreign_lock_is_waited_for(
     assert callbacks.failures == []
 
 
-async def test_the_extents_are_written_out_and_the_main_file_stays_small(tmp_path: Path) -> None:
+async def test_the_journal_and_wal_are_preallocated_and_the_database_stays_small(tmp_path: Path) -> None:
     storage = await SqliteStorage.open(tmp_path, NODE)
     for name, size in (("paxoskv.journal", 16 << 20), ("paxoskv.db-wal", 4_000_000)):
         assert (tmp_path / name).stat().st_size >= size
@@ -529,7 +527,7 @@ async def test_the_extents_are_written_out_and_the_main_file_stays_small(tmp_pat
     assert (tmp_path / "paxoskv.db").stat().st_size < 100_000
 
 
-async def test_trying_again_on_a_full_disk_holds_no_memory(
+async def test_retries_on_a_full_disk_do_not_accumulate_memory(
     sqlite_kit: Any, record_callbacks: Any, run_loop: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each retry holds up to a megabyte, and an idle node rarely collects garbage."""
@@ -578,7 +576,7 @@ def small_disk(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Path]
     try:
         yield at
     finally:
-        subprocess.run(["umount", "-l", at], check=True)  # lazily: after a failure something is still open
+        subprocess.run(["umount", "-l", at], check=True)  # Lazy, because a failed test leaves files open.
 
 
 counts_reads = pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="only Linux counts what a process reads")
@@ -589,7 +587,7 @@ def read_bytes() -> int:
 
 
 @counts_reads
-async def test_a_scan_of_large_records_reads_each_a_few_times_at_the_most(sqlite_kit: Any) -> None:
+async def test_a_scan_reads_each_large_record_a_bounded_number_of_times(sqlite_kit: Any) -> None:
     """Each page holds one record, so reading ahead would make the scan quadratic."""
     storage = await sqlite_kit.open()
     records = [(b"%03d" % number, bytes(1_000_000)) for number in range(40)]
@@ -719,17 +717,17 @@ def disk_with_free_space(tmp_path: Path) -> Iterator[Path]:
     try:
         yield at
     finally:
-        subprocess.run(["umount", "-l", at], check=True)  # lazily: after a failure something is still open
+        subprocess.run(["umount", "-l", at], check=True)  # Lazy, because a failed test leaves files open.
 
 
-async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
+async def test_a_wal_index_that_cannot_grow_counts_as_a_full_disk(
     disk_with_free_space: Path, tmp_path: Path, record_callbacks: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After a crash the WAL is as long as it was, and its index is made anew and short.
+    """After a crash the WAL keeps its length, but its index is rebuilt at the minimum size.
 
-    SQLite then writes into the WAL, cannot note it in the index, and says SQLITE_IOERR_SHMSIZE.
+    SQLite then writes to the WAL, fails to extend the index, and returns SQLITE_IOERR_SHMSIZE.
     """
-    # Longer than one page of the index covers, 4,062 frames.
+    # More than the 4,062 frames that one page of the index covers.
     monkeypatch.setattr(sqlite, "WAL_EXTENT_BYTES", 24 << 20)
     monkeypatch.setattr(health, "RETRY_S", 0.02)
     monkeypatch.setattr(write_queue, "CHECKPOINT_FRAMES", 1 << 30)
@@ -745,14 +743,14 @@ async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
         while True:
             file.write(bytes(4096))
     errors: list[int] = []
-    judge = storage._health.is_retryable
+    is_retryable = storage._health.is_retryable
 
-    def note(error: sqlite3.Error) -> bool:
+    def record_error(error: sqlite3.Error) -> bool:
         errors.append(error.sqlite_errorcode)
-        return judge(error)
+        return is_retryable(error)
 
-    monkeypatch.setattr(storage._health, "is_retryable", note)
-    # A checkpoint would start the WAL over, and so not need more of the index.
+    monkeypatch.setattr(storage._health, "is_retryable", record_error)
+    # A checkpoint would restart the WAL, so that the index would not need to grow.
     monkeypatch.setattr(storage.queue, "_request_checkpoint", lambda: None)
     write = asyncio.create_task(storage.write_records([(b"%d" % n, bytes(400_000)) for n in range(50)]))
     async with asyncio.timeout(5):
@@ -768,7 +766,7 @@ async def test_no_room_for_the_index_of_the_wal_is_a_full_disk(
 
 
 @pytest.mark.parametrize("room_bytes", [0, 16 * 1024])
-async def test_a_start_on_a_full_disk_is_refused_for_that_reason(small_disk: Path, room_bytes: int) -> None:
+async def test_startup_on_a_full_disk_reports_the_full_disk(small_disk: Path, room_bytes: int) -> None:
     """Recreating the WAL index fails with SQLITE_IOERR_SHMSIZE, which must not be reported as data loss.
 
     On a nearly full ext4 with 1 KiB blocks, it must not raise SIGBUS either.

@@ -72,7 +72,7 @@ uvloop.run(main())
 
 
 @pytest.mark.parametrize("reports", [1, 40, 700])
-async def test_after_sigkill_every_reported_row_is_there_in_order(
+async def test_every_acknowledged_row_survives_sigkill_in_order(
     tmp_path: Path, read_journal: Any, reports: int
 ) -> None:
     child = subprocess.Popen([sys.executable, "-c", WRITER, str(tmp_path)], stdout=subprocess.PIPE)
@@ -96,7 +96,7 @@ async def test_after_sigkill_every_reported_row_is_there_in_order(
     await storage.close()
 
 
-def test_a_process_with_a_hung_disk_can_end(tmp_path: Path) -> None:
+def test_a_process_with_a_hung_disk_can_exit(tmp_path: Path) -> None:
     script = (
         HEAD
         + """
@@ -118,7 +118,7 @@ say("end")
     assert done.returncode == 0
 
 
-async def test_another_process_is_named_by_its_pid(tmp_path: Path) -> None:
+async def test_the_lock_error_names_the_holders_pid(tmp_path: Path) -> None:
     script = HEAD + (
         "async def main():\n    await SqliteStorage.open(FOLDER, NODE)\n"
         "    say('open')\n    sys.stdin.read()\n    os._exit(0)\nasyncio.run(main())\n"
@@ -135,7 +135,7 @@ async def test_another_process_is_named_by_its_pid(tmp_path: Path) -> None:
         assert str(tmp_path) in str(refused.value)
     finally:
         child.communicate()
-    # The lock went with the process, though its file is still there.
+    # The process's exit released the lock, although the lock file remains.
     storage = await SqliteStorage.open(tmp_path, NODE)
     await storage.close()
 
@@ -155,7 +155,7 @@ def hanging_disk(tmp_path: Path) -> Iterator[tuple[Path, Callable[[bool], None]]
         at.mkdir()
         run("mkfs.ext4", "-q", image)
         run("mount", "-o", "loop", image, at)
-        ends.callback(run, "umount", "-l", at)  # lazily: the io_uring of a killed process outlives it
+        ends.callback(run, "umount", "-l", at)  # Lazy, because a killed process's io_uring outlives it.
         return at
 
     with contextlib.ExitStack() as ends:
@@ -202,7 +202,7 @@ def test_a_killed_process_holds_the_lock_until_its_last_write_completes(
         while in_flight.read_text().split()[1] == "0":
             time.sleep(0.001)
         child.kill()
-        # For much longer than a process takes to go, and a node to start.
+        # Check for much longer than a process takes to exit and a node to start.
         for _ in range(50):
             time.sleep(0.02)
             with pytest.raises(BlockingIOError):
@@ -285,12 +285,12 @@ uvloop.run(main())
 )
 
 
-# By a thread, where there is no io_uring.
+# Selects the thread backend, as on systems without io_uring.
 THREADED = "from paxoskv.storage import durable; durable.IO_URING = False\n"
 
 
 @pytest.mark.parametrize(
-    ("before", "change", "said"),
+    ("before", "change", "expected"),
     [
         ("", "storage.append(2, b'bad'); storage.append(3, b'queued')", "EIO"),
         (THREADED, "storage.append(2, b'bad'); storage.append(3, b'queued')", "EIO"),
@@ -300,7 +300,7 @@ THREADED = "from paxoskv.storage import durable; durable.IO_URING = False\n"
     ids=["of a commit", "of a commit by a thread", "of a change", "of a checkpoint"],
 )
 async def test_a_failed_fsync_ends_all_writing(
-    tmp_path: Path, before: str, change: str, said: str, read_journal: Any
+    tmp_path: Path, before: str, change: str, expected: str, read_journal: Any
 ) -> None:
     """The disk's contents are unknown after a failed fsync."""
     done = subprocess.run(
@@ -312,13 +312,13 @@ async def test_a_failed_fsync_ends_all_writing(
     )
     assert done.stdout.splitlines() == [
         "committed 1",
-        f"failed {said}",
+        f"failed {expected}",
         "StorageError",
         "commits 1",
     ], done.stderr
     storage = await SqliteStorage.open(tmp_path / "data", NODE)
     rows = await read_journal(storage)
-    # What was in flight when the fsync failed may have got through; nothing later, and nothing is missing.
+    # The row in flight at the failure may be durable. Earlier rows must be, and later ones must not.
     assert rows in ([b"good"], [b"good", b"bad"])
     await storage.close()
 
@@ -362,7 +362,7 @@ CHANGE = """asyncio.ensure_future(storage.remember_peer(2, 'uuid')).add_done_cal
 
 
 @pytest.mark.parametrize(
-    ("change", "number", "said"),
+    ("change", "number", "expected"),
     [
         (COMMIT, errno.EDQUOT, ["full True", "committed 1"]),
         (COMMIT, errno.EIO, ["failed EIO", "full False"]),
@@ -372,9 +372,9 @@ CHANGE = """asyncio.ensure_future(storage.remember_peer(2, 'uuid')).add_done_cal
     ids=["quota for a commit", "broken for a commit", "quota for a change", "broken for a change"],
 )
 def test_an_exceeded_quota_is_waited_out_and_a_broken_disk_is_not(
-    tmp_path: Path, change: str, number: int, said: list[str]
+    tmp_path: Path, change: str, number: int, expected: list[str]
 ) -> None:
-    """SQLite calls both SQLITE_IOERR_WRITE."""
+    """SQLite reports both as SQLITE_IOERR_WRITE."""
     shim = compiled_shim(WRITE_SHIM, tmp_path)
     done = subprocess.run(
         [sys.executable, "-c", WRITE.replace("CHANGE", change), str(tmp_path / "data")],
@@ -383,7 +383,7 @@ def test_an_exceeded_quota_is_waited_out_and_a_broken_disk_is_not(
         text=True,
         timeout=20,
     )
-    assert done.stdout.splitlines() == said, done.stderr
+    assert done.stdout.splitlines() == expected, done.stderr
 
 
 def test_every_acknowledgement_follows_a_write_and_an_fsync(tmp_path: Path) -> None:
@@ -440,7 +440,7 @@ def test_every_acknowledgement_follows_a_write_and_an_fsync(tmp_path: Path) -> N
         elif "pwrite64(" in line and "paxoskv.journal" in line and state:
             state = "written"
         elif ("fdatasync(" in line or "fsync(" in line) and "paxoskv.journal" in line and state == "written":
-            # The call begins here; where it is torn in two lines, its result comes in a second.
+            # strace may split a call over two lines, with the result in the second.
             state = "syncing" if "unfinished" in line else "synced"
         elif "sync resumed>" in line and state == "syncing":
             assert line.rstrip().endswith("= 0")

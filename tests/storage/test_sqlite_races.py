@@ -46,7 +46,7 @@ async def scan_all(storage: SqliteStorage, limit: int | None = None, heads: bool
     return found
 
 
-async def test_a_page_has_all_of_its_keys_though_their_records_grow_meanwhile(
+async def test_a_page_keeps_keys_whose_records_grow_during_the_scan(
     sqlite_kit: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Records that no longer fit into one load must not be treated as deleted."""

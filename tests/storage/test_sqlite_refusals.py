@@ -48,7 +48,7 @@ def execute(path: Path, *statements: str) -> None:
 
 
 def set_metadata(path: Path, name: str, value: int | str) -> None:
-    """A row of `meta`, with its checksum."""
+    """Write a row of `meta` with a valid checksum."""
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute(*schema.upsert_meta({name: value}))
         connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
@@ -103,7 +103,7 @@ CASES: dict[str, tuple[Callable[[Path], Any], str]] = {
     "only the journal is left": (lambda path: path.unlink(), "is missing, but paxoskv.journal exists"),
 }
 
-WAYS_OUT = ("replace it", "use another data directory", "Use another data directory", "Run the")
+REMEDIES = ("replace it", "use another data directory", "Use another data directory", "Run the")
 
 
 @pytest.mark.parametrize("case", CASES)
@@ -118,9 +118,9 @@ async def test_an_unusable_file_is_refused_untouched(folder: Path, case: str) ->
         message = str(refused.value)
         assert str(folder / datafile.FILE) in message
         assert what in message
-        assert any(way in message for way in WAYS_OUT), message
+        assert any(remedy in message for remedy in REMEDIES), message
         assert message.endswith(".")
-        assert len(message.splitlines()) == 1, "who shows the last line of the log shows all of it"
+        assert len(message.splitlines()) == 1, "the log's last line must hold the whole message"
         assert {name for name in os.listdir(folder) if name != datafile.LOCK} == files
         if before:
             assert contents(folder) == before
@@ -140,11 +140,11 @@ async def test_a_refusal_leaves_the_wal_untouched(folder: Path, tmp_path: Path) 
     with pytest.raises(StorageError, match="belongs to node 1"):
         await SqliteStorage.open(crashed, Identity("cluster-1", 2, "paxos", (1, 2, 3)))
     after = contents(crashed)
-    after.pop("paxoskv.db-shm", None)  # shared memory, without meaning over a start
+    after.pop("paxoskv.db-shm", None)  # The WAL index is rebuilt at every start.
     assert after == before
 
 
-async def test_an_older_epoch_is_refused(folder: Path) -> None:
+async def test_an_older_file_epoch_is_refused(folder: Path) -> None:
     storage = await SqliteStorage.open(folder, NODE)
     await storage.remember(lambda membership: membership.joined(founding=True).with_epoch(2))
     await storage.close()
@@ -168,7 +168,7 @@ async def test_a_corrupt_page_found_at_run_time_is_reported(folder: Path, monkey
         leaf = int.from_bytes(file.read(4), "big")
     storage = await SqliteStorage.open(folder, NODE)
     alter(path, (leaf - 1) * 4096, b"\xff" * 4096)
-    # The reader has the page in its cache from counting; another connection has not.
+    # Counting the records at startup left the page in the reader's cache.
     await storage._reader.connection.run("PRAGMA shrink_memory")
     with pytest.raises(StorageError, match=r"paxoskv\.db is damaged.*replace it"):
         await storage.load([b"%d-%d" % (a, b) for a in range(50) for b in range(4)])
@@ -193,7 +193,7 @@ async def test_a_broken_symlink_is_refused(tmp_path: Path) -> None:
 
 @pytest.fixture
 def read_only_mount(folder: Path, tmp_path: Path) -> Iterator[Path]:
-    """Permissions do not stop root, and tests often run as root; a read-only mount stops everybody."""
+    """Permissions do not stop root, and tests often run as root; a read-only mount stops root too."""
     at = tmp_path / "mount"
     at.mkdir()
     if os.geteuid() or subprocess.run(["mount", "--bind", folder, at], capture_output=True).returncode:
@@ -260,7 +260,7 @@ async def test_creation_is_atomic(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     await storage.close()
 
 
-async def test_a_missing_folder_is_made_with_its_parents(tmp_path: Path) -> None:
+async def test_a_missing_directory_is_created_with_its_parents(tmp_path: Path) -> None:
     storage = await SqliteStorage.open(tmp_path / "a" / "b c?#%", NODE)
     await storage.close()
     assert (tmp_path / "a" / "b c?#%" / datafile.FILE).exists()

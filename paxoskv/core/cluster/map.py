@@ -80,7 +80,7 @@ class ClusterMap(Struct, frozen=True, array_like=True):
     version_floor: _Count = 0
     """Once a move that sets this has finished, all writes get higher versions. A restore raises it."""
     config_epoch: _Count = 0
-    """The last epoch of cluster.toml that has been applied."""
+    """The last file epoch (from cluster.toml) that has been applied."""
 
     @classmethod
     def initial(cls, members: Iterable[Member], replicas: int = 0, config_epoch: int = 0) -> "ClusterMap":

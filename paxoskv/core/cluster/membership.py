@@ -22,7 +22,7 @@ class Identity:
     nodes: tuple[int, ...]
     """The nodes in cluster.toml, ascending."""
     epoch: int = 1
-    """The epoch in cluster.toml."""
+    """The file epoch: `epoch` in cluster.toml."""
 
 
 def named(nodes: Iterable[int]) -> str:
@@ -39,7 +39,7 @@ class Membership:
     """The membership as stored by one node."""
 
     epoch: int
-    """The epoch of the newest cluster.toml of this node that has taken effect."""
+    """The file epoch of this node's newest cluster.toml that has taken effect."""
     nodes: tuple[int, ...]
     """The members at map epoch 0. Peers must have the same list."""
     voters: tuple[int, ...]
@@ -103,7 +103,7 @@ class Membership:
         return self
 
     def with_epoch(self, epoch: int) -> "Membership":
-        """Return the membership after the cluster has applied a cluster.toml of this epoch."""
+        """Return the membership after the cluster has applied a cluster.toml with this file epoch."""
         return replace(self, epoch=max(self.epoch, epoch))
 
     def relisted(self, nodes: tuple[int, ...], first_map: bytes, source: int) -> "Membership":

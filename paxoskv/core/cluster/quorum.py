@@ -19,7 +19,7 @@ def is_majority(members: Collection[int], nodes: Container[int]) -> bool:
 
 
 def spare_votes(members: Collection[int], nodes: Container[int]) -> int:
-    """Return how many members `nodes` can lose and still be a majority. Negative if they are none."""
+    """Return how many members `nodes` can lose and still be a majority. Negative if they are not one."""
     return _count(members, nodes) - majority(members)
 
 

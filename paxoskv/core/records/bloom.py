@@ -7,7 +7,7 @@ from typing import Final
 from zlib import crc32
 
 _WORDS_MIN: Final = 128
-_KEYS_OF_A_WORD: Final = 2
+_KEYS_PER_WORD: Final = 2
 # Prime, so that the bit pattern is independent of the word index.
 _PATTERNS_COUNT: Final = 4093
 
@@ -38,19 +38,19 @@ class BloomFilter:
         """Approximate number of distinct keys added."""
         self._expected = expected
         self._layers: list[array[int]] = []
-        self._room = 0
+        self._capacity = 0
 
     def _grow(self) -> None:
-        words = max(_WORDS_MIN, -(-max(self._expected, self._room) // _KEYS_OF_A_WORD))
+        words = max(_WORDS_MIN, -(-max(self._expected, self._capacity) // _KEYS_PER_WORD))
         words += words % _PATTERNS_COUNT == 0
         self._layers.append(array("Q", [0]) * words)
-        self._room += words * _KEYS_OF_A_WORD
+        self._capacity += words * _KEYS_PER_WORD
 
     def add(self, keys: Iterable[bytes]) -> None:
         """Add keys to the filter."""
         for key in keys:
             if key not in self:
-                if self.count == self._room:
+                if self.count == self._capacity:
                     self._grow()
                 self.count += 1
                 layer, hashed = self._layers[-1], crc32(key)

@@ -176,14 +176,14 @@ class RecordCache(Generic[RecordT]):
         """Do a bounded amount of eviction while the cache is over its limit or has too many negative entries."""
         clock = self._clock
         # One iteration can add thousands of records, so the pace grows with the excess.
-        too_many = max(0, self.bytes - self.cache_bytes) // (self.mean_bytes or 1)
+        excess = max(0, self.bytes - self.cache_bytes) // (self.mean_bytes or 1)
         # Near the limit, evict negative entries first to keep the cache complete.
-        spares = self.complete and self.bytes * 8 < self.cache_bytes * 9
-        for _ in range(min(_HAND_RECORDS + too_many // 2, _HAND_RECORDS_MAX, len(clock))):
+        negatives_first = self.complete and self.bytes * 8 < self.cache_bytes * 9
+        for _ in range(min(_HAND_RECORDS + excess // 2, _HAND_RECORDS_MAX, len(clock))):
             if self.bytes <= self.cache_bytes:
                 if self.negative_entries <= NEGATIVE_MAX or self.negative_entries * 4 <= len(self.resident):
                     return
-                spares = True
+                negatives_first = True
             record = clock.popleft()
             if record.state > CLEAN:
                 record.used = False
@@ -194,7 +194,7 @@ class RecordCache(Generic[RecordT]):
                 record.used
                 or record.busy
                 or record.key in self.awaited
-                or (spares and self.negative_entries and not is_negative)
+                or (negatives_first and self.negative_entries and not is_negative)
                 or self.is_uncommitted(record)
             ):
                 record.used = False

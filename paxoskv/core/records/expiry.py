@@ -48,28 +48,28 @@ class ExpiryScheduler:
         self._expiry_of = expiry_of
         self._get = get
         self._wheel = TimerWheel(_SLOT_S * pace, context.capacity.timer_wheel_bytes)
-        self._inner = InternalReply(self._answered)
+        self._reply = InternalReply(self._answered)
         self._in_flight = 0
         self._written = 0
         """Number of expiring writes since the last batch."""
-        self._was_short = False
+        self._was_behind = False
         """Whether keys were still due after the last batch."""
 
     def written(self, key: bytes, expires_at: int) -> None:
         """Schedule a newly written key for which this node is responsible."""
         self._written += 1
-        self._plan(key, expires_at)
+        self._schedule(key, expires_at)
 
     def found(self, key: bytes, expires_at: int) -> bool:
         """Schedule a key that the sweep found. Return True if it has expired and was not scheduled yet."""
         if expires_at > self._context.wall_ms:
-            self._plan(key, expires_at)
+            self._schedule(key, expires_at)
             return False
         is_new = key not in self._wheel
-        self._wheel.add(key, self._context.now, in_any_case=True)
+        self._wheel.add(key, self._context.now, force=True)
         return is_new
 
-    def _plan(self, key: bytes, expires_at: int) -> None:
+    def _schedule(self, key: bytes, expires_at: int) -> None:
         left_s = (expires_at - self._context.wall_ms) / 1000
         if left_s < _SOON_S:
             self._wheel.add(key, self._context.now + (left_s if left_s > 0 else 0.0))
@@ -79,7 +79,7 @@ class ExpiryScheduler:
         if self._in_flight > _STRAGGLERS:
             return
         context = self._context
-        left = min(_BATCH + self._written, _BATCH_MAX) if self._was_short else _BATCH
+        left = min(_BATCH + self._written, _BATCH_MAX) if self._was_behind else _BATCH
         loads = max(_LOADS, _LOAD_BYTES // (self._records.stored_bytes or _LOAD_BYTES))
         while loads > 0 and (keys := self._wheel.take(context.now, min(left, _BATCH))):
             left -= len(keys)
@@ -92,10 +92,10 @@ class ExpiryScheduler:
                     context.background += 1
                     self._in_flight += 1
                     self.counters["swept_keys"] += 1
-                    self._get(Operation(GET, key, deadline=context.now + _TIMEOUT_S, reply=self._inner))
+                    self._get(Operation(GET, key, deadline=context.now + _TIMEOUT_S, reply=self._reply))
                 elif expires_at:
-                    self._plan(key, expires_at)
-        self._written, self._was_short = 0, self.is_behind
+                    self._schedule(key, expires_at)
+        self._written, self._was_behind = 0, self.is_behind
 
     def _answered(self, operation: Operation, result: Result) -> None:
         """Finish a read. After a failure, the sweep finds the key again."""

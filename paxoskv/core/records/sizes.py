@@ -4,7 +4,7 @@ from typing import Final
 from zlib import crc32
 
 LARGE_RECORD_BYTES: Final = 16 * 1024
-# About 6 MB of hints, which covers at least a gigabyte of values.
+# About 6 MB of size entries, which cover at least a gigabyte of values.
 _REMEMBERED_MAX: Final = 65_536
 _SAMPLES_MAX: Final = 256
 

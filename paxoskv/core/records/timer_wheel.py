@@ -11,7 +11,7 @@ _NEVER: Final = float("inf")
 
 
 class TimerWheel:
-    """Times are seconds, rounded up to multiples of `slot_s`, so that what is due comes in batches."""
+    """Times are seconds, rounded up to multiples of `slot_s`, so that keys fall due in batches."""
 
     def __init__(self, slot_s: float, bytes_max: int) -> None:
         self._slot_s = slot_s
@@ -24,8 +24,8 @@ class TimerWheel:
     def __contains__(self, key: bytes) -> bool:
         return key in self._slot_of
 
-    def add(self, key: bytes, moment: float, in_any_case: bool = False) -> None:
-        """Schedule or reschedule a key. When the wheel is full, a new key is dropped unless `in_any_case`."""
+    def add(self, key: bytes, moment: float, force: bool = False) -> None:
+        """Schedule or reschedule a key. When the wheel is full, a new key is dropped unless `force`."""
         number = ceil(moment / self._slot_s)
         slot, before = self._slots.get(number), self._slot_of.get(key)
         if before is not None:
@@ -34,7 +34,7 @@ class TimerWheel:
             del before[key]
             if len(before) in _SHRINK_AT:
                 _shrink(before)
-        elif self._bytes_left > 0 or in_any_case:
+        elif self._bytes_left > 0 or force:
             self._bytes_left -= ENTRY_BYTES + len(key)
         else:
             return

@@ -65,7 +65,7 @@ class View:
             for index, entry in enumerate(message.entries, message.previous_index + 1):
                 offset = index - self.base
                 if offset > 0 and (offset >= len(terms) or terms[offset] != entry.term):
-                    assert offset <= len(terms), f"entry {index} is journaled behind a gap"
+                    assert offset <= len(terms), f"entry {index} is journaled after a gap"
                     del terms[offset:]
                     terms.append(entry.term)
         elif isinstance(message, Install):
@@ -221,7 +221,7 @@ class Properties:
         known.committed = max(known.committed, log.committed)
         if machine.applied <= known.applied:
             return
-        assert machine.applied <= log.committed, f"node {node} applies what is not committed"
+        assert machine.applied <= log.committed, f"node {node} applies an uncommitted entry"
         resident = engine.records.resident
         for index in range(max(known.applied + 1, known.log.base + 1), machine.applied + 1):
             for key in self._entries[index, self._chosen[index]][2]:

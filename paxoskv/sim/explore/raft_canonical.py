@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 _PAST_S: Final = 4.0
 
 # Messages that a node in a later term ignores.
-_OF_ONE_TERM: Final = (
+_TERM_BOUND: Final = (
     messages.Appended,
     messages.Rejected,
     messages.Vote,
@@ -128,7 +128,7 @@ _NODE: Final = frozenset(("vote", "leader", "target"))
 _NODES: Final = frozenset(("_voters", "_notify"))
 _BY_NODE: Final = frozenset(("_incarnations", "followers", "sessions", "_sessions"))
 # Lists of tuples that start with a node id.
-_OF_NODES: Final = frozenset(("_held", "_early", "_requests", "requests"))
+_NODE_TUPLES: Final = frozenset(("_held", "_early", "_requests", "requests"))
 
 
 class _Walk(Walk):
@@ -160,12 +160,15 @@ class _Walk(Walk):
         if name in _TIMES:
             return self._time(value)
         if name in _SEQUENCES:
-            return self._turn(value)
+            return self._relative_sequence(value)
         if name == "_appended":
-            return tuple([(self._turn(sequence), index) for sequence, index in value])
+            return tuple([(self._relative_sequence(sequence), index) for sequence, index in value])
         if name == "_stored":
             return tuple(
-                [(self._turn(sequence), self.names[peer], self.of(answer)) for sequence, peer, answer in value]
+                [
+                    (self._relative_sequence(sequence), self.names[peer], self.of(answer))
+                    for sequence, peer, answer in value
+                ]
             )
         if name in _NODE and type(value) is int:
             return self.names[value]
@@ -173,14 +176,14 @@ class _Walk(Walk):
             return self.nodes(value)
         if name in _BY_NODE:
             return self.by_node(value)
-        if name in _OF_NODES and type(value) is not dict:
+        if name in _NODE_TUPLES and type(value) is not dict:
             return tuple([(self.names[node], *map(self.of, rest)) for node, *rest in value])
         return self.of(value)
 
     def _time(self, at: float) -> float:
         return max(at - self._now, -_PAST_S)
 
-    def _turn(self, sequence: int) -> int:
+    def _relative_sequence(self, sequence: int) -> int:
         """Distance from the last durable sequence number, or 0 if already durable."""
         return max(0, sequence - self._durable)
 
@@ -227,9 +230,13 @@ def prune(world: "RaftWorld") -> None:
 def _envelope(frame: bytes) -> tuple[int, int, int | None]:
     """Return the sender's and recipient's incarnations, and the last term in which the frame matters, if any."""
     header, encoded = _opened(frame)
-    said = [raft.CODEC.decode(message) for message in encoded]
-    bounded = all(isinstance(message, _OF_ONE_TERM) for message in said)
-    return header.incarnation, header.recipient_incarnation, max(message.term for message in said) if bounded else None
+    decoded = [raft.CODEC.decode(message) for message in encoded]
+    bounded = all(isinstance(message, _TERM_BOUND) for message in decoded)
+    return (
+        header.incarnation,
+        header.recipient_incarnation,
+        max(message.term for message in decoded) if bounded else None,
+    )
 
 
 def _opened(frame: bytes) -> tuple[peer.Header, Sequence[bytes]]:
@@ -237,7 +244,7 @@ def _opened(frame: bytes) -> tuple[peer.Header, Sequence[bytes]]:
 
 
 @lru_cache(maxsize=100_000)
-def _said(frame: bytes) -> tuple[object, ...]:
+def _frame_content(frame: bytes) -> tuple[object, ...]:
     """Return a frame's content without sender and recipient. Messages name only origins, which are never permuted."""
     header, encoded = _opened(frame)
     return header.incarnation, header.recipient_incarnation, *encoded
@@ -245,10 +252,10 @@ def _said(frame: bytes) -> tuple[object, ...]:
 
 def identity(world: "RaftWorld") -> bytes:
     """Return a digest shared by all states that are equivalent up to a permutation of node ids."""
-    return min([_named(world, names) for names in world.namings])
+    return min([_digest_under(world, names) for names in world.namings])
 
 
-def _named(world: "RaftWorld", names: Naming) -> bytes:
+def _digest_under(world: "RaftWorld", names: Naming) -> bytes:
     """Return the state's digest under one permutation."""
     nodes = []
     for number in sorted(world.nodes, key=names.__getitem__):
@@ -262,13 +269,15 @@ def _named(world: "RaftWorld", names: Naming) -> bytes:
                 find_form(world, number, names),
             )
         )
-    frames = sorted([(names[source], names[target], _said(frame)) for source, target, frame in world.frames])
+    frames = sorted([(names[source], names[target], _frame_content(frame)) for source, target, frame in world.frames])
     rest = (world.losses, world.duplicates, world.crashes, world.ticks, world.timeouts, sorted(world.next.items()))
-    return digest((rest, world.operators(), history(world.events), nodes, frames, _known(world.past(), names)))
+    return digest(
+        (rest, world.operators(), history(world.events), nodes, frames, _checker_history(world.past(), names))
+    )
 
 
 @lru_cache(maxsize=10_000)
-def _known(past: bytes, names: Naming) -> Any:
+def _checker_history(past: bytes, names: Naming) -> Any:
     """Return the part of the checker's history that can affect future checks.
 
     Journal contents and a leader's log length are omitted, because engine and disk state imply them.
@@ -278,8 +287,8 @@ def _known(past: bytes, names: Naming) -> Any:
     for number, node in properties._nodes.items():
         disk = node.disk
         led = None if node.led is None else node.led[0]
-        disk_says = (disk.base, disk.term, names[disk.vote], disk._terms)
-        nodes.append((names[number], *disk_says, led, node.committed, node.applied))
+        disk_state = (disk.base, disk.term, names[disk.vote], disk._terms)
+        nodes.append((names[number], *disk_state, led, node.committed, node.applied))
     trials = properties._pre_votes.items()
     return (
         sorted(nodes),

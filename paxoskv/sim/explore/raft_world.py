@@ -86,7 +86,7 @@ class RaftWorld(World):
 
     @staticmethod
     def fixed(bounds: Bounds) -> Collection[int]:
-        return {node for node, _ in bounds.operations} | _LED[bounds.begin]
+        return {node for node, _ in bounds.operations} | _PAST_LEADERS[bounds.begin]
 
     def passing(self) -> Iterator[Step]:
         for number in self.nodes:
@@ -115,13 +115,13 @@ class RaftWorld(World):
 
     def expire(self, number: int) -> None:
         """Advance time by an election timeout and fire this node's timer."""
-        self._pass(ELECTION_S, number)
+        self._advance_time(ELECTION_S, number)
 
     def beat(self, number: int) -> None:
         """Advance time by a heartbeat interval and fire this node's timer."""
-        self._pass(HEARTBEAT_S, number)
+        self._advance_time(HEARTBEAT_S, number)
 
-    def _pass(self, seconds: float, number: int) -> None:
+    def _advance_time(self, seconds: float, number: int) -> None:
         self.now += seconds
         for node in self.nodes.values():
             # Advance every clock so that no node detects a process pause.
@@ -233,7 +233,7 @@ def _earlier_term(world: RaftWorld) -> None:
     world.frames = [frame for frame in world.frames if frame[1] == 2]
 
 
-_LED: Final = {"cold": set[int](), "elected": {1}, "earlier-term": {1, 3}}
+_PAST_LEADERS: Final = {"cold": set[int](), "elected": {1}, "earlier-term": {1, 3}}
 """Past leaders in each initial state. The checker remembers them, so their ids are not permuted."""
 
 BEGINNINGS: Final[dict[str, Callable[[RaftWorld], None]]] = {

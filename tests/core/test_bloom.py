@@ -1,4 +1,4 @@
-"""The filter of keys that storage has."""
+"""The Bloom filter of stored keys."""
 
 import pickle
 
@@ -8,7 +8,7 @@ from paxoskv.core.records.bloom import BloomFilter, StoredKeys
 
 
 @pytest.mark.slow
-def test_what_it_was_given_it_knows_however_much_that_is() -> None:
+def test_a_growing_filter_has_no_false_negatives() -> None:
     known = BloomFilter()
     keys = [b"key %d" % number for number in range(300_000)]
     for begin in range(0, len(keys), 1000):
@@ -18,8 +18,8 @@ def test_what_it_was_given_it_knows_however_much_that_is() -> None:
 
 
 @pytest.mark.slow
-def test_it_does_not_grow_with_keys_that_it_knows() -> None:
-    """Each checkpoint writes what has changed again."""
+def test_adding_known_keys_does_not_grow_the_filter() -> None:
+    """Every checkpoint adds its dirty keys, most of which are already in the filter."""
     known = BloomFilter()
     keys = [b"key %d" % number for number in range(10_000)]
     known.add(keys)
@@ -29,7 +29,7 @@ def test_it_does_not_grow_with_keys_that_it_knows() -> None:
     assert len(pickle.dumps(known)) == size
 
 
-def test_it_takes_few_others_for_known() -> None:
+def test_the_false_positive_rate_is_low() -> None:
     known = BloomFilter(60_000)
     known.add([b"key %d" % number for number in range(60_000)])
     assert sum([b"other %d" % number in known for number in range(10_000)]) < 30
@@ -37,15 +37,15 @@ def test_it_takes_few_others_for_known() -> None:
     assert sum([b"other %d" % number in known for number in range(10_000)]) < 100
 
 
-def test_and_still_few_when_it_has_grown_from_nothing() -> None:
-    """Every fifth new key was looked for on the disk, and so nearly every batch of them waited for it."""
+def test_the_false_positive_rate_stays_low_after_growing_from_empty() -> None:
+    """One false positive makes a whole batch of new keys wait for the disk."""
     known = BloomFilter()
     for begin in range(0, 200_000, 100):
         known.add([b"key %d" % number for number in range(begin, begin + 100)])
     assert sum([b"key %d" % number in known for number in range(200_000, 210_000)]) < 200
 
 
-def test_keys_that_come_and_go_take_no_more_and_more_memory() -> None:
+def test_memory_stays_bounded_under_key_churn() -> None:
     stored = StoredKeys(0, 1000)
     for first in range(0, 50_000, 500):
         stored.renew_if_stale()
@@ -57,9 +57,9 @@ def test_keys_that_come_and_go_take_no_more_and_more_memory() -> None:
     assert len(pickle.dumps(stored)) < 20_000
 
 
-def test_what_is_saved_behind_the_back_of_a_list_is_known() -> None:
+def test_a_key_saved_during_a_listing_is_in_the_new_filter() -> None:
     stored = StoredKeys(0, 0)
-    assert not stored.lacks(b"a"), "nothing is known yet"
+    assert not stored.lacks(b"a"), "no listing has finished yet"
     stored.listed([b"gone"], True)
     stored.saving([], 1)
     stored.renew_if_stale()
