@@ -29,6 +29,7 @@ def test_adding_known_keys_does_not_grow_the_filter() -> None:
     assert len(pickle.dumps(known)) == size
 
 
+@pytest.mark.extended
 def test_the_false_positive_rate_is_low() -> None:
     known = BloomFilter(60_000)
     known.add([b"key %d" % number for number in range(60_000)])
@@ -37,6 +38,7 @@ def test_the_false_positive_rate_is_low() -> None:
     assert sum([b"other %d" % number in known for number in range(10_000)]) < 100
 
 
+@pytest.mark.extended
 def test_the_false_positive_rate_stays_low_after_growing_from_empty() -> None:
     """One false positive makes a whole batch of new keys wait for the disk."""
     known = BloomFilter()

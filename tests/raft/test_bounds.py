@@ -30,6 +30,7 @@ def test_proposals_per_iteration_are_bounded() -> None:
     assert all(cluster.result(put) is not None for put in asked)
 
 
+@pytest.mark.extended
 def test_forwarded_bytes_are_bounded() -> None:
     cluster = Cluster(3)
     cluster.elect(1)

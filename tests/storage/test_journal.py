@@ -113,6 +113,7 @@ def run_random_crashes(path: Path, seed: int) -> int:
 
 
 @pytest.mark.interpreted
+@pytest.mark.extended
 def test_acknowledged_groups_survive_random_crashes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "EXTENT_BYTES", 8 * BLOCK_BYTES)
     monkeypatch.setattr(journal, "PART_BYTES", 5 * BLOCK_BYTES)

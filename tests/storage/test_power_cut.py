@@ -106,6 +106,7 @@ async def test_nothing_is_lost_by_a_power_cut_during_compaction(shim: Path, tmp_
     assert [problem async for problem in problems_after_cuts(disk, set(cuts), tmp_path / "after")] == []
 
 
+@pytest.mark.extended
 def test_after_a_kill_the_wal_is_synced_before_its_index_is_rebuilt(shim: Path, tmp_path: Path) -> None:
     """Otherwise a cut could leave an index with a commit that the disk never had, and the node would be refused."""
     disk = Disk(tmp_path / "disk")

@@ -25,6 +25,8 @@ from paxoskv.storage import (
 )
 from paxoskv.storage.sqlite import SqliteStorage
 
+pytestmark = pytest.mark.extended
+
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 PAGE = schema.PAGE_BYTES
 RECORDS = {b"key %02d" % n: b"record %02d " % n * (n + 1) for n in range(40)} | {b"long": bytes(range(256)) * 80}

@@ -26,6 +26,8 @@ from paxoskv.core.errors import StorageError
 from paxoskv.storage import maintenance
 from paxoskv.storage.sqlite import SqliteStorage
 
+pytestmark = pytest.mark.extended
+
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 
 HEAD = """

@@ -12,20 +12,25 @@ import pytest
 
 from paxoskv.core.cluster.membership import Identity
 from paxoskv.core.errors import StorageError
-from paxoskv.storage import datafile, fsync, integrity, schema, sqlite
+from paxoskv.storage import datafile, fsync, integrity, journal, schema, sqlite
 from paxoskv.storage.sqlite import SqliteStorage
 
 NODE = Identity("cluster-1", 1, "paxos", (1, 2, 3))
 
 
-@pytest.fixture
-async def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A cleanly closed data directory with 50 rows and 200 records."""
+@pytest.fixture(autouse=True)
+def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite, "WAL_EXTENT_BYTES", 1 << 18)
+    monkeypatch.setattr(journal, "EXTENT_BYTES", 1 << 18)
+
+
+@pytest.fixture
+async def folder(tmp_path: Path) -> Path:
+    """A cleanly closed data directory with 50 rows and 200 records."""
     storage = await SqliteStorage.open(tmp_path / "data", NODE)
     for sequence in range(50):
         storage.append(sequence, bytes(2000))
-        await storage.write_records([(b"%d-%d" % (sequence, n), bytes(500)) for n in range(4)])
+    await storage.write_records([(b"%d-%d" % (a, b), bytes(500)) for a in range(50) for b in range(4)])
     await storage.close()
     return tmp_path / "data"
 
@@ -205,6 +210,7 @@ def read_only_mount(folder: Path, tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["umount", at], check=True)
 
 
+@pytest.mark.extended
 async def test_a_read_only_folder_is_refused(read_only_mount: Path) -> None:
     with pytest.raises(StorageError, match=r"cannot be used|may not be used") as refused:
         await SqliteStorage.open(read_only_mount, NODE)
