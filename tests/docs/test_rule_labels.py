@@ -11,7 +11,7 @@ from pathlib import Path
 from harness.manual import REPOSITORY
 
 LABEL = r"[A-Z][0-9]{1,2}"
-CITING_FILES = ("paxoskv/**/*.py", "tests/**/*.py", "tests/scenarios/**/*.txt", "tests/raft/**/*.txt")
+CITING_FILES = ("paxoskv/**/*.py", "tests/**/*.py", "tests/scenarios/**/*.txt", "tests/raft/**/*.txt", "docs/**/*.md")
 
 
 def read_files(*patterns: str) -> dict[Path, str]:

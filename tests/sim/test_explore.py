@@ -388,7 +388,7 @@ def test_search_finds_a_counterexample_for_raft_mutants(name: str, bounds: Bound
 def test_a_violation_in_the_initial_state_is_reported() -> None:
     with planted(next(mutant for mutant in RAFT if mutant.name == "entry acknowledged before its commit")):
         found = explore(Bounds((), mode="raft"))
-    assert "(D1)" in found.violation
+    assert "(L6)" in found.violation
     assert found.trace == ["on the way to where the search begins"]
 
 

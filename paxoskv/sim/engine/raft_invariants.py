@@ -238,7 +238,7 @@ class Properties:
                 if isinstance(message, Appended):
                     held = known.log.term_at(message.match)
                     stored = held is None or disk.holds(message.match, held)
-                    assert stored, f"(D1) node {node} acknowledges entry {message.match}, which is not on its disk"
+                    assert stored, f"(L6) node {node} acknowledges entry {message.match}, which is not on its disk"
                 elif isinstance(message, VoteRequest) and not (message.is_pre_vote or message.by_transfer):
                     asked = {node, *self._pre_votes.get((node, message.term), ())}
                     assert is_quorum(engine.context.voters, asked), (
