@@ -29,7 +29,7 @@ class Scan(NamedTuple):
     """Inclusive start key. The record under the empty key is never returned."""
     end: bytes | None
     """Exclusive end key, or None for no bound."""
-    floor: bytes
+    record_min: bytes
     """Return only records whose bytes compare at or above these."""
     number: int
     """Request id, passed back to `scanned`."""

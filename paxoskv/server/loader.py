@@ -50,7 +50,7 @@ class Loader:
 
     async def scan(self, scan: Scan) -> None:
         """Read one page of a key range."""
-        records, after = await self._storage.scan(scan.start, scan.end, scan.floor, scan.limit, scan.heads)
+        records, after = await self._storage.scan(scan.start, scan.end, scan.record_min, scan.limit, scan.heads)
         self._engine.scanned(scan.number, records, after, self._context.now())
         self._wake()
 

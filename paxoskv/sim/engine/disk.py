@@ -168,7 +168,7 @@ class Disk:
             )
             looked = keys[: _SCAN_RECORDS if scan.limit is None else min(scan.limit, _SCAN_RECORDS)]
             most = HEAD_BYTES if scan.heads else None
-            found = [(key, self.records[key][:most]) for key in looked if self.records[key] >= scan.floor]
+            found = [(key, self.records[key][:most]) for key in looked if self.records[key] >= scan.record_min]
             last = looked[-1] if len(looked) < len(keys) else None
             self._slowly(_SLOW_READ_PROBABILITY, then, scan.number, found, last)
 

@@ -164,9 +164,11 @@ class _TimedStorage(MemoryStorage):
                 yield keys[start : start + self.drive.page_rows]
 
     async def scan(
-        self, start: bytes, end: bytes | None, floor: bytes, limit: int | None = None, heads: bool = False
+        self, start: bytes, end: bytes | None, record_min: bytes, limit: int | None = None, heads: bool = False
     ) -> tuple[list[tuple[bytes, bytes]], bytes | None]:
         await self._wait(READS)
-        page = await super().scan(start, end, floor, min(limit or self.drive.page_rows, self.drive.page_rows), heads)
+        page = await super().scan(
+            start, end, record_min, min(limit or self.drive.page_rows, self.drive.page_rows), heads
+        )
         await self._wait(READS)
         return page
