@@ -113,7 +113,7 @@ def read_identity(path: Path) -> Identity:
     integrity.read_header_format(path)
     meta = integrity.check_content(path, path.stat().st_size, None)
     membership = Membership.from_metadata(meta)
-    return Identity(meta["cluster"], meta["node"], meta["mode"], membership.nodes, membership.epoch)
+    return Identity(meta["cluster"], meta["node"], meta["mode"], membership.nodes, membership.file_epoch)
 
 
 def read_journal(path: Path, meta: Mapping[str, Any]) -> Journal:

@@ -70,7 +70,7 @@ class MemoryStorage:
         if disk.identity is None or disk.membership is None:
             disk.membership = Membership.of_new_disk(identity)
         else:
-            former = replace(disk.identity, nodes=identity.nodes, epoch=identity.epoch)
+            former = replace(disk.identity, nodes=identity.nodes, file_epoch=identity.file_epoch)
             objection = disk.membership.check_change(identity)
             if former != identity or objection is not None:
                 raise StorageError(f"the disk in memory belongs to {disk.identity}, not {identity}. Use another.")

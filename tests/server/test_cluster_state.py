@@ -184,7 +184,7 @@ async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypat
 
 
 def take_list_from_file(self, identity):
-    return self if self.pinned else dataclasses.replace(self, epoch=identity.epoch, nodes=identity.nodes)
+    return self if self.pinned else dataclasses.replace(self, file_epoch=identity.file_epoch, nodes=identity.nodes)
 
 
 CHANGES_BY_RESTART = MethodMutant(

@@ -31,7 +31,7 @@ def test_raft_mode_refuses_replicas():
 
 def test_a_pinned_node_takes_only_addresses_from_the_file():
     pinned = Membership.from_metadata(NEW_DISK.joined(True).pin(SHARDED.encode()).to_metadata())
-    moved = pinned.with_file(Identity("c", 1, "paxos", (1, 2, 3, 5), epoch=2))
+    moved = pinned.with_file(Identity("c", 1, "paxos", (1, 2, 3, 5), file_epoch=2))
     found = first_map(file_of(1, 2, 3, 5, replicas=1, epoch=2, port=7), moved)
     assert moved.nodes == found.ids == (1, 2, 3, 4)
     assert layout_digest(found) == layout_digest(SHARDED)
@@ -48,7 +48,7 @@ def test_fully_replicated_data_is_sharded_only_by_a_move(epoch):
 
 def test_an_unpinned_voter_keeps_its_members_and_plans_a_move_to_the_file():
     file = file_of(1, 2, 3, 5, epoch=2)
-    found = first_map(file, NEW_DISK.joined(True).with_file(Identity("c", 1, "paxos", (1, 2, 3, 5), epoch=2)))
+    found = first_map(file, NEW_DISK.joined(True).with_file(Identity("c", 1, "paxos", (1, 2, 3, 5), file_epoch=2)))
     assert found.ids == (1, 2, 3, 4)
     assert [member.id for member in move_plan.from_file(found, file, {5: "disk"}, found.ids).members] == [1, 2, 3, 5]
 

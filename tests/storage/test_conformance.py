@@ -81,10 +81,11 @@ async def test_a_disk_keeps_its_nodes_and_its_highest_applied_file_epoch(kit: An
     await storage.remember(lambda membership: membership.joined(founding=True))
     await asyncio.gather(*[storage.remember(lambda m, voter=voter: m.with_voter(voter)) for voter in (2, 3)])
     await storage.close()
-    later = Identity("cluster-1", 1, "paxos", (1, 2, 4), epoch=2)
+    later = Identity("cluster-1", 1, "paxos", (1, 2, 4), file_epoch=2)
     storage = await kit.open(later)
-    assert (storage.membership.epoch, storage.membership.nodes, storage.membership.voters) == (1, (1, 2, 3), (2, 3))
-    await storage.remember(lambda membership: membership.with_epoch(2))
+    stored = storage.membership
+    assert (stored.file_epoch, stored.nodes, stored.voters) == (1, (1, 2, 3), (2, 3))
+    await storage.remember(lambda membership: membership.with_file_epoch(2))
     await kit.crash(storage)
     with pytest.raises(StorageError):
         await kit.open(Identity("cluster-1", 1, "paxos", (1, 2, 3)))
@@ -106,7 +107,7 @@ async def test_the_commit_count_never_resets(kit: Any, record_callbacks: Any) ->
 
 
 async def test_a_new_disk_joins_an_existing_cluster_once(kit: Any) -> None:
-    newcomer = Identity("cluster-1", 4, "paxos", (1, 2, 4), epoch=2)
+    newcomer = Identity("cluster-1", 4, "paxos", (1, 2, 4), file_epoch=2)
     storage = await kit.open(newcomer)
     await kit.crash(storage)
     storage = await kit.open(newcomer)

@@ -24,11 +24,11 @@ def test_no_file_changes_a_node_that_may_have_voted(membership: Membership, edit
 
 def test_a_node_that_has_met_no_voter_follows_any_file() -> None:
     changed = NEW.with_file(identity(2, 1, 2, 4))
-    assert (changed.epoch, changed.nodes, changed.joining) == (2, (1, 2, 4), True)
+    assert (changed.file_epoch, changed.nodes, changed.joining) == (2, (1, 2, 4), True)
 
 
 def test_a_file_older_than_an_applied_one_is_refused() -> None:
-    applied = VOTER.with_epoch(4).with_epoch(2)
+    applied = VOTER.with_file_epoch(4).with_file_epoch(2)
     assert applied.check_change(identity(4, 1, 2, 3)) is None
     assert "used with epoch 4, and its cluster.toml has epoch 3" in applied.check_change(identity(3, 1, 2, 3))[0]
 

@@ -151,7 +151,7 @@ async def test_a_refusal_leaves_the_wal_untouched(folder: Path, tmp_path: Path) 
 
 async def test_an_older_file_epoch_is_refused(folder: Path) -> None:
     storage = await SqliteStorage.open(folder, NODE)
-    await storage.remember(lambda membership: membership.joined(founding=True).with_epoch(2))
+    await storage.remember(lambda membership: membership.joined(founding=True).with_file_epoch(2))
     await storage.close()
     with pytest.raises(StorageError, match=r"paxoskv\.db was used with epoch 2, .*newest cluster\.toml"):
         await SqliteStorage.open(folder, NODE)

@@ -21,8 +21,8 @@ class Identity:
     mode: str
     nodes: tuple[int, ...]
     """The nodes in cluster.toml, ascending."""
-    epoch: int = 1
-    """The file epoch: `epoch` in cluster.toml."""
+    file_epoch: int = 1
+    """The value of `epoch` in cluster.toml."""
 
 
 def named(nodes: Iterable[int]) -> str:
@@ -38,7 +38,7 @@ def _ids(text: str) -> tuple[int, ...]:
 class Membership:
     """The membership as stored by one node."""
 
-    epoch: int
+    file_epoch: int
     """The file epoch of this node's newest cluster.toml that has taken effect."""
     nodes: tuple[int, ...]
     """The members at map epoch 0. Peers must have the same list."""
@@ -61,7 +61,7 @@ class Membership:
     @classmethod
     def of_new_disk(cls, identity: Identity) -> "Membership":
         """Return the state of an empty data directory, whose peers will tell whether the cluster is new."""
-        return cls(identity.epoch, identity.nodes, (), founding=True, joining=True)
+        return cls(identity.file_epoch, identity.nodes, (), founding=True, joining=True)
 
     @classmethod
     def from_metadata(cls, metadata: Mapping[str, Any]) -> "Membership":
@@ -79,7 +79,7 @@ class Membership:
     def to_metadata(self) -> dict[str, int | str]:
         """Return the metadata to store."""
         return {
-            "epoch": self.epoch,
+            "epoch": self.file_epoch,
             "nodes": named(self.nodes),
             "voters": named(self.voters),
             "founding": int(self.founding),
@@ -89,9 +89,10 @@ class Membership:
 
     def check_change(self, identity: Identity) -> tuple[str, str] | None:
         """Return the reason and remedy if the node must not start with this cluster.toml, else None."""
-        if identity.epoch < self.epoch:
+        if identity.file_epoch < self.file_epoch:
             return (
-                f"was used with epoch {self.epoch}, and its cluster.toml has epoch {identity.epoch}, which is older",
+                f"was used with epoch {self.file_epoch}, and its cluster.toml has epoch {identity.file_epoch}, "
+                "which is older",
                 "Give it the newest cluster.toml.",
             )
         return None
@@ -99,12 +100,12 @@ class Membership:
     def with_file(self, identity: Identity) -> "Membership":
         """Return the membership at startup. Only a node that has met no voter takes its list from the file (N1)."""
         if self.joining and not self.voters:
-            return replace(self, epoch=identity.epoch, nodes=identity.nodes)
+            return replace(self, file_epoch=identity.file_epoch, nodes=identity.nodes)
         return self
 
-    def with_epoch(self, epoch: int) -> "Membership":
+    def with_file_epoch(self, file_epoch: int) -> "Membership":
         """Return the membership after the cluster has applied a cluster.toml with this file epoch."""
-        return replace(self, epoch=max(self.epoch, epoch))
+        return replace(self, file_epoch=max(self.file_epoch, file_epoch))
 
     def relisted(self, nodes: tuple[int, ...], first_map: bytes, source: int) -> "Membership":
         """Return the membership with the node list of the voter `source` (N6, N7)."""
@@ -121,7 +122,9 @@ class Membership:
 
     def admitted(self, first_map: bytes, founders: tuple[int, ...], disk: str = "") -> "Membership":
         """Return the membership of a voter that takes its first map from a running cluster."""
-        return self if self.pinned else Membership(self.epoch, founders, self.voters, False, False, first_map, disk)
+        if self.pinned:
+            return self
+        return Membership(self.file_epoch, founders, self.voters, False, False, first_map, disk)
 
     def with_voter(self, voter: int) -> "Membership":
         """Return the membership with one more known voter."""

@@ -71,7 +71,7 @@ class UserStore:
     def _may_have_users(self) -> bool:
         # A node that replaces another through cluster.toml learns the features only together with the cluster id.
         membership = self._storage.membership
-        is_uninformed = membership.joining and membership.epoch > 1 and not self._cluster.has_stored_id
+        is_uninformed = membership.joining and membership.file_epoch > 1 and not self._cluster.has_stored_id
         return is_uninformed or features.LOGIN in self._cluster.features
 
     def _saved_table(self) -> UserTable | None:

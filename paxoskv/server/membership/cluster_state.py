@@ -32,7 +32,7 @@ _RETRY_S_MAX: Final = 8.0
 
 async def enable_founding_features(storage: Storage) -> None:
     """Enable all features on a founder of a new cluster, which has no older members to wait for."""
-    if storage.membership.joining and storage.membership.epoch == 1 and _FEATURES not in storage.metadata:
+    if storage.membership.joining and storage.membership.file_epoch == 1 and _FEATURES not in storage.metadata:
         await storage.save_metadata({_FEATURES: " ".join(sorted(peer.CAPABILITIES))})
 
 

@@ -17,10 +17,12 @@ def first_map(config: ClusterConfig, membership: Membership) -> ClusterMap:
         stored = ClusterMap.decode(membership.first_map)
         return stored if stored.epoch else _with_addresses(stored, config)
     members = listed_members(config, membership.nodes)
-    if membership.epoch == 1:
+    if membership.file_epoch == 1:
         return ClusterMap.initial(members, config.replicas if membership.joining else 0, config_epoch=1)
     # The cluster may hold fully replicated data, so `replicas` counts as an edit that a move has yet to apply.
-    return ClusterMap.initial(members, config_epoch=membership.epoch - 1 if config.replicas else membership.epoch)
+    return ClusterMap.initial(
+        members, config_epoch=membership.file_epoch - 1 if config.replicas else membership.file_epoch
+    )
 
 
 def listed_members(config: ClusterConfig, nodes: Iterable[int]) -> list[Member]:

@@ -90,7 +90,7 @@ class MapExchange:
         if self._lists.should_take(hello, is_trusted, is_pinned):
             members = listed_members(self._context.config, hello.nodes)
             # The edit that gave this node its list may still have to be applied, as a move.
-            first = ClusterMap.initial(members, config_epoch=max(membership.epoch - 1, 1))
+            first = ClusterMap.initial(members, config_epoch=max(membership.file_epoch - 1, 1))
             self._context.request_exit(Relisted(first, hello.node))
 
     def _is_relisting(self) -> bool:

@@ -73,8 +73,8 @@ class Reconciler:
         """Refuse older files from now on. Until an edit has started its move, the previous file still works."""
         context = self._context
         applied = min(context.config.epoch, context.cluster_map.config_epoch)
-        if applied > self._storage.membership.epoch:
-            context.spawn(self._storage.remember(lambda membership: membership.with_epoch(applied)))
+        if applied > self._storage.membership.file_epoch:
+            context.spawn(self._storage.remember(lambda membership: membership.with_file_epoch(applied)))
 
     def _warn(self, event: str, reason: str) -> None:
         if self._logged.get(event) != reason:

@@ -106,7 +106,7 @@ class PaxosSurvivor(Survivor):
         await self._replay(engine)
         await self._checkpoint(engine)
         membership = self.storage.membership
-        self.recency = (self.cluster_map.epoch, 0 if membership.joining else membership.epoch)
+        self.recency = (self.cluster_map.epoch, 0 if membership.joining else membership.file_epoch)
         self._stale_slots = engine.maps.stale_slots
         self._move_synced = engine.maps.latest.cursor is None
 
