@@ -38,8 +38,13 @@ GROUPS = {
         "paxoskv/wire/tagged.py",
     ],
     "simulator": [
+        "paxoskv/sim/engine/call.py",
+        "paxoskv/sim/engine/caller.py",
+        "paxoskv/sim/engine/clients.py",
         "paxoskv/sim/engine/disk.py",
         "paxoskv/sim/engine/history.py",
+        "paxoskv/sim/engine/injector.py",
+        "paxoskv/sim/engine/liveness.py",
         "paxoskv/sim/engine/members.py",
         "paxoskv/sim/engine/mode.py",
         "paxoskv/sim/engine/network.py",

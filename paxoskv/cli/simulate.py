@@ -196,7 +196,7 @@ def _reports(
     simulations: "Simulations | SystemSimulations", seeds: range, jobs: int, record: Path | None
 ) -> "Iterator[Report]":
     from paxoskv.sim.engine import run
-    from paxoskv.sim.engine.configuration import Configuration
+    from paxoskv.sim.engine.parameters import Configuration
     from paxoskv.sim.engine.trace import Trace
 
     # Validate the options on the first seed before anything runs or is written.

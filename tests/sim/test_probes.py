@@ -7,7 +7,7 @@ import pytest
 
 from paxoskv.core.probes import probe_counts
 from paxoskv.sim.engine import run
-from paxoskv.sim.engine.configuration import Configuration
+from paxoskv.sim.engine.parameters import Configuration
 
 RUNS_MAX = 150
 

@@ -10,7 +10,9 @@ from harness.digests import digest
 from harness.mutants import Mutant, planted
 
 from paxoskv.sim.engine import run
-from paxoskv.sim.engine.configuration import Fault, draw, fault_kinds
+from paxoskv.sim.engine.configuration import draw
+from paxoskv.sim.engine.fault_schedule import fault_kinds
+from paxoskv.sim.engine.faults import Fault
 from paxoskv.sim.engine.simulation import Simulation
 from paxoskv.sim.engine.trace import Trace
 

@@ -10,7 +10,7 @@ from paxoskv.check.history import Operation as Checked
 from paxoskv.core import errors, operations
 from paxoskv.core.scan import ScanOperation
 from paxoskv.core.system_keys import is_system_key
-from paxoskv.sim.engine.simulation import FAILED, OK, Call
+from paxoskv.sim.engine.call import FAILED, OK, Call
 
 # Search states per key. Many unknown outcomes make the search exponential, and such a key is left undecided.
 _BUDGET = 20_000

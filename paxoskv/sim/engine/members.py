@@ -3,12 +3,13 @@
 from collections.abc import Callable
 
 from paxoskv.core.cluster.map import ClusterMap
-from paxoskv.sim.engine.configuration import Configuration
+from paxoskv.sim.engine.mode import Mode
+from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.replica import Replica
 
 
 class Members:
-    """The cluster's nodes. `moves` adds and removes them."""
+    """The cluster's nodes. `Moves` adds and removes them."""
 
     def __init__(self, configuration: Configuration, build: Callable[[int], Replica]) -> None:
         self.present = {number: build(number) for number in range(1, configuration.nodes + 1)}
@@ -24,6 +25,15 @@ class Members:
         """Return the node that a fault drawn for node `number` hits, now that members may have changed."""
         return list(self.present)[(number - 1) % len(self.present)]
 
+    def leader(self, mode: Mode) -> Replica | None:
+        """Return a node that considers itself the leader, if any."""
+        leads = mode.leads
+        if leads is not None:
+            for replica in self.present.values():
+                if replica.engine is not None and leads(replica.engine):
+                    return replica
+        return None
+
     def add(self, number: int) -> Replica:
         """Create a node that the newest map lists. It stays down until `let_up`."""
         newcomer = self._build(number)
@@ -35,6 +45,6 @@ class Members:
         return newcomer
 
     def remove(self, removed: Replica) -> None:
-        """Stop a node for good."""
+        """Stop a node permanently."""
         removed.keep_down()
         del self.present[removed.number]

@@ -8,8 +8,8 @@ from typing import Any, Protocol
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.reconfiguration import ClusterEngine
 from paxoskv.core.engine import Effects, Engine
-from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.disk import Disk
+from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.wire import peer
 
 VALUE_BYTES_MAX = 1 << 20

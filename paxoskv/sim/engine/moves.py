@@ -5,8 +5,8 @@ from math import inf
 from typing import Final
 
 from paxoskv.core.cluster.map import ClusterMap, Member
-from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.members import Members
+from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.replica import Replica
 from paxoskv.sim.engine.timeline import Timeline
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from paxoskv.sim.engine.configuration import Wire
+from paxoskv.sim.engine.parameters import Wire
 from paxoskv.sim.engine.timeline import Timeline
 
 # Interval between parts of a delayed frame, and the size up to which frames (such as progress notices) arrive whole.

@@ -15,8 +15,8 @@ from paxoskv.core import errors, operations, retry
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.retry import Verdict, WriteCopies, WriteIds
-from paxoskv.sim.engine.configuration import Configuration
 from paxoskv.sim.engine.members import Members
+from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.workload import Request
 

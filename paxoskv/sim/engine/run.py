@@ -13,15 +13,8 @@ from multiprocessing import resource_tracker
 from typing import Any, Final, Protocol, TypeVar
 
 from paxoskv.sim.engine import history
-from paxoskv.sim.engine.configuration import (
-    Configuration,
-    Wire,
-    add_moves,
-    add_rare_paths,
-    add_retries,
-    draw,
-    draw_swarm,
-)
+from paxoskv.sim.engine.configuration import add_moves, add_rare_paths, add_retries, draw, draw_swarm
+from paxoskv.sim.engine.parameters import Configuration, Wire
 from paxoskv.sim.engine.simulation import Failure, Simulation
 from paxoskv.sim.engine.trace import Trace
 

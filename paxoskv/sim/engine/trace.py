@@ -1,20 +1,19 @@
 """Records a simulation run as a JSON Lines trace (docs/reference/trace-format.md)."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from paxoskv.core.engine import Engine
 from paxoskv.core.operations import KIND_NAMES
 from paxoskv.core.text import shown, text
-from paxoskv.sim.engine.configuration import Configuration, Fault
+from paxoskv.sim.engine.call import Call
+from paxoskv.sim.engine.faults import Fault
 from paxoskv.sim.engine.mode import Mode
+from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.workload import key_names
 from paxoskv.wire import peer
 from paxoskv.wire.trace.events import VERSION, Events
-
-if TYPE_CHECKING:
-    from paxoskv.sim.engine.simulation import Call
 
 
 class Trace(Events):
@@ -59,7 +58,7 @@ class Trace(Events):
 
     # Clients and faults.
 
-    def called(self, call: "Call") -> None:
+    def called(self, call: Call) -> None:
         """Record a client request."""
         self._calls[id(call)] = number = len(self._calls) + 1
         kind, key, argument, condition = call.request
@@ -74,7 +73,7 @@ class Trace(Events):
             condition=shown(condition),
         )
 
-    def completed(self, call: "Call") -> None:
+    def completed(self, call: Call) -> None:
         """Record the outcome of a client request."""
         self.event(
             "return",

@@ -5,7 +5,7 @@ requires each view to reach the final state.
 """
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from paxoskv.core.interests import Interest
@@ -14,6 +14,8 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import Item
 from paxoskv.core.watch.hub import TICK_S, Hub, Watch
 from paxoskv.core.watch.view import Batch, View
+from paxoskv.sim.engine.members import Members
+from paxoskv.sim.engine.parameters import Configuration
 from paxoskv.sim.engine.replica import Replica
 from paxoskv.sim.engine.timeline import Timeline
 
@@ -116,3 +118,31 @@ class Watcher:
 
         if self._open == (host, watch):
             host.hub.poll(watch, reply)
+
+
+def start_watchers(
+    timeline: Timeline,
+    members: Members,
+    configuration: Configuration,
+    keys: Sequence[bytes],
+    probes: bool,
+    record: Callable[[int, Item, float], None],
+) -> list[Watcher]:
+    """Start the watchers of a run, each on one key or on all keys. Watchers on the same node share its hub."""
+    hosts: dict[int, WatchHost] = {}
+
+    def connect(rng: random.Random) -> WatchHost | None:
+        replica = rng.choice(list(members.present.values()))
+        if not replica.up:
+            return None
+        host = hosts.get(replica.number)
+        if host is None or not host.is_alive:
+            host = hosts[replica.number] = WatchHost(replica, probes)
+        return host
+
+    watchers = []
+    for number in range(configuration.watchers):
+        rng = configuration.new_rng(f"watcher {number}")
+        interest = rng.choice(((b"", True), (rng.choice(keys), False)))
+        watchers.append(Watcher(interest, timeline, rng, connect, record))
+    return watchers

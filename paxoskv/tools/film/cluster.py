@@ -13,12 +13,13 @@ from paxoskv.core import errors, operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
-from paxoskv.sim.engine import configuration as configurations
-from paxoskv.sim.engine.configuration import Configuration, Fault, Wire, draw
+from paxoskv.sim.engine.call import FAILED, OK, UNKNOWN, Call
+from paxoskv.sim.engine.configuration import draw
+from paxoskv.sim.engine.faults import PARTITION, Fault
 from paxoskv.sim.engine.modes import mode_of
 from paxoskv.sim.engine.network import Network
+from paxoskv.sim.engine.parameters import Configuration, Wire
 from paxoskv.sim.engine.replica import Replica
-from paxoskv.sim.engine.simulation import FAILED, OK, UNKNOWN, Call
 from paxoskv.sim.engine.timeline import Timeline
 from paxoskv.sim.engine.trace import Trace
 from paxoskv.sim.workload import Request
@@ -301,7 +302,7 @@ class _DeferredTrace(Trace):
 
 
 def _partition(node: int) -> Fault:
-    return Fault(configurations.PARTITION, 0, 0.0, 0.0, node, node, 0.0)
+    return Fault(PARTITION, 0, 0.0, 0.0, node, node, 0.0)
 
 
 def _configuration(seed: int, mode: str) -> Configuration:

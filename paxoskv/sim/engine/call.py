@@ -1,0 +1,35 @@
+"""A client call, as it appears in the history and the trace of a simulation run."""
+
+from dataclasses import dataclass
+from typing import Final
+
+from paxoskv.core.operations import Argument
+from paxoskv.core.scan import ScanOperation
+from paxoskv.sim.workload import Request
+
+OK: Final = "ok"
+FAILED: Final = "failed"
+UNKNOWN: Final = "unknown"
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """One client request and its outcome."""
+
+    process: int
+    """Process id in the history. A client takes a new one after an unknown outcome."""
+    node: int
+    request: Request
+    start: float
+    finish: float | None = None
+    """Completion time, or None while the outcome is unknown."""
+    outcome: str = UNKNOWN
+    status: int = -1
+    value: Argument = None
+    version: int = 0
+    lifetime_ms: int | None = None
+    """Time to live of a put, measured by the coordinator's clock. None means no expiry."""
+    page: ScanOperation | None = None
+    """A scan's range and results. Its `request` is recorded as a get of the start key."""
+    is_retryable: bool = False
+    """Whether the write has an operation id. `node` then receives only its first copy."""

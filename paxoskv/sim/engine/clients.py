@@ -1,0 +1,130 @@
+"""The closed-loop clients that issue a simulation's workload."""
+
+from collections.abc import Callable
+
+from paxoskv.core import operations
+from paxoskv.core.scan import ScanOperation, after
+from paxoskv.sim.engine.call import OK, UNKNOWN, Call
+from paxoskv.sim.engine.caller import Caller
+from paxoskv.sim.engine.members import Members
+from paxoskv.sim.engine.parameters import Configuration
+from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.workload import Workload
+
+
+class _Client:
+    """The state of one client. A scanner repeatedly scans all keys, and chooses a node for each page."""
+
+    def __init__(self, number: int, configuration: Configuration) -> None:
+        self.number = number
+        self.process = number
+        self.rng = configuration.new_rng(f"client {number}")
+        self.node = 0
+        """The node that received its last request, or 0 before the first."""
+        self.is_scanner = number >= configuration.clients
+        self.scan_start = b""
+        self.has_finished = False
+
+
+class Clients:
+    """All clients of a run. They share one workload and one budget of operations.
+
+    `on_operation` is called with the number of each operation, just before it is issued.
+    """
+
+    def __init__(
+        self,
+        timeline: Timeline,
+        members: Members,
+        configuration: Configuration,
+        caller: Caller,
+        workload: Workload,
+        on_operation: Callable[[int], None],
+    ) -> None:
+        self._timeline = timeline
+        self._replicas = members.present
+        self._configuration = configuration
+        self._caller = caller
+        self._workload = workload
+        self._on_operation = on_operation
+        self._scan_ends = configuration.new_rng("scan ends")
+        self._clients = [
+            _Client(number, configuration) for number in range(configuration.clients + configuration.scanners)
+        ]
+        self._issued = 0
+        self._running = len(self._clients)
+        caller.on_completed = self._on_completed
+
+    def start(self) -> None:
+        """Schedule each client's first request after a short random delay."""
+        for client in self._clients:
+            self._timeline.after(client.rng.uniform(0, 0.001), self._issue_next, client)
+
+    def have_finished(self) -> bool:
+        """Whether every operation has been issued and has completed."""
+        return self._running == 0
+
+    def _issue_next(self, client: _Client) -> None:
+        configuration = self._configuration
+        if self._issued >= configuration.operations:
+            client.has_finished = True
+            self._running -= 1
+            return
+        self._on_operation(self._issued)
+        self._issued += 1
+        client.node = self._choose_node(client)
+        timeout_s = client.rng.uniform(configuration.timeout_s_min, configuration.timeout_s_max)
+        if client.is_scanner:
+            self._caller.scan(client.process, client.node, self._draw_page(client), timeout_s)
+        else:
+            self._caller.issue(client.process, client.node, self._workload.draw(), timeout_s, may_resend=True)
+
+    def _choose_node(self, client: _Client) -> int:
+        stays = client.node and client.rng.random() < self._configuration.sticky
+        if stays and client.node in self._replicas and self._replicas[client.node].up:
+            return client.node
+        up = [number for number, replica in self._replicas.items() if replica.up]
+        return client.rng.choice(up or list(self._replicas))
+
+    def _draw_page(self, client: _Client) -> ScanOperation:
+        keys_only = client.rng.random() < 0.2
+        limit = client.rng.choice((None, None, 1, 3))
+        return ScanOperation(client.scan_start, self._draw_end(client.scan_start), keys_only, limit=limit)
+
+    def _draw_end(self, start: bytes) -> bytes | None:
+        """Return no end key, or one at or just after a key of the workload."""
+        if self._scan_ends.random() >= self._configuration.scan_ends:
+            return None
+        ends = [end for key in self._workload.keys for end in (key, after(key)) if end > start]
+        return self._scan_ends.choice(ends) if ends else None
+
+    def _on_completed(self, call: Call) -> None:
+        """Learn from a call's outcome, and schedule the client's next request after a random think time."""
+        client = self._clients[call.process % len(self._clients)]
+        if call.outcome == UNKNOWN:
+            client.process = self._caller.new_process(client.number)
+        # The calls of the liveness phase use the process ids of client 0, which has finished by then.
+        if client.has_finished:
+            return
+        if call.outcome == OK:
+            page = call.page
+            if page is None:
+                self._workload.saw(call.request[1], *_seen(call))
+            else:
+                assert page.following is None or page.following > client.scan_start, "a scan must make progress"
+                client.scan_start = page.following or page.end or b""
+        pause = client.rng.uniform(0, 2 * self._configuration.think_s)
+        self._timeline.after(pause if call.outcome == OK else pause + 0.002, self._issue_next, client)
+
+
+def _seen(call: Call) -> tuple[bytes | None, int]:
+    """Return the key's value and version, as far as the call's result reveals them."""
+    kind, _, argument, _ = call.request
+    if call.status == operations.OK and kind in (operations.PUT, operations.CAS, operations.SWAP):
+        assert isinstance(argument, bytes)
+        return argument, call.version
+    if call.status == operations.OK and kind == operations.INCR:
+        return b"%d" % int(call.value or 0), call.version
+    if kind == operations.APPEND or not (call.value is None or isinstance(call.value, bytes)):
+        return None, call.version
+    return call.value, call.version

@@ -1,0 +1,168 @@
+"""Draws the fault schedule of a simulation run."""
+
+import random
+from dataclasses import replace
+from typing import Final
+
+from paxoskv.sim.engine.faults import (
+    AT_ELECTION,
+    CLOCK_JUMP,
+    CRASH,
+    CRASH_IN_TURN,
+    CUT_ONE_WAY,
+    DISK_FAILURE,
+    DISK_FULL,
+    DISK_STALL,
+    FLAP,
+    LEADER,
+    LOSSY_LINK,
+    PARTITION,
+    PAUSE,
+    SLOW_LINK,
+    TRANSFER,
+    Fault,
+)
+from paxoskv.sim.engine.parameters import Configuration
+
+# Relative frequencies. Crashes between the effects of one engine iteration, and quick restarts, find the most bugs.
+_FAULT_WEIGHTS: Final = {
+    CRASH: 4,
+    CRASH_IN_TURN: 8,
+    PAUSE: 3,
+    PARTITION: 4,
+    CUT_ONE_WAY: 4,
+    FLAP: 2,
+    SLOW_LINK: 3,
+    LOSSY_LINK: 4,
+    DISK_STALL: 4,
+    DISK_FULL: 1,
+    DISK_FAILURE: 2,
+    CLOCK_JUMP: 1,
+}
+_RAFT_FAULT_WEIGHTS: Final = {**_FAULT_WEIGHTS, TRANSFER: 3}
+
+
+def fault_kinds(mode: str) -> tuple[str, ...]:
+    """Return the fault kinds that apply to `mode`."""
+    return tuple(_RAFT_FAULT_WEIGHTS if mode == "raft" else _FAULT_WEIGHTS)
+
+
+def draw_faults(seed: int, configuration: Configuration) -> tuple[Fault, ...]:
+    """Generate random faults or, in some runs, a pattern aimed at elections or restarts."""
+    rng = random.Random(f"{seed} faults")
+    by_weight = dict(_RAFT_FAULT_WEIGHTS if configuration.mode == "raft" else _FAULT_WEIGHTS)
+    if configuration.lease_reads:
+        del by_weight[CLOCK_JUMP]
+    kinds = list(by_weight)
+    weights = list(by_weight.values())
+    if configuration.mode == "raft" and rng.random() < 0.3:
+        return _draw_leader_failures(rng, configuration)
+    restarts = random.Random(f"{seed} restarts")
+    if configuration.mode == "paxos" and configuration.nodes > 2 and restarts.random() < 0.08:
+        return _draw_restarts(restarts, configuration)
+    # Restrict each run to a few fault kinds, so that faults of one kind overlap.
+    enabled_kinds = rng.choices(kinds, weights, k=rng.choice((1, 2, 3, 6)))
+    found = []
+    for _ in range(rng.choice((0, 2, 5, 10, 20))):
+        node = rng.randint(1, configuration.nodes)
+        peer = rng.choice([other for other in range(1, configuration.nodes + 1) if other != node] or [node])
+        fault = Fault(
+            kind=rng.choice(enabled_kinds),
+            operation=rng.randrange(max(1, configuration.operations)),
+            delay_s=rng.uniform(0, 0.003),
+            lasts_s=rng.choice((0.001, 0.005, 0.03, 0.2)) * rng.uniform(0.5, 2),
+            node=node,
+            peer=peer,
+            amount=rng.random(),
+        )
+        found.append(_bias_to_elections(rng, configuration, fault) if configuration.mode == "raft" else fault)
+    return tuple(sorted(found, key=lambda fault: (fault.operation, fault.delay_s)))
+
+
+def draw_power_cuts(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
+    """Generate crashes of one node or of all nodes at once, which then restart with cold caches."""
+    found = []
+    for _ in range(rng.choice((0, 2, 5, 10))):
+        # Biased towards the start of the run, while some keys are still unwritten.
+        operation = int(configuration.operations * rng.random() ** 2)
+        all_nodes = range(1, configuration.nodes + 1)
+        lasts_s = configuration.commit_s_max * rng.uniform(0.5, 5)
+        crashed = all_nodes if rng.random() < 0.5 else [rng.choice(all_nodes)]
+        found += [Fault(CRASH, operation, 0.0, lasts_s, node, node, amount=0.0) for node in crashed]
+    return tuple(found)
+
+
+def _bias_to_elections(rng: random.Random, configuration: Configuration, fault: Fault) -> Fault:
+    """Bias a fault towards hitting the leader and towards overlapping an election."""
+    if rng.random() < 0.4:
+        fault = replace(fault, node=LEADER)
+    if rng.random() < 0.5:
+        fault = replace(fault, delay_s=rng.uniform(0, 2 * configuration.election_s))
+    if rng.random() < 0.3:
+        fault = replace(fault, lasts_s=configuration.election_s * rng.choice((0.5, 1, 2, 4)))
+    return fault
+
+
+def _draw_leader_failures(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
+    """Fail successive leaders soon after their election, while former leaders come back.
+
+    This leaves entries of several terms on a minority each, as in figures 3.6 and 3.7 of the Raft dissertation.
+    """
+    kinds = rng.choice(
+        ((CRASH_IN_TURN, CRASH), (CRASH_IN_TURN, CRASH), (CRASH_IN_TURN, PARTITION), (CRASH, PARTITION, CUT_ONE_WAY))
+    )
+    wire = configuration.wire
+    soon_s = 4 * (wire.delay_s_max + configuration.commit_s_max)
+
+    def leader_fault(operation: int, delay_s: float) -> Fault:
+        return Fault(
+            kind=rng.choice(kinds),
+            operation=operation,
+            delay_s=delay_s,
+            lasts_s=configuration.election_s * rng.choice((0.2, 0.6, 1.5, 3.0)) * rng.uniform(0.5, 2),
+            node=LEADER,
+            peer=rng.randint(1, configuration.nodes),
+            amount=rng.random(),
+        )
+
+    first = sorted(rng.randrange(max(1, configuration.operations)) for _ in range(4))
+    found = [leader_fault(operation, 0.0) for operation in first]
+    # A zero delay hits the iteration that wins the election, so the term's first entry may reach only the leader's
+    # disk.
+    delays_s = (0.0, 0.0, soon_s / 2, soon_s, soon_s, 4 * configuration.election_s)
+    found += [leader_fault(AT_ELECTION, rng.uniform(0, rng.choice(delays_s))) for _ in range(rng.choice((6, 12, 24)))]
+    return tuple(found)
+
+
+def _draw_restarts(rng: random.Random, configuration: Configuration) -> tuple[Fault, ...]:
+    """Restart a node twice while a peer's disk stalls, then drop the node's messages.
+
+    Each incarnation numbers its batches from 1, so a delayed reply to one incarnation could be mistaken for the reply
+    to a different request of the next.
+    """
+    wire = configuration.wire
+    unit_s = 2 * (wire.delay_s_max + configuration.commit_s_max + configuration.turn_s)
+    found = []
+    for _ in range(rng.choice((3, 6, 12))):
+        operation = rng.randrange(max(1, configuration.operations))
+        node, stalled = rng.sample(range(1, configuration.nodes + 1), 2)
+        again_s = unit_s * rng.uniform(1, 8)
+        unheard_s = again_s + unit_s * rng.uniform(0.5, 4)
+        stall_s = unheard_s + unit_s * rng.uniform(0.5, 6)
+        first = Fault(CRASH, operation, 0.0, unit_s * rng.uniform(0.1, 0.5), node, stalled, amount=1.0)
+        found += [
+            first,
+            replace(first, kind=DISK_STALL, node=stalled, lasts_s=stall_s),
+            replace(first, delay_s=again_s, lasts_s=unit_s * rng.uniform(0.1, 0.5)),
+            replace(
+                first,
+                kind=PARTITION,
+                delay_s=stall_s + unit_s * rng.uniform(0.5, 3),
+                lasts_s=unit_s * rng.uniform(3, 20),
+            ),
+        ]
+        for other in range(1, configuration.nodes + 1):
+            if other != node:
+                lasts_s = stall_s - unheard_s + unit_s * rng.uniform(1, 4)
+                found.append(replace(first, kind=LOSSY_LINK, delay_s=unheard_s, lasts_s=lasts_s, peer=other))
+    return tuple(sorted(found, key=lambda fault: (fault.operation, fault.delay_s)))

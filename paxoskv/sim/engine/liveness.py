@@ -1,0 +1,220 @@
+"""The liveness checks that follow once all faults are healed."""
+
+import zlib
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from paxoskv.core import operations
+from paxoskv.core.scan import ScanOperation
+from paxoskv.core.slots import key_slot
+from paxoskv.sim.engine.call import OK, Call
+from paxoskv.sim.engine.caller import Caller
+from paxoskv.sim.engine.members import Members
+from paxoskv.sim.engine.mode import Mode, State
+from paxoskv.sim.engine.moves import Moves
+from paxoskv.sim.engine.parameters import Configuration
+from paxoskv.sim.engine.timeline import Timeline
+from paxoskv.sim.engine.watchers import Watcher
+from paxoskv.sim.workload import Request, Workload
+
+# Liveness bounds after all faults are healed, in virtual seconds.
+_PROBE_S_MAX: Final = 5.0
+_CATCHING_UP_S_MAX: Final = 100.0
+_PROBE_PAUSE_S: Final = 0.5
+_REPAIR_S_MAX: Final = 120.0
+_ANTI_ENTROPY_S: Final = 1300.0  # Extra time for two periodic anti-entropy passes at a sweep_pace of 1.
+_IDLE_S_MAX: Final = 60.0
+_LATE_S_MAX: Final = 1.0
+
+
+class LivenessError(Exception):
+    """A liveness bound was exceeded."""
+
+
+class Liveness:
+    """Requires a healed cluster to finish its moves, serve every key through every node, converge and go idle."""
+
+    def __init__(
+        self,
+        timeline: Timeline,
+        members: Members,
+        configuration: Configuration,
+        mode: Mode,
+        caller: Caller,
+        workload: Workload,
+    ) -> None:
+        self._timeline = timeline
+        self._members = members
+        self._replicas = members.present
+        self._configuration = configuration
+        self._mode = mode
+        self._caller = caller
+        self._workload = workload
+
+    def check(self, moves: Moves, watchers: list[Watcher]) -> None:
+        """Run the cluster until it is idle. Raises LivenessError if a step exceeds its bound."""
+        self._wait_for_restarts()
+        if self._configuration.moves:
+            self._wait_for_moves(moves)
+        self._wait_for_watchers(watchers)
+        if self._configuration.sweeps:
+            self._wait_for_repair()
+        self._probe()
+        self._wait_until_idle()
+
+    def _wait_for_restarts(self) -> None:
+        def all_nodes_up() -> bool:
+            return all([replica.up for replica in self._replicas.values()])
+
+        # `Timeline.run` tests its condition only after an action, so test it again in case none was due.
+        if not self._timeline.run(self._timeline.now + 1.0, all_nodes_up) and not all_nodes_up():
+            raise LivenessError("a node did not restart")
+        # Let delayed frames that are still in flight arrive.
+        self._timeline.run(self._timeline.now + _LATE_S_MAX)
+
+    def _wait_for_moves(self, moves: Moves) -> None:
+        """Wait until the last move has ended and its map has been stable for a while."""
+        until = self._timeline.now + _CATCHING_UP_S_MAX
+        while True:
+            before = self._members.cluster_map
+            self._timeline.run(self._timeline.now + _LATE_S_MAX)
+            for replica in self._replicas.values():
+                replica.disk.stop_slow_requests()
+            if before is self._members.cluster_map and moves.is_settled():
+                return
+            if self._timeline.now >= until:
+                epochs = {number: replica.durable_map_epoch() for number, replica in self._replicas.items()}
+                raise LivenessError(f"the change to epoch {before.epoch} did not complete: {before.move}, {epochs}")
+
+    def _wait_for_watchers(self, watchers: list[Watcher]) -> None:
+        """Require every watcher to reach each key's final state, without any further write."""
+        until = self._timeline.now + _CATCHING_UP_S_MAX
+        for key in self._workload.keys:
+            covering = [watcher for watcher in watchers if watcher.covers(key)]
+            while covering:
+                call = self._wait(self._ask(min(self._replicas), (operations.GET, key, None, None)))
+                seen = {watcher.view.versions.get(key, 0) for watcher in covering}
+                if call.outcome == OK and seen == {call.version}:
+                    break
+                if self._timeline.now >= until:
+                    raise LivenessError(f"watchers of {key!r} stay at versions {sorted(seen)}, not {call.version}")
+                self._timeline.run(self._timeline.now + _PROBE_PAUSE_S)
+        for watcher in watchers:
+            watcher.stop()
+
+    def _wait_for_repair(self) -> None:
+        """Wait for background repair to make the replicas converge. Client traffic would mask a missed repair."""
+        until = self._timeline.now + _REPAIR_S_MAX + _ANTI_ENTROPY_S * self._configuration.sweep_pace
+        while differs := self._difference(self._mode.content):
+            if self._timeline.now >= until:
+                raise LivenessError(f"without client traffic, {differs}")
+            self._timeline.run(self._timeline.now + 0.25)
+
+    def _probe(self) -> None:
+        """Read every key through every node, then write it through every node."""
+        for key in self._workload.keys:
+            for number in self._probed_nodes(key):
+                self._probe_with(number, (operations.GET, key, None, None))
+        for key in self._workload.keys:
+            for number in self._probed_nodes(key):
+                self._probe_with(number, self._workload.write(key))
+        if self._configuration.scanners:
+            for number in self._replicas:
+                self._probe_scan(number)
+        # Handoff entries may be dropped. Without anti-entropy, only its own reads are then sure to repair a replica.
+        for key in self._workload.keys:
+            replicas = self._members.cluster_map.range_of(key_slot(key)).nodes
+            for number in sorted(replicas) if self._configuration.moves else self._probed_nodes(key):
+                self._probe_with(number, (operations.GET, key, None, None))
+
+    def _probed_nodes(self, key: bytes) -> list[int]:
+        """Return all nodes or, since clusters with moves are large, two for each key."""
+        nodes = list(self._replicas)
+        return self._configuration.new_rng(f"probe {key!r}").choices(nodes, k=2) if self._configuration.moves else nodes
+
+    def _probe_with(self, number: int, request: Request) -> None:
+        call = self._retry(partial(self._ask, number, request))
+        if call.outcome != OK or (call.status != operations.OK and request[0] == operations.GET):
+            name = operations.KIND_NAMES[request[0]]
+            raise LivenessError(
+                f"after the faults a {name} of {request[1]!r} through node {number} ended as {call.outcome}"
+            )
+
+    def _probe_scan(self, number: int) -> None:
+        """Scan all keys through one node and check that every page makes progress."""
+        start: bytes | None = b""
+        while start is not None:
+            call = self._retry(partial(self._ask_scan, number, start))
+            if call.outcome != OK or call.page is None:
+                raise LivenessError(
+                    f"after the faults a scan from {start!r} through node {number} ended as {call.outcome}"
+                )
+            following = call.page.following
+            assert following is None or following > start, f"a page that begins at {start!r} continues at {following!r}"
+            start = following
+
+    def _ask(self, number: int, request: Request) -> Call:
+        return self._caller.issue(self._caller.new_process(0), number, request, _PROBE_S_MAX, may_resend=False)
+
+    def _ask_scan(self, number: int, start: bytes) -> Call:
+        return self._caller.scan(self._caller.new_process(0), number, ScanOperation(start, None, False), _PROBE_S_MAX)
+
+    def _retry(self, ask: Callable[[], Call]) -> Call:
+        # Raft probes are retried: installing a snapshot can lose an operation's result, and a lagging node rejects
+        # clients.
+        call = self._wait(ask())
+        # Bound the time rather than the attempts, because immediate rejections would use up attempts too quickly.
+        until = self._timeline.now + _CATCHING_UP_S_MAX
+        while call.outcome != OK and self._mode.leads is not None and self._timeline.now < until:
+            self._timeline.run(self._timeline.now + _PROBE_PAUSE_S)
+            call = self._wait(ask())
+        return call
+
+    def _wait(self, call: Call) -> Call:
+        self._timeline.run(self._timeline.now + _PROBE_S_MAX + 1, lambda: not self._caller.is_pending(call))
+        return call
+
+    def _wait_until_idle(self) -> None:
+        """Wait until all engines are idle and the replicas have converged."""
+        engines = [replica.engine for replica in self._replicas.values() if replica.engine is not None]
+        assert len(engines) == len(self._replicas)
+        quiet = self._mode.quiet and not self._configuration.sweeps
+
+        def is_idle() -> bool:
+            return (
+                all(
+                    engine.health().operations_in_flight == 0 and (not quiet or engine.deadline() is None)
+                    for engine in engines
+                )
+                and self._difference(self._mode.state) is None
+            )
+
+        until = self._timeline.now + _IDLE_S_MAX
+        while not is_idle():
+            if self._timeline.now >= until:
+                waits = [engine.deadline() is not None for engine in engines]
+                raise LivenessError(
+                    self._difference(self._mode.state)
+                    or f"{_IDLE_S_MAX:.0f} s after the last call, nodes are not idle: {waits}"
+                )
+            self._timeline.run(min(until, self._timeline.now + 0.25))
+
+    def _difference(self, state_of: State) -> str | None:
+        """Describe the first key on which the replicas differ, or return None."""
+        for key in self._workload.keys:
+            states = {
+                number: state_of(replica.engine, replica.disk.records.get(key), key)
+                for number, replica in self._replicas.items()
+                if replica.engine is not None
+            }
+            replicas = self._members.cluster_map.range_of(key_slot(key)).nodes
+            for number in [number for number in states if number not in replicas]:
+                del states[number]
+                other = self._replicas[number]
+                if other.engine is not None and self._mode.content(other.engine, other.disk.records.get(key), key):
+                    return f"node {number} keeps {key!r}, which it does not replicate"
+            if len(set(states.values())) > 1:
+                found = {number: zlib.crc32(repr(state).encode()) for number, state in states.items()}
+                return f"the replicas of {key!r} did not converge: {found}"
+        return None
