@@ -10,12 +10,9 @@ import contextvars
 import heapq
 import random
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import Any, Final, NoReturn, Protocol
 
 from paxoskv.wire.net.machine import Machine
-
-if TYPE_CHECKING:
-    from paxoskv.sim.system.network import Network
 
 _EPOCH_MS: Final = 1_800_000_000_000
 _DRIFT_MAX: Final = 1e-4
@@ -77,6 +74,16 @@ class ProcessExit(BaseException):
     """Unwinds the callback in which a process has ended itself."""
 
 
+class Sockets(Protocol):
+    """Opens the sockets of a process. `network.Network` implements it."""
+
+    def listen(self, loop: "ProcessLoop", factory: Callable[[], Any], host: str, port: int) -> Any: ...
+
+    async def connect(
+        self, loop: "ProcessLoop", factory: Callable[[], Any], host: str, port: int
+    ) -> tuple[asyncio.Transport, Any]: ...
+
+
 class _Handle:
     """A scheduled callback, with the interface of `asyncio.TimerHandle`."""
 
@@ -117,7 +124,7 @@ class ProcessLoop:
     """
 
     def __init__(
-        self, machine: Host, network: "Network", batch_s: float, on_error: Callable[[BaseException], None]
+        self, machine: Host, network: Sockets, batch_s: float, on_error: Callable[[BaseException], None]
     ) -> None:
         self.machine = machine
         self.is_alive = True
