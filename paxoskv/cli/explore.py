@@ -172,8 +172,8 @@ def explore(
     check_asserts()
     if COMPILED:
         raise ConfigurationError(
-            "this is the compiled build, whose engines cannot be copied; explore with the "
-            "interpreted one, as `make test` or `pip install` make it"
+            "this is the compiled build, whose engines cannot be copied; use the "
+            "interpreted build from `make install` or `pip install`"
         )
     from paxoskv.sim.explore.search import explore as run
     from paxoskv.sim.explore.world import Bounds

@@ -105,12 +105,12 @@ def film(
     if keys and not any(key in reel.keys for key in keys for reel in reels):
         _refuse(f"no events match the key {' or '.join(map(repr, keys))}; check --key, --from and --to", as_json)
     if len(reels) > REELS_MAX:
-        _refuse(f"these are {len(reels)} films, and at most {REELS_MAX} fit side by side; give fewer traces", as_json)
+        _refuse(f"found {len(reels)} films, but at most {REELS_MAX} fit side by side; give fewer traces", as_json)
     try:
         write_html(target, reels)
     except OSError as error:
         _refuse(f"{target} cannot be written: {error.strerror or error}", as_json)
-    _say(target, reels, as_json)
+    _report(target, reels, as_json)
 
 
 def _play(name: str, mode: str, cut: "Cut") -> "list[Reel]":
@@ -164,7 +164,7 @@ def _refuse(sentence: str, as_json: bool) -> NoReturn:
     raise SystemExit(BAD_USAGE)
 
 
-def _say(html: Path, reels: "list[Reel]", as_json: bool) -> None:
+def _report(html: Path, reels: "list[Reel]", as_json: bool) -> None:
     if as_json:
         films = [
             {

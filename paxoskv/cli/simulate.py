@@ -54,7 +54,7 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
     "--replicas", type=click.IntRange(1, 9), help="Paxos only: start with this many replicas per key. Implies --moves."
 )
 @click.option(
-    "--moves", is_flag=True, help="Add, remove and replace nodes online during each run. --system always may."
+    "--moves", is_flag=True, help="Add, remove and replace nodes online during each run. Always on with --system."
 )
 @click.option(
     "--ops", "operations", type=click.IntRange(1), help="Operations per run.  [default: 300, or about 60 with --system]"
@@ -169,7 +169,7 @@ def simulate(
                         break
             if shrink and record is None and failed and failed[0].failure is not None:
                 seed, kind = failed[0].seed, failed[0].failure.kind
-                smaller = simulations.shrink(seed, kind, lambda count: _say_shrinking(count, as_json))
+                smaller = simulations.shrink(seed, kind, lambda count: _show_shrinking(count, as_json))
     except ValueError as error:
         raise click.UsageError(str(error)) from None
     except KeyboardInterrupt:
@@ -236,7 +236,7 @@ class _Progress:
         self._bar.update(self._task, advance=1, description=description)
 
 
-def _say_shrinking(count: int, as_json: bool) -> None:
+def _show_shrinking(count: int, as_json: bool) -> None:
     if sys.stderr.isatty() and not as_json:
         click.echo(f"\rminimizing the failing run: {count} tried", err=True, nl=False)
 

@@ -93,14 +93,14 @@ def test_scenario_has_title_description_and_captions(page: Page, show: Show, nam
 def test_stepping_forward_and_backward_shows_the_same_states(page: Page, show: Show) -> None:
     show(scenario("takeover"))
     steps = page.run("film.clock.steps")
-    forth = []
+    forward = []
     for _ in range(0, steps, 7):
-        forth.append(page.run(SEEN))
+        forward.append(page.run(SEEN))
         for _ in range(7):
             page.key("ArrowRight")
         page.run(FRAME)
-    assert len(set(forth)) == len(forth), "every moment looks different"
-    for expected in reversed(forth):
+    assert len(set(forward)) == len(forward), "every moment looks different"
+    for expected in reversed(forward):
         for _ in range(7 if page.run("film.step") == steps and steps % 7 == 0 else page.run("film.step % 7") or 7):
             page.key("ArrowLeft")
         page.run(FRAME)
@@ -141,7 +141,7 @@ def test_seeking_matches_playback(page: Page, show: Show, seed: int, mode: str) 
     assert page.run("film.reels[0].length") > 1000, "more than a few checkpoints"
 
 
-def test_it_plays_and_pauses(page: Page, show: Show) -> None:
+def test_the_space_key_plays_and_pauses(page: Page, show: Show) -> None:
     show(scenario("duel"))
     assert page.run("film.playing") is False, "reduced motion disables autoplay"
     page.key(" ")
@@ -257,7 +257,7 @@ def test_tooltips_describe_nodes_calls_and_frames(page: Page, show: Show) -> Non
     assert found == {"node", "call", "frame"}
 
 
-def test_two_films_have_one_clock(page: Page, show: Show) -> None:
+def test_two_films_share_one_clock(page: Page, show: Show) -> None:
     show(scenario("takeover"), scenario("takeover", "raft"))
     assert page.run("film.stages.length") == 2
     headings = page.run("[...document.querySelectorAll('.head h2')].map((one) => one.innerText)")
@@ -276,7 +276,7 @@ def test_two_films_have_one_clock(page: Page, show: Show) -> None:
     assert at_step(page, 20) == (at_step(page, steps), at_step(page, 20))[1]
 
 
-def test_hostile_text_is_text(page: Page, show: Show) -> None:
+def test_markup_in_a_trace_is_shown_as_text(page: Page, show: Show) -> None:
     nasty = "</script><img src=x onerror=alert(1)>\u202e{{data}}\ud800"
     begin: Event = {
         "t": 0.0,
@@ -339,7 +339,7 @@ def test_seeking_scales_to_a_hundred_thousand_events(page: Page, show: Show) -> 
     assert at_step(page, steps - 3) != at_step(page, 3)
 
 
-def test_dark_and_light(page: Page, show: Show) -> None:
+def test_the_theme_follows_the_toggle_and_the_system_setting(page: Page, show: Show) -> None:
     show(scenario("duel"))
     light = at_step(page, 20)
     page.key("t")
@@ -355,7 +355,7 @@ def test_dark_and_light(page: Page, show: Show) -> None:
     page.media("light")
 
 
-def test_small_screens(page: Page, show: Show) -> None:
+def test_the_page_fits_a_small_screen(page: Page, show: Show) -> None:
     page.size(390, 800)
     try:
         show(scenario("minority"), scenario("minority", "raft"))

@@ -53,14 +53,14 @@ def test_replies_get_the_key_and_ballot_of_their_request() -> None:
         {**send(2, 1, 3), "messages": batch},
         send(3, 2, 1, kind="Promised", batch=7, index=1, accepted="-"),
     )
-    assert of_two.messages[-1]["key"] == "b", "the second of the batch"
+    assert of_two.messages[-1]["key"] == "b", "the reply refers to the second key of the batch"
     answers = [film.messages[event[4][0]] for event in of(film, "send")]
     assert (answers[2]["key"], answers[2]["ballot"]) == ("a", "1.1")
     assert (answers[4]["key"], answers[4]["ballot"]) == ("b", "2.1/1")
-    assert answers[6]["key"] == "c", "reads count their batches apart from proposals"
+    assert answers[6]["key"] == "c", "reads and proposals have separate batch numbers"
 
 
-def test_a_state_is_in_memory_first_and_on_disk_with_its_row() -> None:
+def test_a_state_becomes_durable_when_its_row_commits() -> None:
     film = reel(
         journal(1, 1), state(1, "1.1"), journal(1, 2), state(1, "1.1", "1.1/1", "v"), commit(1, 1), commit(1, 2)
     )
@@ -69,7 +69,9 @@ def test_a_state_is_in_memory_first_and_on_disk_with_its_row() -> None:
         [1, "a", "1.1", "1.1/1", "v", 0],
         [1, "a", "1.1", "1.1/1", "v", 1],
     ]
-    assert [event[0] for event in film.events][-3:] == ["commit", "commit", "state"], "not with the row before its own"
+    assert [event[0] for event in film.events][-3:] == ["commit", "commit", "state"], (
+        "an earlier row does not make it durable"
+    )
 
 
 def test_crash_rolls_back_volatile_state() -> None:
@@ -77,17 +79,17 @@ def test_crash_rolls_back_volatile_state() -> None:
     assert of(film, "state")[-1] == [1, "a", "1.1", "-", None, 1]
 
 
-def test_chosen_is_what_a_majority_of_disks_holds_under_one_ballot() -> None:
+def test_a_value_is_chosen_once_a_majority_has_stored_it_under_one_ballot() -> None:
     def accepted(node: int, version: str, value: str, row: int) -> list[Event]:
         return [journal(node, row), state(node, version.split("/")[0], version, value)]
 
     events = [*accepted(1, "1.1/2", "y", 1), *accepted(2, "1.1/1", "x", 1), *accepted(3, "2.3/1", "z", 1)]
     film = reel(*events, commit(1, 1), commit(3, 1))
-    assert of(film, "chosen") == [], "two disks, two ballots"
+    assert of(film, "chosen") == [], "the two disks have different ballots"
     film = reel(*events, commit(1, 1), commit(2, 1))
     assert of(film, "chosen") == [["a", "1.1/1", "x", [1, 2]]], "accepting step 2 implies step 1"
     film = reel(*events)
-    assert of(film, "chosen") == [], "memory is no disk"
+    assert of(film, "chosen") == [], "uncommitted votes do not count"
 
 
 def test_key_filter_omits_other_keys() -> None:
@@ -114,7 +116,7 @@ def test_time_range_starts_with_the_current_state() -> None:
     assert of(film, "crash") == [[3]]
     assert film.times == [0.5] * 3
     assert film.origin == 3.5
-    assert reel(state(1, "1.1"), cut=Cut(2.0, 3.0)).events == [], "nothing happens after its begin"
+    assert reel(state(1, "1.1"), cut=Cut(2.0, 3.0)).events == [], "the range has no events"
 
 
 def test_long_trace_is_truncated_with_a_notice() -> None:
@@ -123,7 +125,7 @@ def test_long_trace_is_truncated_with_a_notice() -> None:
     assert "20 events" in film.left_out
     assert "30 of the trace's 50" in film.left_out
     assert "--from" in film.left_out
-    assert not reel(*[{"e": "crash", "node": 1}] * 20, events_max=20).left_out, "all of it is there"
+    assert not reel(*[{"e": "crash", "node": 1}] * 20, events_max=20).left_out, "a trace at the limit is complete"
 
 
 def test_failure_survives_truncation() -> None:
@@ -133,7 +135,7 @@ def test_failure_survives_truncation() -> None:
     assert film.times[-1] == 51.0
 
 
-def test_long_values_are_cut() -> None:
+def test_long_values_are_truncated() -> None:
     film = reel(state(1, "1.1", "1.1/1", "x" * 100_000))
     assert len(json.dumps(film.to_json())) < 2000
     assert "100,000 characters" in of(film, "state")[0][4]

@@ -29,9 +29,9 @@ def test_scenario_is_deterministic(name: str, mode: str) -> None:
     assert begin["title"] == SCENARIOS[name].title
     assert begin["text"] == SCENARIOS[name].texts[mode]
     assert not [event for event in first if event["e"] == "failure"]
-    assert 50 < len(first) < 400, "as long as one wants to watch"
+    assert 50 < len(first) < 400, "a scenario is short enough to watch"
     received = {event["frame"] for event in first if event["e"] in ("receive", "drop")}
-    assert received <= {event["frame"] for event in first if event["e"] == "send"}, "no frame comes from nowhere"
+    assert received <= {event["frame"] for event in first if event["e"] == "send"}, "every received frame was sent"
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -59,7 +59,7 @@ def test_partial_write_is_completed_after_a_crash(mode: str) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_a_minority_waits_and_the_majority_goes_on(mode: str) -> None:
+def test_a_minority_waits_and_the_majority_keeps_serving(mode: str) -> None:
     events = perform("minority", mode)
     healed = next(event["t"] for event in events if event["e"] == "heal")
     ends = {event["call"]: event for event in events if event["e"] == "return"}

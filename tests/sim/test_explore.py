@@ -18,11 +18,11 @@ from paxoskv.sim.explore.canonical import Naming
 from paxoskv.sim.explore.search import begin, explore, steps
 from paxoskv.sim.explore.world import Bounds, World
 
-# Nobody asks at node 3, where this key has its home.
+# The preferred coordinator of this key is node 3, which has no client.
 INCR = (operations.INCR, b"b", 1, None)
 GET = (operations.GET, b"b", None, None)
 PUT = (operations.PUT, b"b", b"x", None)
-# And this one at node 1.
+# The preferred coordinator of this key is node 1.
 INCR_OF_1 = (operations.INCR, b"a", 1, None)
 GET_OF_1 = (operations.GET, b"a", None, None)
 DELETE_OF_1 = (operations.DELETE, b"a", None, None)
@@ -48,10 +48,10 @@ READER_AND_CRASH = Bounds(((1, INCR_OF_1), (2, GET_OF_1)), crashes=1, slow_disks
         "one increment",
         "a duplicate",
         "a loss",
-        "the home crashes",
-        "forgotten",
-        "read by another",
-        "the own disk is late",
+        "the preferred coordinator crashes",
+        "tombstone collection",
+        "a read at another node",
+        "a slow local disk",
         "crowded: a takeover",
         "crowded: a crash",
     ],
@@ -85,7 +85,7 @@ def test_a_crowded_search_starts_with_node_1_owning_the_key() -> None:
     assert {step.text.split()[3] for step in steps(world, bounds) if step.target} == {"Accept"}
 
 
-def test_the_same_bounds_have_the_same_states() -> None:
+def test_the_search_is_deterministic() -> None:
     bounds = Bounds(((1, INCR),), duplicates=1)
     first, second = explore(bounds), explore(bounds)
     assert (first.states, first.transitions, first.depth) == (second.states, second.transitions, second.depth)
@@ -109,7 +109,7 @@ def test_search_finds_a_counterexample_for_paxos_mutants(name: str, bounds: Boun
     assert found.trace
 
 
-def test_states_that_differ_in_batch_numbers_alone_are_one() -> None:
+def test_states_that_differ_only_in_batch_numbers_are_equal() -> None:
     bounds = Bounds(((1, INCR), (2, INCR)))
     one, other = begin(bounds), begin(bounds)
     for _ in range(5):
@@ -128,13 +128,13 @@ def test_canonical_histories_keep_only_the_order_between_calls_and_returns() -> 
     bounds = Bounds(((1, INCR), (2, INCR)))
     result = Result(operations.OK, 1, 1)
 
-    def told(*events: tuple[int, Result | None]) -> bytes:
+    def identity_of(*events: tuple[int, Result | None]) -> bytes:
         world = begin(bounds)
         world.events = list(events)
         return world.identity()
 
-    assert told((0, None), (1, None), (0, result)) == told((1, None), (0, None), (0, result))
-    assert told((0, None), (0, result), (1, None)) != told((0, None), (1, None), (0, result))
+    assert identity_of((0, None), (1, None), (0, result)) == identity_of((1, None), (0, None), (0, result))
+    assert identity_of((0, None), (0, result), (1, None)) != identity_of((0, None), (1, None), (0, result))
 
 
 @pytest.mark.parametrize(
@@ -157,10 +157,10 @@ def test_canonicalization_hides_no_outcome(bounds: Bounds) -> None:
     assert same == ends
 
 
-def _visit(bounds: Bounds, tell: Callable[[World], bytes]) -> tuple[int, set[str]]:
-    """How many states there are, and what can be seen of them in the end."""
+def _visit(bounds: Bounds, identify: Callable[[World], bytes]) -> tuple[int, set[str]]:
+    """Return the number of states and the final histories. `identify` decides which states are equal."""
     world = begin(bounds)
-    seen = {tell(world)}
+    seen = {identify(world)}
     world.seal()
     layer = [world]
     ends = set()
@@ -177,9 +177,9 @@ def _visit(bounds: Bounds, tell: Callable[[World], bytes]) -> tuple[int, set[str
             for _, act, _ in steps(world, bounds):
                 after = world.copy()
                 act(after)
-                if tell is _identity:
+                if identify is _identity:
                     after.prune()
-                found = tell(after)
+                found = identify(after)
                 if found not in seen:
                     seen.add(found)
                     after.seal()
@@ -240,7 +240,7 @@ def test_a_copied_state_is_independent() -> None:
     assert world.identity() == before
 
 
-def test_the_bound_on_states_ends_the_search_and_says_so() -> None:
+def test_the_state_limit_ends_the_search_as_incomplete() -> None:
     found = explore(Bounds(((1, INCR), (2, INCR)), states_max=100))
     assert not found.complete
     assert found.violation == ""
@@ -290,7 +290,7 @@ def test_permuting_node_ids_gives_equivalent_states(bounds: Bounds) -> None:
         for _ in range(40):
             world.seal()
             mirror.seal()
-            # Crashes that keep different rows have one text: the last of them is taken, in both.
+            # Crashes that keep different rows share a description. Both clusters take the last of them.
             possible = {text: act for text, act, _ in steps(world, bounds)}
             if not possible:
                 break
@@ -305,8 +305,8 @@ def test_permuting_node_ids_gives_equivalent_states(bounds: Bounds) -> None:
         world.seal()
         mirror.seal()
         ends = []
-        for end, called in ((world.copy(), names), (mirror.copy(), world.namings[0])):
-            end.call(called)
+        for end, order in ((world.copy(), names), (mirror.copy(), world.namings[0])):
+            end.call(order)
             end.settle()
             for node in end.nodes:
                 end.submit(node, 100, GET)
@@ -316,7 +316,7 @@ def test_permuting_node_ids_gives_equivalent_states(bounds: Bounds) -> None:
 
 
 def _renamed(text: str, names: Naming) -> str:
-    """A step's text, with nodes called so."""
+    """Return a step's description with its node ids permuted."""
     return re.sub(r"(?<=node )\d|^\d(?= to )|(?<= to )\d(?=: )", lambda found: str(names[int(found[0])]), text)
 
 
@@ -342,7 +342,7 @@ def test_symmetry_reduction_hides_no_outcome(bounds: Bounds) -> None:
     assert symmetric.outcomes == every.outcomes
 
 
-@pytest.mark.parametrize("symmetric", [True, False], ids=["symmetric", "told apart"])
+@pytest.mark.parametrize("symmetric", [True, False], ids=["symmetric", "not symmetric"])
 @pytest.mark.parametrize(
     ("name", "bounds"),
     [
@@ -389,7 +389,7 @@ def test_a_violation_in_the_initial_state_is_reported() -> None:
     with planted(next(mutant for mutant in RAFT if mutant.name == "entry acknowledged before its commit")):
         found = explore(Bounds((), mode="raft"))
     assert "(L6)" in found.violation
-    assert found.trace == ["on the way to where the search begins"]
+    assert found.trace == ["while building the initial state"]
 
 
 def test_raft_states_that_differ_only_in_elapsed_time_are_equal() -> None:

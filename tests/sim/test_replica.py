@@ -18,7 +18,7 @@ _TICKS = 10_000
 
 
 class _Sleeper:
-    """An engine that wants a tick at one moment after another, and takes none before."""
+    """An engine that sets a series of random deadlines, and ignores ticks that come early."""
 
     wants_checkpoint = False
 

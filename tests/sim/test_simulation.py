@@ -64,8 +64,8 @@ def test_tracing_does_not_change_a_run() -> None:
     assert (traced.steps, traced.frames, traced.seconds) == (plain.steps, plain.frames, plain.seconds)
 
 
-# As many operations on two keys at once as a few clients that pipeline would have.
-CALM_AND_CROWDED = (
+# No faults, and as many concurrent operations on two keys as a few pipelining clients would issue.
+FAULT_FREE_CONTENTION = (
     *("faults=", "loss=0", "duplicate=0", "straggle=0", "timeout_s_min=30", "timeout_s_max=60"),
     *("clients=48", "keys=2", "think_s=0", "expiring=0", "workload=mixed", "cache_bytes=268435456", "in_flight=65536"),
 )
@@ -74,7 +74,7 @@ CALM_AND_CROWDED = (
 @pytest.mark.parametrize("seed", [1, 5, 6, 18, 27, 29, 31, 36, 47, 49, 52, 56])
 def test_contention_without_faults_causes_no_unknown_outcome(seed: int) -> None:
     """These seeds depend on remembered results of duplicates and on late forward replies."""
-    report = run.simulate(run.change(draw(seed, operations=1000), CALM_AND_CROWDED))
+    report = run.simulate(run.change(draw(seed, operations=1000), FAULT_FREE_CONTENTION))
     assert report.failure is None
     assert set(report.outcomes) == {"ok"}
 
@@ -115,7 +115,7 @@ def test_regression_seeds_still_catch_their_bugs(mutant: Mutant, seed: int) -> N
 
 
 def test_most_operations_complete() -> None:
-    """A simulator in which nothing gets through finds nothing."""
+    """Runs in which most operations fail would reveal few bugs."""
     reports = [run.simulate(draw(seed, operations=100)) for seed in range(30)]
     completed = sum(report.outcomes["ok"] for report in reports)
     assert completed > 0.8 * sum(report.outcomes.total() for report in reports)
@@ -165,7 +165,8 @@ def test_overrides_are_applied_or_rejected_with_a_message() -> None:
 def test_healing_succeeds_when_no_event_is_pending() -> None:
     """A single idle node produces no event that would trigger the restart check."""
     assert (
-        run.simulate(run.change(draw(103, operations=1500), [*CALM_AND_CROWDED, "workload=contended"])).failure is None
+        run.simulate(run.change(draw(103, operations=1500), [*FAULT_FREE_CONTENTION, "workload=contended"])).failure
+        is None
     )
 
 

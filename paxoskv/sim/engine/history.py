@@ -87,7 +87,7 @@ def _gets(numbers: Iterator[int], call: Call, page: ScanOperation, keys: Sequenc
 def _expiry(number: int, put: int, key: bytes, start: float, version: int | None) -> Checked:
     return Checked(
         number,
-        f"the time of operation {put}",
+        f"the expiry of operation {put}",
         "delete",
         key,
         start,

@@ -23,7 +23,7 @@ FaultT = TypeVar("FaultT")
 # Maximum number of runs spent on shrinking one failure.
 SHRINK_ATTEMPTS_MAX: Final = 400
 _RETRYING_SHARE: Final = 0.6
-_COLLECTED_OBJECTS: Final = 50_000
+_GC_THRESHOLD: Final = 50_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +162,7 @@ def simulate_all(simulations: Simulator, seeds: Iterable[int], jobs: int = 1) ->
 
 def _raise_gc_threshold() -> None:
     """Run the garbage collector less often, since most of a run's objects stay live until it ends."""
-    gc.set_threshold(_COLLECTED_OBJECTS)
+    gc.set_threshold(_GC_THRESHOLD)
 
 
 # Overrides and shrinking.
@@ -219,7 +219,7 @@ def _parse(kind: Any, text: str, value: str) -> Any:
     except ValueError:
         raise ValueError(f"{text!r}: {value!r} is not a valid {kind.__name__}") from None
     name = text.partition("=")[0]
-    least, most = (1 if name in _ONE_AT_LEAST else 0), (1 if name in _PROBABILITIES else math.inf)
+    least, most = (1 if name in _AT_LEAST_ONE else 0), (1 if name in _PROBABILITIES else math.inf)
     if kind in (int, float) and not (least <= found <= most and math.isfinite(found)):
         bounds = f"from {least} to {most}" if most == 1 else f"{least} or above"
         raise ValueError(f"{text!r} is out of range: {name} must be a number {bounds}")
@@ -227,7 +227,7 @@ def _parse(kind: Any, text: str, value: str) -> Any:
 
 
 _BOOLEANS: Final = {"true": True, "1": True, "false": False, "0": False}
-_ONE_AT_LEAST: Final = frozenset(("clients", "in_flight", "keys", "nodes", "operations"))
+_AT_LEAST_ONE: Final = frozenset(("clients", "in_flight", "keys", "nodes", "operations"))
 _PROBABILITIES: Final = frozenset(
     ("duplicate", "expiring", "hot", "loss", "reads", "retryable", "scan_ends", "sticky", "straggle")
 )

@@ -1,4 +1,4 @@
-"""Simulated watchers, on the same hub and view as the server and the clients.
+"""Simulated watchers, which use the production hub and view.
 
 Every event enters the history as a read, so the checker proves that it is chosen and in order. The simulation also
 requires each view to reach the final state.

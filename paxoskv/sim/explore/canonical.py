@@ -33,9 +33,9 @@ def namings(nodes: int, fixed: Collection[int] = ()) -> tuple[Naming, ...]:
     """
     free = [number for number in range(1, nodes + 1) if number not in fixed][:_FREE_MAX]
     found = []
-    for called in itertools.permutations(free):
+    for permuted in itertools.permutations(free):
         names = list(range(nodes + 1))
-        for number, name in zip(free, called, strict=True):
+        for number, name in zip(free, permuted, strict=True):
             names[number] = name
         found.append(tuple(names))
     return tuple(found)
@@ -46,7 +46,7 @@ class Walk(ABC):
 
     def __init__(self, names: Naming) -> None:
         self.names = names
-        self._met: dict[int, int] = {}
+        self._visited: dict[int, int] = {}
 
     @abstractmethod
     def attributes(self, kind: type, value: Any) -> Iterable[Any]:
@@ -84,10 +84,10 @@ class Walk(ABC):
             return tuple(sorted(value))
         if kind is MethodType:
             return None
-        met = self._met.get(id(value))
-        if met is not None:
-            return b"again", met
-        self._met[id(value)] = len(self._met)
+        visited = self._visited.get(id(value))
+        if visited is not None:
+            return b"again", visited
+        self._visited[id(value)] = len(self._visited)
         return (kind.__name__, *self.attributes(kind, value))
 
 

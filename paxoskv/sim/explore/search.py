@@ -138,7 +138,7 @@ def explore(bounds: Bounds, progress: Callable[[int, int], object] = lambda stat
     try:
         world = begin(bounds)
     except Exception as error:
-        return result(_raised(error), b"", "on the way to where the search begins", False)
+        return result(_raised(error), b"", "while building the initial state", False)
     first = world.identity()
     parents[first] = (b"", "")
     world.seal()

@@ -1,4 +1,4 @@
-"""The rare branches that random seeds must reach. A summary counts those that some seed did, and a test requires all.
+"""The rare branches that random seeds must reach. The summary counts those reached, and a test requires all.
 
 The names are events of a node's log, counters of its engine, and counters of the simulator itself.
 """

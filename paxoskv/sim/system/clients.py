@@ -21,7 +21,7 @@ _TIMEOUTS_S: Final = (0.02, 0.3, 2.0, 5.0, 5.0)
 
 
 def draw_client(rng: random.Random, endpoints: list[str]) -> Client:
-    """Create a client with random options, and without connecting it."""
+    """Create an unconnected client with random options."""
     return new_client(
         endpoints,
         prefer=rng.choice((None, rng.randrange(len(endpoints)))),
@@ -34,7 +34,7 @@ def draw_client(rng: random.Random, endpoints: list[str]) -> Client:
 async def run_in_bursts(
     world: World, rng: random.Random, count: int, call: Callable[[], Coroutine[Any, Any, None]]
 ) -> None:
-    """Start about `count` calls during the phase with faults, without waiting for earlier ones."""
+    """Start about `count` calls during the fault phase, without waiting for earlier ones."""
     pause_s = world.scenario.duration_s * sum(_BURSTS) / len(_BURSTS) / max(count, 1)
     async with asyncio.TaskGroup() as tasks:
         while not world.is_calm:
@@ -51,7 +51,7 @@ class RecordedClient:
     def __init__(
         self, world: World, name: str, kv: Client, on_state: Callable[[bytes, bytes | None, int], None]
     ) -> None:
-        """`on_state` gets each key, value and version that a call has shown."""
+        """`on_state` gets each key, value and version that a call returns."""
         self.last_error: PaxosKVError | None = None
         self._world = world
         self._history = world.history

@@ -86,9 +86,9 @@ class Operator:
             self._cluster.add_joiner()
 
     async def lose_joiner(self, rng: random.Random, seconds: float) -> None:
-        """Add a node, and lose it for good just after it was admitted.
+        """Add a node, and lose it permanently just after it was admitted.
 
-        One that has copied its share is spared, since the final map may already depend on it.
+        A node that has copied its slots is spared, since the final map may already depend on it.
         """
         cluster = self._cluster
         if not self._has_spare_machine():

@@ -55,7 +55,7 @@ class Lockers:
         """The highest fencing token so far."""
 
     async def run(self, name: str, kv: Client, rng: random.Random) -> None:
-        """Take the lock again and again during the phase with faults."""
+        """Take the lock repeatedly during the fault phase."""
         world = self._world
         while not world.is_calm:
             lock = kv.lock(LOCK_KEY, rng.choice((LOCK_TTL_S_MAX / 2, LOCK_TTL_S_MAX)), timeout=rng.choice((0, 1, 3)))
@@ -81,7 +81,7 @@ class Lockers:
         world.marks["lock acquired"] += 1
         world.log(name, f"holds the lock with token {lock.token}")
         if lock.token <= earlier_token:
-            world.fail("lock", f"{name} has got the token {lock.token}, after token {earlier_token}")
+            world.fail("lock", f"{name} got token {lock.token}, after token {earlier_token}")
         self.last_token = max(self.last_token, lock.token)
         # Each holder's `held` reads the clock of its own machine.
         if lock.held and world.trusts_clocks:

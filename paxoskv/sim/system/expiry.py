@@ -23,7 +23,7 @@ class Expirer:
         """By key: the earliest and the latest true time of its expiry."""
 
     async def run(self, kv: Client, rng: random.Random) -> None:
-        """Create keys, change their TTLs and read them during the phase with faults."""
+        """Create keys, change their TTLs and read them during the fault phase."""
         number = 0
         while not self._world.is_calm:
             with contextlib.suppress(PaxosKVError):
@@ -40,7 +40,7 @@ class Expirer:
     async def check_all(self, kv: Client) -> None:
         """Check every key. Raises PaxosKVError.
 
-        Call it only once all nodes know the time. Before that they expire nothing, so only early expiry is wrong.
+        Call it only once all nodes know the time. Until then they expire nothing, so only early expiry is an error.
         """
         world = self._world
         for key, (_, latest) in list(self._expiries.items()):

@@ -13,7 +13,7 @@ from paxoskv.sim.system.loop import ProcessExit, ProcessLoop
 from paxoskv.sim.system.network import Route
 from paxoskv.sim.system.nodes import Cluster, Server
 
-# Events of a node's log that are followed by steps which rarely meet a fault by chance.
+# Node log events after which a fault is targeted, because random faults rarely hit the steps that follow.
 _AMBUSHED_EVENTS: Final = ("admitted", "cluster map", "joined", "removed", "stopping", "cluster state stored")
 _AMBUSH_BATCHES_MAX: Final = 30
 _CLOCK_ERRORS_S: Final = (5, 60, 8 * 3600)
@@ -99,7 +99,7 @@ class Nemesis:
         await self._crash([self._pick(rng)], False, seconds)
 
     async def power_cut(self, rng: random.Random, seconds: float) -> None:
-        """Switch a machine off, so that its connections fall silent."""
+        """Switch a machine off, so that its peers get no reset."""
         await self._crash([self._pick(rng)], True, seconds)
 
     async def kill_all(self, rng: random.Random, seconds: float) -> None:
@@ -204,7 +204,7 @@ class Nemesis:
     # Disks and clocks.
 
     async def disk_hang(self, rng: random.Random, seconds: float) -> None:
-        """Hang a whole disk, or only its journal, its database writes or its reads."""
+        """Stall a whole disk, or only its journal, its database writes or its reads."""
         drive = self._pick(rng).drive
         for channel in rng.choice([CHANNELS, *[(each,) for each in CHANNELS]]):
             self._world.log("nemesis", f"hangs its {channel}")
@@ -242,7 +242,7 @@ class Nemesis:
                 empty.start()
 
     async def wrong_clock(self, rng: random.Random, seconds: float) -> None:
-        """Step the wall clock of one machine, always the same, and perhaps restart its node. It stays wrong."""
+        """Step the wall clock of one fixed machine, and perhaps restart its node. The clock stays wrong."""
         server = self._wrong_clock = self._wrong_clock or self._pick(rng)
         server.host.wall_error_s = rng.choice((-1, 1)) * rng.choice(_CLOCK_ERRORS_S)
         self._world.log("nemesis", f"sets the clock of {server.host.name} off by {server.host.wall_error_s} s")
@@ -252,6 +252,6 @@ class Nemesis:
 
 
 def can_spare_a_member(cluster: Cluster) -> bool:
-    """Whether every replica set keeps a majority if any one member is lost for good."""
+    """Whether every replica set keeps a majority if any one member is lost permanently."""
     sizes = [len(nodes) for nodes in cluster.map.replica_sets()]
     return cluster.has_formed() and not cluster.lost_members() and min(sizes) >= 3

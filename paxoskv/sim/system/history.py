@@ -12,7 +12,7 @@ from paxoskv.sim.engine.simulation import Failure
 from paxoskv.sim.system.loop import Scheduler
 
 LEDGER_PREFIX: Final = b"ledger/"
-"""Keys to which clients only append, each time a token of their own."""
+"""Keys to which clients only append, with a unique token each time."""
 # Search states per key. Many unknown outcomes make the search exponential, and such a key is left undecided.
 _BUDGET: Final = 5000
 
@@ -43,7 +43,7 @@ class History:
         return number
 
     def complete(self, number: int, outcome: str, result: Answer = None, version: int | None = None) -> None:
-        """Record how a call has ended, in the terms of `check.Operation`."""
+        """Record a call's outcome, in the terms of `check.Operation`."""
         call = self.operations[number - 1]
         self._log(str(call.client), f"call {number} ended: {outcome} result={result!r} version={version}")
         if outcome != "unknown":

@@ -14,7 +14,7 @@ from typing import Any, Final, NoReturn, Protocol
 
 from paxoskv.wire.net.machine import Machine
 
-_EPOCH_MS: Final = 1_800_000_000_000
+_START_UNIX_MS: Final = 1_800_000_000_000
 _DRIFT_MAX: Final = 1e-4
 _RETRIEVAL_S: Final = 0.1
 _THREAD_S_MAX: Final = 0.002
@@ -67,7 +67,7 @@ class Host(Machine):
         return (self.scheduler.now - self._booted_at) * self._rate
 
     def wall_ms(self) -> int:
-        return _EPOCH_MS + int(1000 * (self.scheduler.now + self.wall_error_s))
+        return _START_UNIX_MS + int(1000 * (self.scheduler.now + self.wall_error_s))
 
 
 class ProcessExit(BaseException):
@@ -129,7 +129,7 @@ class ProcessLoop:
         self.machine = machine
         self.is_alive = True
         self.on_exit: list[Callable[[], None]] = []
-        """Releases the process's sockets and files."""
+        """Callbacks that release the process's sockets and files."""
         self._scheduler = machine.scheduler
         self._origin_s = machine.rng.uniform(1, 10_000)
         """As in uvloop, the loop's clock is not the machine's monotonic clock."""
@@ -163,7 +163,7 @@ class ProcessLoop:
         self._interruptions[self._batches + count] = action
 
     def kill(self) -> None:
-        """End the process. Its tasks unwind soon, cut off from the world, instead of at some garbage collection."""
+        """End the process. Its sockets and files close, and its tasks unwind next rather than at garbage collection."""
         if self.is_alive:
             self._report_ignored_failures()
             self.is_alive, self._resumes_at, self._batches, self._interruptions = False, 0.0, 0, {}

@@ -43,7 +43,7 @@ class Network:
         self.window_bytes = window_bytes
         self.hosts: dict[str, Host] = {}
         self.blocked: Counter[Route] = Counter()
-        """Routes that carry nothing, with the number of faults that block each."""
+        """Blocked routes, with the number of faults that block each."""
         self.filtered: Counter[Route] = Counter()
         """Routes on which a firewall blocks the connections that the first host has opened, but not the others."""
         self.slow: dict[Route, float] = {}

@@ -1,4 +1,4 @@
-"""The machines that run nodes, and what an all-seeing observer knows about their cluster."""
+"""The machines that run nodes, and the simulator's global view of their cluster."""
 
 import asyncio
 from collections.abc import Callable
@@ -42,9 +42,9 @@ class Server:
         self.drive = cluster.new_drive(host)
         self.process: NodeProcess | None = None
         self.is_lost = False
-        """The data directory is gone for good."""
+        """Whether the data directory has been destroyed."""
         self.exit_reason = ""
-        """Why the last process has exited by itself, if it has."""
+        """The reason, if the last process exited by itself."""
         self._cluster = cluster
 
     @property
@@ -112,7 +112,7 @@ class NodeProcess:
                 self._record_exit("it was removed")
 
     def _record_exit(self, reason: str) -> None:
-        """Fail the run if a member has given up. A node that is still joining may run out of disk space."""
+        """Fail the run if a member exits by itself. A node that is still joining may run out of disk space."""
         cluster, server = self._cluster, self._server
         server.exit_reason = reason
         cluster.world.log(server.host.name, f"exits: {reason}")
@@ -222,7 +222,7 @@ class Cluster:
         return Drive(self.world.scheduler, rng, scenario.disk_s, scenario.page_rows)
 
     def write_file(self, nodes: dict[int, Server], epoch: int) -> config.ClusterConfig:
-        """Return a cluster.toml, and give it to those of its servers that have not joined without one."""
+        """Return a cluster.toml, and give it to the listed servers that have no startup options yet."""
         scenario = self.world.scenario
         tables = [
             {"id": number, "client": server.client_address, "peer": server.peer_address, "data": _DATA}
@@ -295,7 +295,7 @@ class Cluster:
         return list(dict.fromkeys([member.client for member in self.map.members]))
 
     def has_formed(self) -> bool:
-        """Whether every founder has voted and stored the cluster id. Before that, a lost disk means starting over."""
+        """Whether every founder has voted and stored the cluster id. Until then, a lost disk is unrecoverable."""
         disks = [server.drive.database for server in self.servers[: self.world.scenario.nodes]]
         return all(
             [disk.membership and not disk.membership.joining and "cluster_id" in disk.metadata for disk in disks]

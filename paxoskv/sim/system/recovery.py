@@ -1,6 +1,6 @@
 """The end of a run: once faults stop, service must return, by itself or through a documented command.
 
-Faults destroy a disk only if every replica set keeps a majority, so there is no excuse for a cluster that stays down.
+Faults destroy a disk only if every replica set keeps a majority, so the cluster must always recover.
 """
 
 import asyncio

@@ -41,7 +41,7 @@ class RedisWorkload:
         self._rng = cluster.world.new_rng(f"{name} calls")
 
     async def run(self, count: int) -> None:
-        """Make about `count` calls during the phase with faults."""
+        """Make about `count` calls during the fault phase."""
         world, rng = self._world, self._rng
         pause_s = world.scenario.duration_s * sum(_PIPELINES) / len(_PIPELINES) / max(count, 1)
         while not world.is_calm:

@@ -1,4 +1,4 @@
-"""What a seed decides before its run begins: the cluster, its limits, the workload and the schedule of faults."""
+"""The parameters drawn from a seed: the cluster, its limits, the workload and the schedule of faults."""
 
 import random
 from dataclasses import dataclass, replace
@@ -69,7 +69,7 @@ class Scenario:
     nodes: int
     replicas: int
     duration_s: float
-    """The length of the phase with faults, over which the operations are spread."""
+    """The length of the fault phase, over which the operations are spread."""
     faults: tuple[Fault, ...]
     ambush: float
     """The probability that a process is killed or paused just after a change of the map, taking a lock, or the like."""
@@ -137,14 +137,14 @@ def draw(seed: int, mode: str, nodes: int | None = None, operations: int = OPERA
 
 
 def _shrink_queues(capacity: Capacity, rng: random.Random) -> Capacity:
-    """Sometimes shrink the limits at which a node stalls, drops hints or rejects clients."""
+    """Sometimes shrink the limits at which a node stalls, drops handoff entries or rejects clients."""
     tiny = {"lag": 4, "repairs": 1, "unapplied_bytes": 100, "backlog_bytes": 3000, "excess_bytes": 200}
     drawn: dict[str, Any] = {name: value for name, value in tiny.items() if rng.random() < 0.2}
     return replace(capacity, **drawn)
 
 
 def _draw_duration(rng: random.Random, run_s: float) -> float:
-    """Half of the faults have any order of magnitude, and the others last for a good part of the run."""
+    """Draw a log-uniform duration for half of the faults. The others last for a large part of the run."""
     share = rng.random()
     return float(_FAULT_S_MIN * (run_s / _FAULT_S_MIN) ** share) if rng.random() < 0.5 else run_s * share
 

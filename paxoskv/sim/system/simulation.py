@@ -51,7 +51,7 @@ class _Simulation:
         self._expirers: list[Expirer] = []
         self._watchers: dict[Watcher, ProcessLoop] = {}
         self._writers: list[ProcessLoop] = []
-        """The client processes that end with the faults."""
+        """The client processes that stop when the fault phase ends."""
 
     def run(self) -> Report:
         world, scheduler = self._world, self._world.scheduler
@@ -82,7 +82,7 @@ class _Simulation:
         world, cluster, rng = self._world, self._cluster, self._world.new_rng("director")
         for server in cluster.servers:
             server.start()
-        if rng.random() < 0.8:  # In the other runs, faults and clients meet a cluster that is still forming.
+        if rng.random() < 0.8:  # In the other runs, faults and clients start while the cluster is still forming.
             await world.wait_until(cluster.has_formed, _FORMATION_S_MAX)
         world.faults_end_at = world.scheduler.now + world.scenario.duration_s
         self._start_clients(rng)

@@ -32,19 +32,19 @@ class World:
         self.failure: Failure | None = None
         self.faults_end_at = math.inf
         self.is_calm = False
-        """Whether the phase with faults is over."""
+        """Whether the fault phase is over."""
         self.is_over = False
         self.trusts_clocks = True
-        """False once wrong clocks may have been half of the members' clocks. TTLs and locks promise nothing then."""
+        """False once half of the members' clocks may have been wrong. TTLs and locks then have no guarantees."""
         self.lock_holder: ProcessLoop | None = None
-        """The client process that has last acquired the lock."""
+        """The client process that last acquired the lock."""
         self.client_processes: list[ProcessLoop] = []
         self.is_logging = write_log is not None
         self._write_log = write_log
         self._processes: list[ProcessLoop] = []
 
     def new_rng(self, name: str) -> random.Random:
-        """Return a generator for one component, so that a change in another disturbs it little."""
+        """Return a generator for one component, so that its draws are independent of the others."""
         return random.Random(f"{self.scenario.seed} {name}")
 
     def log(self, source: str, text: str) -> None:
@@ -53,7 +53,7 @@ class World:
             self._write_log(f"{self.scheduler.now:10.6f} {source}: {text}")
 
     def fail(self, kind: str, message: str) -> None:
-        """End the run with a violation. The first one counts."""
+        """End the run with a violation. Only the first one is reported."""
         if self.failure is None:
             self.failure = Failure(kind, f"at {self.scheduler.now:.3f} s, {message}")
             self.log("failure", self.failure.message)

@@ -18,7 +18,7 @@ from paxoskv.wire.trace.reading import Event
 EVENTS_MAX: Final = 200_000
 """Default event limit per animation, low enough for smooth playback in a browser."""
 _TEXT_MAX: Final = 400
-_OF_MAX: Final = 6
+_ACKNOWLEDGED_KEYS_MAX: Final = 6
 """Maximum keys listed for one acknowledgement."""
 _MESSAGES_MAX: Final = 40
 """Maximum messages shown for one frame."""
@@ -101,7 +101,7 @@ def make_reel(events: Iterable[Event], cut: Cut | None = None, events_max: int =
 
 
 class _Packer:
-    """Takes events in order and fills a reel."""
+    """Builds a reel from events in trace order."""
 
     def __init__(self, reel: Reel, cut: Cut) -> None:
         self._reel = reel
@@ -332,7 +332,8 @@ class _Packer:
                         message.setdefault(name, about[0][name])
             elif about:
                 message["of"] = [
-                    {name: each[name] for name in ("key", "ballot") if name in each} for each in about[:_OF_MAX]
+                    {name: each[name] for name in ("key", "ballot") if name in each}
+                    for each in about[:_ACKNOWLEDGED_KEYS_MAX]
                 ]
                 message["count"] = len(about)
         return message

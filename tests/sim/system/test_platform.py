@@ -22,7 +22,7 @@ def world():
 
 
 def run(world, *mains):
-    """Run each coroutine function on a machine of its own, until nothing is left to happen."""
+    """Run each coroutine function on a machine of its own, until no event is left."""
     loops = [world.start_process(world.add_host(main.__name__), main) for main in mains]
     world.scheduler.run()
     return loops
@@ -89,7 +89,7 @@ def test_an_exception_in_a_callback_fails_the_run():
     assert "not a number" in world.failure.message
 
 
-def test_an_exception_that_nobody_retrieves_fails_the_run():
+def test_an_unretrieved_exception_fails_the_run():
     world, tasks = World(draw(0, "paxos"), None), []
 
     async def background():
