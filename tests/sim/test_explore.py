@@ -85,6 +85,7 @@ def test_a_crowded_search_starts_with_node_1_owning_the_key() -> None:
     assert {step.text.split()[3] for step in steps(world, bounds) if step.target} == {"Accept"}
 
 
+@pytest.mark.extended
 def test_the_search_is_deterministic() -> None:
     bounds = Bounds(((1, INCR),), duplicates=1)
     first, second = explore(bounds), explore(bounds)
@@ -95,11 +96,11 @@ def test_the_search_is_deterministic() -> None:
     ("name", "bounds"),
     [
         ("quorum of one", DUEL),
-        ("accepted value ignored", DUEL),
-        ("no lineage", DUEL),
+        pytest.param("accepted value ignored", DUEL, marks=pytest.mark.extended),
+        pytest.param("no lineage", DUEL, marks=pytest.mark.extended),
         ("promise check skipped on accept", DUEL),
-        ("read without finishing the write it saw", READERS),
-        ("everything revealed before its commit", READER_AND_CRASH),
+        pytest.param("read without finishing the write it saw", READERS, marks=pytest.mark.extended),
+        pytest.param("everything revealed before its commit", READER_AND_CRASH, marks=pytest.mark.extended),
     ],
 )
 def test_search_finds_a_counterexample_for_paxos_mutants(name: str, bounds: Bounds) -> None:

@@ -8,7 +8,7 @@ from harness.mutants import Mutant, planted
 from paxoskv.sim.engine import run
 from paxoskv.sim.engine.configuration import draw
 
-pytestmark = pytest.mark.parametrize("mode", ["paxos", "raft"])
+pytestmark = pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.extended)])
 
 TABLE = "paxoskv.core.result_table:ResultTable."
 COPIES = "paxoskv.core.retry:WriteCopies."

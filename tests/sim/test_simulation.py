@@ -39,6 +39,11 @@ FIXED_BUGS = {
 RAFT_REGRESSIONS = (17, 122, 500, 1134, 1915, 2630, 73318, 102221, 109331, 118407, 460886)
 
 
+def quick_then_extended(seeds: tuple[int, ...], *arguments: object) -> list[object]:
+    """Return one test case per seed. All but the first two are extended."""
+    return [pytest.param(*arguments, seed, marks=() if seed in seeds[:2] else pytest.mark.extended) for seed in seeds]
+
+
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("seed", [0, 1, 2, 7])
 @pytest.mark.slow
@@ -71,7 +76,7 @@ FAULT_FREE_CONTENTION = (
 )
 
 
-@pytest.mark.parametrize("seed", [1, 5, 6, 18, 27, 29, 31, 36, 47, 49, 52, 56])
+@pytest.mark.parametrize("seed", quick_then_extended((1, 5, 6, 18, 27, 29, 31, 36, 47, 49, 52, 56)))
 def test_contention_without_faults_causes_no_unknown_outcome(seed: int) -> None:
     """These seeds depend on remembered results of duplicates and on late forward replies."""
     report = run.simulate(run.change(draw(seed, operations=1000), FAULT_FREE_CONTENTION))
@@ -98,7 +103,7 @@ def test_swarm_runs_violate_no_property(mode: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("mode", "seed"), [("paxos", seed) for seed in REGRESSIONS] + [("raft", seed) for seed in RAFT_REGRESSIONS]
+    ("mode", "seed"), quick_then_extended(REGRESSIONS, "paxos") + quick_then_extended(RAFT_REGRESSIONS, "raft")
 )
 def test_regression_seeds_pass(mode: str, seed: int) -> None:
     assert run.simulate(draw(seed, mode)).failure is None
@@ -114,6 +119,7 @@ def test_regression_seeds_still_catch_their_bugs(mutant: Mutant, seed: int) -> N
         assert run.simulate(draw(seed)).failure is not None
 
 
+@pytest.mark.extended
 def test_most_operations_complete() -> None:
     """Runs in which most operations fail would reveal few bugs."""
     reports = [run.simulate(draw(seed, operations=100)) for seed in range(30)]

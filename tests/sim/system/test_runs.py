@@ -20,7 +20,7 @@ both_modes = pytest.mark.parametrize("mode", ["paxos", "raft"])
 SEEDS_MAX = 250
 
 
-@both_modes
+@pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.extended)])
 def test_a_run_passes_and_answers_calls(mode):
     result = CliRunner().invoke(
         main, ["simulate", "--system", "--mode", mode, "--seeds", "1:3", "--jobs", "1", "--json"]
