@@ -28,7 +28,7 @@ VARIANTS: Final[dict[str, tuple[bool, float]]] = {
 
 
 def history(operations: int, versions: bool, unknown: float) -> History:
-    """Linearizable: each operation takes effect at a moment of its own, some time between its call and its answer."""
+    """Generate a linearizable history: each operation takes effect at a distinct time between its call and reply."""
     rng = random.Random(operations)
     width = CLIENTS * STEP_S / 2
     value: bytes | None = None
@@ -44,9 +44,11 @@ def history(operations: int, versions: bool, unknown: float) -> History:
                 value, version = argument, version + 1
         start, finish = moment - rng.random() * width, INF if lost else moment + rng.random() * width
         result = None if lost or kind == PUT else seen
-        told = version if versions and not lost else None
+        reported_version = version if versions and not lost else None
         outcome = UNKNOWN if lost else OK
-        rows.append((index + 1, index % CLIENTS, kind, start, finish, outcome, argument, None, result, told))
+        rows.append(
+            (index + 1, index % CLIENTS, kind, start, finish, outcome, argument, None, result, reported_version)
+        )
     rows.sort(key=lambda row: min(row[4], row[3] + width))
     found = History()
     found.extend(b"k", rows)
@@ -55,51 +57,51 @@ def history(operations: int, versions: bool, unknown: float) -> History:
 
 def appends_with_a_hard_key() -> History:
     """Ten keys with 50 concurrent appends and a wrong read each. On the first, an overwrite defeats prefix pruning."""
-    made = History([Operation(1, 0, "put", b"0", 2, 3, "ok", b"")])
+    generated = History([Operation(1, 0, "put", b"0", 2, 3, "ok", b"")])
     for key in (b"%d" % number for number in range(10)):
         for client in range(50):
-            made.add(Operation(len(made) + 1, client, "append", key, 0, 1, "ok", b"<%d>" % (client % 49)))
-        made.add(Operation(len(made) + 1, 0, "get", key, 4, 5, "ok", result=b"<1><2>"))
-    return made
+            generated.add(Operation(len(generated) + 1, client, "append", key, 0, 1, "ok", b"<%d>" % (client % 49)))
+        generated.add(Operation(len(generated) + 1, 0, "get", key, 4, 5, "ok", result=b"<1><2>"))
+    return generated
 
 
-def measure(made: History, rounds: int, expected: check.Verdict = check.Verdict.OK) -> float:
-    """Microseconds of CPU for each operation, the median."""
+def measure(generated: History, rounds: int, expected: check.Verdict = check.Verdict.OK) -> float:
+    """Return the median CPU microseconds per operation."""
     verdicts = []
 
-    def judge() -> None:
-        verdicts.append(check.check(made).verdict)
+    def run_check() -> None:
+        verdicts.append(check.check(generated).verdict)
 
-    times = [measuring.cpu_us(judge, 1) / len(made) for _ in range(rounds)]
+    times = [measuring.cpu_us(run_check, 1) / len(generated) for _ in range(rounds)]
     if set(verdicts) != {expected}:
         raise RuntimeError(f"the checker returned {verdicts}, not {expected}")
     return statistics.median(times)
 
 
 def run(quick: bool) -> Figures:
-    """Figures by kind of history and number of operations."""
+    """Measure each kind of history at each size."""
     figures: Figures = {}
     for operations in OPERATIONS_QUICK if quick else OPERATIONS:
         for name, (versions, unknown) in VARIANTS.items():
-            made = history(operations, versions, unknown)
+            generated = history(operations, versions, unknown)
             rounds = 1 if quick or operations == max(OPERATIONS) else ROUNDS
-            cost = measure(made, rounds)
+            cost = measure(generated, rounds)
             figures.setdefault(f"check, {name}", {})[f"{operations:,}"] = {
                 "check_us": cost,
                 "verdict_s": cost * operations / 1e6,
             }
     if not quick:
-        made = appends_with_a_hard_key()
-        cost = measure(made, ROUNDS, check.Verdict.ILLEGAL)
+        generated = appends_with_a_hard_key()
+        cost = measure(generated, ROUNDS, check.Verdict.ILLEGAL)
         figures["check, appends with a hard key"] = {
-            f"{len(made):,}": {"check_us": cost, "verdict_s": cost * len(made) / 1e6}
+            f"{len(generated):,}": {"check_us": cost, "verdict_s": cost * len(generated) / 1e6}
         }
     return figures
 
 
 def show(figures: Figures) -> None:
     """Print the tables."""
-    measuring.show(figures, "Checker: us of CPU for an operation, by history size", "check_us", 2)
+    measuring.show(figures, "Checker: CPU us per operation, by history size", "check_us", 2)
     measuring.show(figures, "Seconds to the verdict", "verdict_s", 2)
 
 

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 import paxoskv
-from bench.measuring import Figures, command, in_turns, median_ratio, show
+from bench.measuring import Figures, command, interleave, median_ratio, show
 from bench.scale_out import local_cluster, result_of, write_load
 from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire.net import loops
@@ -55,7 +55,7 @@ def measure(quick: bool) -> Figures:
                 "retry_writes=False": partial(loops.run, partial(_put, cluster, keys, seconds, False)),
                 "paxoskv bench": partial(_generate, cluster, keys, seconds),
             }
-            runs = in_turns(clients, rounds)
+            runs = interleave(clients, rounds)
             for name, rates in runs.items():
                 figures.setdefault(name, {})[workload] = {"value": statistics.median(rates)}
             for top, bottom in _RATIOS:

@@ -27,13 +27,13 @@ VALUE_BYTES: Final = 64
 ROUNDS: Final = 5
 OPERATIONS: Final = 4096
 OPERATIONS_QUICK: Final = 32
-TURNS_MAX: Final = 400
+ITERATIONS_MAX: Final = 400
 MEMORY_KEYS: Final = 10_000
 COLD_BYTES: Final = 4 << 20
 """Larger than a core's private caches."""
 FRAME_BYTES_MAX: Final = 3 << 20
 # Small enough that no timeout fires.
-TURN_S: Final = 1e-6
+ITERATION_S: Final = 1e-6
 TIMEOUT_S: Final = 5.0
 
 
@@ -55,7 +55,7 @@ class Node:
     def busy(self) -> bool:
         return bool(self.operations or self.received or self.committed)
 
-    def turn(self, now: float) -> Iterable[tuple[int, Any]]:
+    def iterate(self, now: float) -> Iterable[tuple[int, Any]]:
         """Run one driver iteration and return the outgoing messages."""
         engine = self.engine
         if self.committed:
@@ -92,7 +92,7 @@ class Cluster:
 
     def __init__(self, packed: bool, cold: bool) -> None:
         self.now = 0.0
-        self.others_memory = b"\1" * COLD_BYTES if cold else b""
+        self.cache_filler = b"\1" * COLD_BYTES if cold else b""
         self.nodes = {number: Node(number, packed) for number in range(1, NODES + 1)}
         for node, other in itertools.permutations(self.nodes.values(), 2):
             node.engine.peer_up(other.number, 1, self.now)
@@ -103,7 +103,7 @@ class Cluster:
 
     def settle(self) -> None:
         """Run until no messages remain."""
-        self.now += TURN_S
+        self.now += ITERATION_S
         nodes = self.nodes
         busy = True
         began = time.perf_counter()
@@ -112,10 +112,10 @@ class Cluster:
             for node in nodes.values():
                 if node.busy:
                     busy = True
-                    if self.others_memory:
-                        self.others_memory.count(b"\0")
+                    if self.cache_filler:
+                        self.cache_filler.count(b"\0")
                         began = time.perf_counter()
-                    for target, message in node.turn(self.now):
+                    for target, message in node.iterate(self.now):
                         nodes[target].received.append((node.number, message))
                     ended = time.perf_counter()
                     node.seconds += ended - began
@@ -148,13 +148,13 @@ def increment(_: int) -> Operation:
     return Operation(operations.INCR, b"hot", 1, deadline=TIMEOUT_S)
 
 
-def all_held_by_one(cluster: Cluster, keys: int) -> None:
+def own_all_keys(cluster: Cluster, keys: int) -> None:
     """Make node 1 the owner of every key."""
     cluster.submit(1, [put(number) for number in range(keys)])
     cluster.settle()
 
 
-def fought_over(cluster: Cluster, keys: int) -> None:
+def contend_for_keys(cluster: Cluster, keys: int) -> None:
     """Write every key from nodes 1 and 2 at once, so that node 2 owns them and node 1 keeps forwarding."""
     for number in (1, 2):
         cluster.submit(number, [put(number) for number in range(keys)])
@@ -171,7 +171,7 @@ class Scenario:
     """A workload and the code path that it must take."""
 
     draw: Callable[[int], Operation]
-    prepare: Callable[[Cluster, int], None] = all_held_by_one
+    prepare: Callable[[Cluster, int], None] = own_all_keys
     rotate: bool = False
     """Use a different coordinator in each sweep."""
     fresh: bool = False
@@ -187,7 +187,7 @@ SCENARIOS: Final = {
     "put, key held, cold caches": Scenario(
         put, cold=True, per_operation={"prepares": 0, "relays_sent": 0, "proposed_steps": 1}
     ),
-    "put, key relayed": Scenario(put, fought_over, per_operation={"prepares": 0, "relays_sent": 1}),
+    "put, key relayed": Scenario(put, contend_for_keys, per_operation={"prepares": 0, "relays_sent": 1}),
     "put, key taken over": Scenario(put, rotate=True, per_operation={"prepares": 1, "relays_sent": 0}),
     "put, fresh key": Scenario(put, fresh=True, per_operation={"prepares": 1, "relays_sent": 0}),
     "put, fresh key at home": Scenario(
@@ -202,52 +202,51 @@ class Sample(NamedTuple):
     """Microseconds of CPU for one operation."""
 
     all_us: float
-    asked_us: float
-    """On the coordinator."""
+    coordinator_us: float
     other_us: float
     """Mean over the other nodes."""
 
 
 class Sweep:
-    """One scenario at one size of batch, on a cluster of its own. A call measures it once."""
+    """One scenario at one batch size, on its own cluster. A call measures it once."""
 
     def __init__(self, name: str, batch: int, count: int, packed: bool) -> None:
         self.name = name
         self.scenario = SCENARIOS[name]
         self.batch = batch
-        self.turns = min(TURNS_MAX, -(-count // batch))
+        self.iterations = min(ITERATIONS_MAX, -(-count // batch))
         self.cluster = Cluster(packed, self.scenario.cold)
-        self.asked = 1
+        self.coordinator = 1
         self.first = 0
-        self.scenario.prepare(self.cluster, self.turns * batch)
+        self.scenario.prepare(self.cluster, self.iterations * batch)
 
     def __call__(self) -> Sample:
         scenario, cluster, batch = self.scenario, self.cluster, self.batch
-        count = self.turns * batch
+        count = self.iterations * batch
         if scenario.rotate:
-            self.asked = self.asked % NODES + 1
+            self.coordinator = self.coordinator % NODES + 1
         if scenario.fresh:
             self.first += count
         numbers = range(self.first, self.first + count)
         drawn = [scenario.draw(number) for number in numbers]
-        turns = [drawn[begin : begin + batch] for begin in range(0, count, batch)]
-        before = cluster.counters(self.asked)
+        batches = [drawn[begin : begin + batch] for begin in range(0, count, batch)]
+        before = cluster.counters(self.coordinator)
         for node in cluster.nodes.values():
             node.seconds = 0.0
         began = time.process_time()
-        for requests in turns:
-            cluster.submit(self.asked, requests)
+        for requests in batches:
+            cluster.submit(self.coordinator, requests)
             cluster.settle()
         taken = time.process_time() - began
         assert all(operation.done for operation in drawn)
-        after = cluster.counters(self.asked)
+        after = cluster.counters(self.coordinator)
         for counter, times in scenario.per_operation.items():
             assert after[counter] - before[counter] == times * count, (self.name, batch, counter)
         # The CPU clock is expensive to read, so it measures the total and wall time apportions it.
         wall = sum(node.seconds for node in cluster.nodes.values())
         total = (wall if scenario.cold else taken) * 1e6 / count
-        asked = total * cluster.nodes[self.asked].seconds / wall
-        return Sample(total, asked, (total - asked) / (NODES - 1))
+        share = total * cluster.nodes[self.coordinator].seconds / wall
+        return Sample(total, share, (total - share) / (NODES - 1))
 
 
 def times(quick: bool) -> Figures:
@@ -257,14 +256,14 @@ def times(quick: bool) -> Figures:
     for name in SCENARIOS:
         figures[name] = {}
         for batch in BATCHES:
-            samples = measuring.in_turns(
+            samples = measuring.interleave(
                 {"bytes": Sweep(name, batch, count, True), "objects": Sweep(name, batch, count, False)}, rounds
             )
             packed, plain = samples["bytes"], samples["objects"]
             ratio = measuring.median_ratio([s.all_us for s in plain], [s.all_us for s in packed])
             figures[name][str(batch)] = {
                 "all_us": statistics.median(s.all_us for s in packed),
-                "asked_us": statistics.median(s.asked_us for s in packed),
+                "asked_us": statistics.median(s.coordinator_us for s in packed),
                 "other_us": statistics.median(s.other_us for s in packed),
                 "all_without_codec_us": statistics.median(s.all_us for s in plain),
                 "codec_percent": 100 * (1 - ratio),
@@ -285,7 +284,7 @@ def memory(quick: bool) -> Figures:
     try:
         before, _ = tracemalloc.get_traced_memory()
 
-        def beyond_key_and_value(count: int) -> float:
+        def overhead_per_key(count: int) -> float:
             used, _ = tracemalloc.get_traced_memory()
             return (used - before) / NODES / count - len(key(0)) - VALUE_BYTES
 
@@ -293,13 +292,13 @@ def memory(quick: bool) -> Figures:
             cluster.submit(1, [put(number) for number in range(begin, begin + batch)])
             cluster.settle()
             if begin >= keys:
-                samples.append(beyond_key_and_value(begin + batch))
+                samples.append(overhead_per_key(begin + batch))
         for node in cluster.nodes.values():
             engine = node.engine
             engine.begin_checkpoint(engine.acceptor.durable)
             while records := engine.checkpoint_slice(256):
                 engine.flushed([record[0] for record in records])
-        after_checkpoint = beyond_key_and_value(2 * keys)
+        after_checkpoint = overhead_per_key(2 * keys)
     finally:
         tracemalloc.stop()
     return {
@@ -318,11 +317,11 @@ def run(quick: bool) -> Figures:
 
 def show(figures: Figures) -> None:
     """Print the tables."""
-    measuring.show(figures, "Engine: us of CPU for an operation, all three nodes, by operations in a turn", "all_us")
-    measuring.show(figures, "Of it the node that is asked", "asked_us")
-    measuring.show(figures, "Of it each of the other two, in the mean", "other_us")
-    measuring.show(figures, "Of it packing and parsing, in percent", "codec_percent", 0)
-    measuring.show(figures, "Memory: bytes beyond key and value, on each node", "bytes", 0)
+    measuring.show(figures, "Engine: CPU us per operation on all three nodes, by batch size", "all_us")
+    measuring.show(figures, "CPU us on the coordinator", "asked_us")
+    measuring.show(figures, "Mean CPU us on each other node", "other_us")
+    measuring.show(figures, "Share of encoding and decoding, in percent", "codec_percent", 0)
+    measuring.show(figures, "Memory overhead per key and node, in bytes", "bytes", 0)
 
 
 main = measuring.command(__doc__, run, show)

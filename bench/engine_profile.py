@@ -1,6 +1,6 @@
-"""Which functions a scenario of the engine spends its time in: `python -m bench.engine_profile "put, key held" 64`.
+"""Profiles one engine scenario: `python -m bench.engine_profile "put, key held" 64`.
 
-cProfile makes calls dear, so that what calls much looks worse than it is; the order is of use, the times are not.
+cProfile adds overhead to every call, which inflates call-heavy code. Use the ranking, not the times.
 """
 
 import cProfile

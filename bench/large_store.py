@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench.measuring import Figures, command, in_turns, show
+from bench.measuring import Figures, command, interleave, show
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless
@@ -88,7 +88,7 @@ def measure(quick: bool) -> Figures:
             cluster.start(Layout([folder / name / f"node-{number}" for number in (1, 2, 3)]))
             with _running(cluster, "filling"):
                 cluster.drive(replace(load, fill=True, timeout_s=30.0))
-        samples = in_turns({name: partial(_sample, *each) for name, each in clusters.items()}, rounds)
+        samples = interleave({name: partial(_sample, *each) for name, each in clusters.items()}, rounds)
         for name, (cluster, load) in clusters.items():
             found = {figure: statistics.median(each[figure] for each in samples[name]) for figure in samples[name][0]}
             with _running(cluster, "backing up and restarting"):

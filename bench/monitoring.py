@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from bench.measuring import Figures, command, in_turns, median_ratio, show
+from bench.measuring import Figures, command, interleave, median_ratio, show
 from bench.scale_out import _throughput, local_cluster
 from paxoskv.tools.local.launcher import free_base_port
 
@@ -14,7 +14,7 @@ def measure(quick: bool) -> Figures:
         local_cluster(1, "paxos", None, "--listen-http", f"127.0.0.1:{free_base_port(1) + 1}") as on,
         local_cluster(1, "paxos", None) as off,
     ):
-        runs = in_turns(
+        runs = interleave(
             {"on": partial(_throughput, on, keys, seconds), "off": partial(_throughput, off, keys, seconds)}, rounds
         )
     ratios = {

@@ -1,4 +1,4 @@
-"""What operation ids cost the Paxos engine: CPU per write on three nodes, and bytes per idle key.
+"""The cost of operation ids in the Paxos engine: CPU per write on three nodes, and bytes per idle key.
 
 Sockets, disks and clients are left out, so a real cluster loses a smaller share of its throughput.
 """
@@ -19,7 +19,7 @@ WORKLOADS: Final = {"put": (PUT, BATCH), "incr": (INCR, BATCH), "incr, one hot k
 
 
 class Writes:
-    """One workload on a cluster of its own. A call returns the microseconds of CPU per write."""
+    """One workload on its own cluster. A call returns the microseconds of CPU per write."""
 
     def __init__(self, kind: int, keys: int, has_ids: bool, batches: int) -> None:
         self.kind = kind
@@ -59,7 +59,7 @@ def run(quick: bool) -> Figures:
     figures: Figures = {}
     for name, (kind, keys) in WORKLOADS.items():
         variants = {"no ids": Writes(kind, keys, False, batches), "ids": Writes(kind, keys, True, batches)}
-        samples = measuring.in_turns(dict(variants), rounds)
+        samples = measuring.interleave(dict(variants), rounds)
         figures[name] = {
             label: {
                 "us": statistics.median(samples[label]),

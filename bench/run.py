@@ -1,11 +1,11 @@
-"""The micro-benchmarks in one table, and how they changed; see README.md beside this file.
+"""Runs the micro-benchmarks, and compares them with an earlier commit or a saved run. See bench/README.md.
 
 \b
 Examples:
     python -m bench.run                       # one table
-    python -m bench.run --against main~3      # and the ratios to an earlier commit, from interleaved runs
+    python -m bench.run --against main~3      # with ratios to an earlier commit, from interleaved runs
     python -m bench.run --only engine --details
-    python -m bench.run --save before.json    # to compare with later: --against before.json
+    python -m bench.run --save before.json    # compare later with --against before.json
 """
 
 import contextlib
@@ -35,11 +35,11 @@ ALL: Final = {
 }
 REPOSITORY: Final = Path(__file__).parents[1]
 Runs = list[dict[str, Any]]
-"""Of the same benchmarks, as --save writes one."""
+"""Repeated runs of the same benchmarks, each in the format of --save."""
 
 
 class Line(NamedTuple):
-    """A figure that the table shows."""
+    """One line of the summary table."""
 
     benchmark: str
     row: str
@@ -50,7 +50,7 @@ class Line(NamedTuple):
 
 # By benchmark: rows (None: all of them), sizes (None: the last), the figure and its unit.
 _CHOSEN: Final[list[tuple[str, list[str] | None, list[str] | None, str, str]]] = [
-    ("engine", None, ["1", "64", "1000"], "all_us", "us of CPU an operation"),
+    ("engine", None, ["1", "64", "1000"], "all_us", "CPU us per operation"),
     (
         "wire",
         [
@@ -60,17 +60,17 @@ _CHOSEN: Final[list[tuple[str, list[str] | None, list[str] | None, str, str]]] =
         ],
         ["64"],
         "us",
-        "us of CPU an operation",
+        "CPU us per operation",
     ),
-    ("storage", ["bare file", "journal"], ["1", "64", "1000"], "p50_ms", "ms a commit"),
-    ("storage", ["each row"], ["16"], "row_ms", "ms a row of 16"),
-    ("storage", ["journal alone", "folds and trims"], ["p50", "p99"], "tail_ms", "ms a commit of 64"),
-    ("checker", None, None, "check_us", "us of CPU an operation"),
+    ("storage", ["bare file", "journal"], ["1", "64", "1000"], "p50_ms", "ms per commit"),
+    ("storage", ["each row"], ["16"], "row_ms", "ms per row of 16"),
+    ("storage", ["journal alone", "folds and trims"], ["p50", "p99"], "tail_ms", "ms per commit of 64"),
+    ("checker", None, None, "check_us", "CPU us per operation"),
 ]
 
 
 def lines(document: dict[str, Any]) -> Iterator[Line]:
-    """What of a document goes into the table."""
+    """Yield the summary lines that a run has results for."""
     for benchmark, rows, sizes, figure, unit in _CHOSEN:
         found = document.get(benchmark, {})
         for row in found if rows is None else rows:
@@ -81,18 +81,18 @@ def lines(document: dict[str, Any]) -> Iterator[Line]:
 
 
 def value(document: dict[str, Any], line: Line) -> float | None:
-    """One figure; None where it was not measured."""
+    """Return a line's result, or None if it was not measured."""
     found = document.get(line.benchmark, {}).get(line.row, {}).get(line.size, {}).get(line.figure)
     return None if found is None else float(found)
 
 
 def table(now: Runs, before: Runs, name: str) -> Table:
-    """Medians of the runs; with earlier ones, the median of each round's ratio."""
+    """Tabulate the medians and, given earlier runs, the median of the per-round ratios."""
     shown = Table(box=box.SIMPLE_HEAD)
-    for title in ("benchmark", "what", "at a time", "figure"):
-        shown.add_column(title, justify="left" if title in ("benchmark", "what") else "right")
+    for title in ("benchmark", "workload", "size", "figure"):
+        shown.add_column(title, justify="left" if title in ("benchmark", "workload") else "right")
     if before:
-        for title in (name, "ratio", "rounds' ratios"):
+        for title in (name, "ratio", "ratio by round"):
             shown.add_column(title, justify="right")
     shown.add_column("unit")
     last = ""
@@ -102,7 +102,7 @@ def table(now: Runs, before: Runs, name: str) -> Table:
         last = line.benchmark
         if before:
             theirs = [found for document in before if (found := value(document, line)) is not None]
-            # A file has one run, which stands against each of ours.
+            # A saved file has one run, which is compared with every current run.
             theirs = theirs * len(ours) if len(theirs) == 1 else theirs
             ratios = [a / b for a, b in zip(ours, theirs, strict=False) if b]
             cells += [_show(statistics.median(theirs)) if theirs else "-"]
@@ -117,7 +117,7 @@ def _show(figure: float) -> str:
 
 
 def measure(names: tuple[str, ...], quick: bool, details: bool) -> dict[str, Any]:
-    """All of them once, here."""
+    """Run each benchmark once in this process."""
     machine = {
         "python": f"{platform.python_implementation()} {platform.python_version()}",
         "machine": platform.machine(),
@@ -137,7 +137,7 @@ def measure(names: tuple[str, ...], quick: bool, details: bool) -> dict[str, Any
 
 
 def measure_in(folder: Path, names: tuple[str, ...], quick: bool) -> dict[str, Any]:
-    """The same by the code in a folder, in processes of its own; without those that it does not have."""
+    """Run each benchmark of the checkout in `folder` in a new process, skipping those that it lacks."""
     found: dict[str, Any] = {}
     for name in names:
         with tempfile.TemporaryDirectory() as place:
@@ -155,10 +155,10 @@ def measure_in(folder: Path, names: tuple[str, ...], quick: bool) -> dict[str, A
 
 @contextlib.contextmanager
 def checked_out(commit: str) -> Iterator[Path]:
-    """A worktree of that commit, gone afterwards."""
+    """Provide a temporary worktree of the commit."""
     known = _git("rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
     if known.returncode:
-        raise click.UsageError(f"--against {commit} is neither a file of --save nor a commit of this repository")
+        raise click.UsageError(f"--against {commit} is neither a saved run nor a commit of this repository")
     with tempfile.TemporaryDirectory(prefix="bench-") as place:
         folder = Path(place) / "tree"
         added = _git("worktree", "add", "--detach", "--quiet", str(folder), known.stdout.strip())
@@ -175,7 +175,7 @@ def _git(*arguments: str) -> "subprocess.CompletedProcess[str]":
 
 
 def interleaved(names: tuple[str, ...], quick: bool, commit: str, rounds: int) -> tuple[Runs, Runs]:
-    """Here, there, there, here, and so on: what the machine does meanwhile befalls both."""
+    """Measure this tree and the commit in ABBA order, so that changes in machine speed affect both alike."""
     now: Runs = []
     before: Runs = []
     with checked_out(commit) as folder:
@@ -188,12 +188,12 @@ def interleaved(names: tuple[str, ...], quick: bool, commit: str, rounds: int) -
 
 
 @click.command(help=__doc__)
-@click.option("--only", type=click.Choice(list(ALL)), multiple=True, help="This one; more than once for several.")
-@click.option("--quick", is_flag=True, help="Few operations, once: to see that they work.")
-@click.option("--details", is_flag=True, help="Everything that was measured, in tables of its own.")
-@click.option("--save", "--json", "path", type=click.Path(path_type=Path), help="Write all figures to this file, too.")
-@click.option("--against", metavar="COMMIT|FILE", help="An earlier commit, or a file of --save, to show the ratios to.")
-@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="With --against COMMIT.")
+@click.option("--only", type=click.Choice(list(ALL)), multiple=True, help="Run only this benchmark. May be repeated.")
+@click.option("--quick", is_flag=True, help="Run one short round as a smoke test.")
+@click.option("--details", is_flag=True, help="Also print each benchmark's detailed tables.")
+@click.option("--save", "--json", "path", type=click.Path(path_type=Path), help="Also write all results to this file.")
+@click.option("--against", metavar="COMMIT|FILE", help="Show ratios to this commit, or to a file written by --save.")
+@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True, help="Rounds with --against COMMIT.")
 def main(
     only: tuple[str, ...], quick: bool, details: bool, path: Path | None, against: str | None, rounds: int
 ) -> None:
@@ -211,7 +211,7 @@ def main(
     console = Console(width=max(120, Console().width), highlight=False)
     console.print(table(now, before, against or ""))
     if against is not None and len(before) == 1:
-        console.print("Of one run each: these ratios hold what the machine did meanwhile, too.")
+        console.print("These ratios compare single runs, so they include changes in machine speed.")
     if path is not None:
         path.write_text(json.dumps(now[-1], indent=1))
 

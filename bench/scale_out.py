@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from bench.measuring import Figures, command, in_turns, median_ratio, show
+from bench.measuring import Figures, command, interleave, median_ratio, show
 from paxoskv.storage import datafile
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, own_python, prepare
 
@@ -90,7 +90,7 @@ def measure(quick: bool) -> Figures:
     keys, seconds, rounds = (2000, 0.5, 1) if quick else (10_000, 3.0, 3)
     with contextlib.ExitStack() as stack:
         clusters = {name: stack.enter_context(local_cluster(*shape)) for name, shape in _CLUSTERS.items()}
-        runs = in_turns({name: partial(_throughput, each, keys, seconds) for name, each in clusters.items()}, rounds)
+        runs = interleave({name: partial(_throughput, each, keys, seconds) for name, each in clusters.items()}, rounds)
     series = {name: {unit: [run[unit] for run in found] for unit in found[0]} for name, found in runs.items()}
     figures = {name: {unit: {"value": statistics.median(row[unit])} for unit in row} for name, row in series.items()}
     for top, bottom in _RATIOS:

@@ -31,12 +31,12 @@ from paxoskv.wire.net import loops
 VALUE_BYTES: Final = 64
 EXTENT_BYTES: Final = 32 << 20
 IN_FLIGHT: Final = (1, 4, 16, 64)
-SHARED_BATCH: Final = 16
+GROUP_BATCH: Final = 16
 TAIL_BATCH: Final = 64
-FOLD_RECORDS: Final = 50
-FOLDS_TO_TRIM: Final = 20
-FOLD_PAUSE_S: Final = 0.01
-FOLD_KEYS: Final = 100_000
+SLICE_RECORDS: Final = 50
+SLICES_PER_CHECKPOINT: Final = 20
+SLICE_PAUSE_S: Final = 0.01
+CHECKPOINT_KEYS: Final = 100_000
 
 
 @dataclass(frozen=True)
@@ -45,15 +45,15 @@ class Plan:
 
     rounds: int = 20
     commits: int = 20
-    shared_rows: int = 200
+    group_rows: int = 200
     tail_s: float = 0.4
 
 
-QUICK: Final = Plan(rounds=1, commits=3, shared_rows=64, tail_s=0.05)
+QUICK: Final = Plan(rounds=1, commits=3, group_rows=64, tail_s=0.05)
 
 
 class Writer:
-    """Keeps rows in flight at a storage."""
+    """Appends journal rows, keeping a fixed number in flight."""
 
     def __init__(self, storage: SqliteStorage) -> None:
         self.storage = storage
@@ -134,7 +134,7 @@ def journal_row(batch: int) -> bytes:
 
 @asynccontextmanager
 async def opened(folder: Path) -> AsyncIterator[Writer]:
-    """A storage of its own in `folder`, and its writer."""
+    """Open a new storage in `folder`, and yield its writer."""
     storage = await SqliteStorage.open(folder, Identity("bench", 1, "paxos", (1, 2, 3)))
     try:
         yield Writer(storage)
@@ -153,12 +153,14 @@ async def commits(folder: Path, plan: Plan) -> Figures:
     bare = BareFile(folder / "bare")
     try:
         async with opened(folder / "commits") as writer:
-            ways = dict(zip(figures, (bare.write, bare.write_in_thread, writer.write), strict=True))
+            methods = dict(zip(figures, (bare.write, bare.write_in_thread, writer.write), strict=True))
             rows = {batch: journal_row(batch) for batch in BATCHES}
-            samples: dict[tuple[str, int], list[list[float]]] = {(name, batch): [] for name in ways for batch in rows}
+            samples: dict[tuple[str, int], list[list[float]]] = {
+                (name, batch): [] for name in methods for batch in rows
+            }
             for _ in range(plan.rounds):
                 for batch, row in rows.items():
-                    for name, write in ways.items():
+                    for name, write in methods.items():
                         samples[name, batch].append([await write(row) for _ in range(plan.commits)])
     finally:
         bare.close()
@@ -173,30 +175,30 @@ async def commits(folder: Path, plan: Plan) -> Figures:
     return figures
 
 
-async def sharing(folder: Path, plan: Plan) -> Figures:
+async def group_commit(folder: Path, plan: Plan) -> Figures:
     """Measure group commit, by rows in flight."""
-    row = journal_row(SHARED_BATCH)
+    row = journal_row(GROUP_BATCH)
     samples: dict[int, list[float]] = {in_flight: [] for in_flight in IN_FLIGHT}
-    async with opened(folder / "sharing") as writer:
+    async with opened(folder / "group") as writer:
         for _ in range(plan.rounds):
             for in_flight, found in samples.items():
-                found.append(await writer.write(row, plan.shared_rows, in_flight) * 1e3 / plan.shared_rows)
+                found.append(await writer.write(row, plan.group_rows, in_flight) * 1e3 / plan.group_rows)
     cells = {str(in_flight): {"row_ms": statistics.median(found)} for in_flight, found in samples.items()}
     return {"each row": cells}
 
 
-async def fold_and_trim(storage: SqliteStorage) -> None:
+async def checkpoint_forever(storage: SqliteStorage) -> None:
     """Checkpoint continuously, as a worst case."""
     row = journal_row(1)
     number = 0
     while True:
         boundary = storage.boundary()
-        for _ in range(FOLDS_TO_TRIM):
+        for _ in range(SLICES_PER_CHECKPOINT):
             # A prime stride scatters consecutive writes over the table.
-            numbers = range(number, number + FOLD_RECORDS)
-            await storage.write_records([(b"key%08d" % (n * 7919 % FOLD_KEYS), row) for n in numbers])
-            number += FOLD_RECORDS
-            await asyncio.sleep(FOLD_PAUSE_S)
+            numbers = range(number, number + SLICE_RECORDS)
+            await storage.write_records([(b"key%08d" % (n * 7919 % CHECKPOINT_KEYS), row) for n in numbers])
+            number += SLICE_RECORDS
+            await asyncio.sleep(SLICE_PAUSE_S)
         await storage.trim(boundary)
 
 
@@ -208,15 +210,15 @@ async def tail(folder: Path, plan: Plan) -> Figures:
         writers = {name: await stack.enter_async_context(opened(folder / name)) for name in times}
         for _ in range(plan.rounds):
             for name, writer in writers.items():
-                tidying = None
+                checkpointing = None
                 if name == "folds and trims":
-                    tidying = asyncio.get_running_loop().create_task(fold_and_trim(writer.storage))
+                    checkpointing = asyncio.get_running_loop().create_task(checkpoint_forever(writer.storage))
                 end = time.perf_counter() + plan.tail_s
                 while time.perf_counter() < end:
                     times[name].append(await writer.write(row))
-                if tidying is not None:
-                    tidying.cancel()
-                    await asyncio.wait([tidying])
+                if checkpointing is not None:
+                    checkpointing.cancel()
+                    await asyncio.wait([checkpointing])
     shares: dict[str, Callable[[list[float]], float]] = {
         "p50": lambda found: percentile_ms(found, 0.5),
         "p99": lambda found: percentile_ms(found, 0.99),
@@ -235,7 +237,7 @@ def run(quick: bool) -> Figures:
         with tempfile.TemporaryDirectory(prefix=".bench-", dir=Path.cwd()) as name:
             folder = Path(name)
             figures.update(await commits(folder, plan))
-            figures.update(await sharing(folder, plan))
+            figures.update(await group_commit(folder, plan))
             figures.update(await tail(folder, plan))
         return 0
 
@@ -245,11 +247,11 @@ def run(quick: bool) -> Figures:
 
 def show(figures: Figures) -> None:
     """Print the tables."""
-    measuring.show(figures, "Storage: ms for a commit, median, by operations in it", "p50_ms", 2)
+    measuring.show(figures, "Storage: median ms per commit, by batch size", "p50_ms", 2)
     measuring.show(figures, "99th percentile", "p99_ms", 2)
     measuring.show(figures, "Median as a multiple of the bare file's", "times_bare", 2)
-    measuring.show(figures, f"ms for a row of {SHARED_BATCH} operations, by rows in flight", "row_ms", 3)
-    measuring.show(figures, f"ms for a commit of {TAIL_BATCH} operations", "tail_ms", 2)
+    measuring.show(figures, f"ms per row of {GROUP_BATCH} operations, by rows in flight", "row_ms", 3)
+    measuring.show(figures, f"ms per commit of {TAIL_BATCH} operations", "tail_ms", 2)
 
 
 main = measuring.command(__doc__, run, show)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
-from bench.measuring import Figures, command, in_turns, median_ratio, show
+from bench.measuring import Figures, command, interleave, median_ratio, show
 from paxoskv.tools.local.launcher import free_base_port, own_python
 
 
@@ -46,7 +46,7 @@ def measure(quick: bool) -> Figures:
     with _cluster(secure=False) as plain, _cluster(secure=True) as secure:
         for workload, read_ratio in (("writes", 0), ("reads", 1)):
             run = partial(_throughput, read_ratio=read_ratio, seconds=seconds)
-            rates = in_turns({"plain": partial(run, plain), "secure": partial(run, secure)}, rounds)
+            rates = interleave({"plain": partial(run, plain), "secure": partial(run, secure)}, rounds)
             figures[workload] = {name: {"per_s": statistics.median(each)} for name, each in rates.items()}
             figures[workload]["secure"]["ratio"] = median_ratio(rates["secure"], rates["plain"])
     return figures

@@ -7,7 +7,7 @@ import time
 from functools import partial
 
 import paxoskv
-from bench.measuring import Figures, command, in_turns, median_ratio, show
+from bench.measuring import Figures, command, interleave, median_ratio, show
 from bench.scale_out import _throughput, local_cluster
 from paxoskv.tools.local.launcher import LocalCluster
 
@@ -53,7 +53,7 @@ def measure(quick: bool) -> Figures:
     for mode in ("paxos", "raft"):
         with local_cluster(3, mode, None) as cluster:
             delay = asyncio.run(_relative_delay(cluster, 100 * rounds))
-            runs = in_turns({str(count): partial(_run, cluster, count, seconds) for count in (watches, 0)}, rounds)
+            runs = interleave({str(count): partial(_run, cluster, count, seconds) for count in (watches, 0)}, rounds)
         watched, plain = ([run["writes per s"] for run in runs[str(count)]] for count in (watches, 0))
         figures[mode] = {
             "event delay / write latency": {"ratio": delay},

@@ -52,24 +52,24 @@ def key(number: int) -> bytes:
     return b"key%08d" % number
 
 
-def cut(frame: bytes) -> bytes:
-    """A frame's body, as it comes off a stream."""
+def body_of(frame: bytes) -> bytes:
+    """Extract a frame's body, as a connection does."""
     [body] = framing.FrameBuffer(FRAME_BYTES_MAX).feed(frame)
     return body
 
 
 def parse_requests(frame: bytes) -> list[client.Request]:
-    """As `server.clients.port` does it."""
-    return client.parse_requests(cut(frame))
+    """Decode like `server.clients.port`."""
+    return client.parse_requests(body_of(frame))
 
 
 def parse_answers(frame: bytes) -> list[client.Answer]:
-    """As `client.connection` does it."""
-    return client.parse_answers(cut(frame))
+    """Decode like `client.connection`."""
+    return client.parse_answers(body_of(frame))
 
 
 def pack_peer_frame(message: Message) -> bytes:
-    """As `server.peers.peers` does it, for a message that was not packed before."""
+    """Encode like `server.peers.peers`, ignoring any cached encoding."""
     if type(message) is Proposals:
         message.encoded = b""
     [frame] = peer.pack_frames(HEADER, [paxos.CODEC.encode(message)], FRAME_BYTES_MAX)
@@ -77,14 +77,14 @@ def pack_peer_frame(message: Message) -> bytes:
 
 
 def parse_peer_frame(frame: bytes) -> list[Message]:
-    """As `server.peers.peers` does it."""
-    return [paxos.CODEC.decode(message) for message in peer.parse_frame(cut(frame)).messages]
+    """Decode like `server.peers.peers`."""
+    return [paxos.CODEC.decode(message) for message in peer.parse_frame(body_of(frame)).messages]
 
 
-def both_ways(
+def codec_steps(
     name: str, message: Any, pack: Callable[[Any], bytes], parse: Callable[[bytes], object], inner: bytes = b""
 ) -> Iterator[Step]:
-    """Packing and parsing of one frame; `internal_reads` is the message's own bytes where the frame only wraps them."""
+    """Yield the encoding and decoding steps of a frame. `inner` is the encoded message, if the frame wraps one."""
     frame = pack(message)
     plain = inner or frame[framing.LENGTH_BYTES :]
     unpack = functools.partial(msgpack.unpackb, plain, use_list=False)
@@ -95,13 +95,13 @@ def both_ways(
 def client_frames(batch: int, value: bytes) -> Iterator[Step]:
     size = f"{len(value)} bytes"
     puts = [client.Request(i, operations.PUT, key(i), value, None, TIMEOUT_MS) for i in range(batch)]
-    yield from both_ways(f"puts, {size}", puts, client.pack_requests, parse_requests)
+    yield from codec_steps(f"puts, {size}", puts, client.pack_requests, parse_requests)
     got = [client.Answer(i, operations.OK, value, VERSION) for i in range(batch)]
-    yield from both_ways(f"answers to gets, {size}", got, client.pack_answers, parse_answers)
+    yield from codec_steps(f"answers to gets, {size}", got, client.pack_answers, parse_answers)
 
 
 def peer_frame(name: str, message: Message) -> Iterator[Step]:
-    return both_ways(name, message, pack_peer_frame, parse_peer_frame, paxos.CODEC.encode(message))
+    return codec_steps(name, message, pack_peer_frame, parse_peer_frame, paxos.CODEC.encode(message))
 
 
 def peer_frames(batch: int, value: bytes) -> Iterator[Step]:
@@ -119,7 +119,7 @@ def peer_frames(batch: int, value: bytes) -> Iterator[Step]:
 
 def frames_without_values(batch: int) -> Iterator[Step]:
     done = [client.Answer(i, operations.OK, None, VERSION) for i in range(batch)]
-    yield from both_ways("answers to puts", done, client.pack_answers, parse_answers)
+    yield from codec_steps("answers to puts", done, client.pack_answers, parse_answers)
     yield from peer_frame("Accepted", Accepted(1, ()))
     yield from peer_frame("Reads", Reads(1, tuple(key(number) for number in range(batch))))
     yield from peer_frame("Versions", Versions(1, (VERSION,) * batch, 0))
@@ -130,7 +130,7 @@ def measure(step: Step, batch: int, quick: bool) -> dict[str, float]:
     seconds, rounds = (0.0, 1) if quick else (SECONDS, ROUNDS)
     actions = {"ours": step.ours, "bare": step.bare}
     calls = {name: 8 if quick else measuring.calls_for(action, seconds) for name, action in actions.items()}
-    samples = measuring.in_turns(
+    samples = measuring.interleave(
         {name: functools.partial(measuring.cpu_us, action, calls[name]) for name, action in actions.items()}, rounds
     )
     return {
@@ -155,7 +155,7 @@ def run(quick: bool) -> Figures:
 
 def show(figures: Figures) -> None:
     """Print the tables."""
-    measuring.show(figures, "Wire: us of CPU for an operation, by operations in a frame", "us", 2)
+    measuring.show(figures, "Wire: CPU us per operation, by operations per frame", "us", 2)
     measuring.show(figures, "As a multiple of bare msgpack", "times_msgpack")
 
 

@@ -1,7 +1,6 @@
-"""The micro-benchmarks run, and measure all that they say; how much it is, is no test's business."""
+"""The benchmarks run and report every metric. The measured values are not checked."""
 
 import json
-import runpy
 import shutil
 import socketserver
 import subprocess
@@ -15,7 +14,7 @@ from bench import redis_door
 
 REPOSITORY = Path(__file__).parents[2]
 BATCHES = ["1", "16", "64", "256", "1000"]
-# For each benchmark, rows that it must have for every size of batch, and what is measured in each.
+# For each benchmark, the rows that it must report at every batch size, and their metrics.
 ROWS = {
     "engine": (
         [
@@ -48,8 +47,8 @@ def run(*arguments: str) -> str:
 
 @pytest.mark.parametrize("name", list(ROWS))
 @pytest.mark.slow
-def test_a_quick_run_measures_every_row_at_every_size_of_batch(name: str, tmp_path: Path) -> None:
-    """The engine's run fails by itself when an operation goes another way than its row says."""
+def test_a_quick_run_measures_every_row_at_every_batch_size(name: str, tmp_path: Path) -> None:
+    """The engine benchmark also fails if an operation takes an unexpected code path."""
     path = tmp_path / "figures.json"
     printed = run("bench.run", "--only", name, "--quick", "--details", "--save", str(path))
     written = json.loads(path.read_text())
@@ -64,15 +63,15 @@ def test_a_quick_run_measures_every_row_at_every_size_of_batch(name: str, tmp_pa
         assert all(cell["bytes"] > 0 for cell in written[name]["a cached key"].values())
 
 
-def test_the_checker_is_measured_by_what_answers_tell() -> None:
+def test_the_checker_is_measured_on_each_kind_of_history() -> None:
     printed = run("bench.run", "--only", "checker", "--quick")
     for row in ("with versions", "values alone", "values alone, 1 % without an answer"):
         assert f"check, {row}" in printed
-    assert printed.count("us of CPU an operation") == 3, "one table"
+    assert printed.count("CPU us per operation") == 3, "one table"
 
 
-def test_a_saved_run_can_be_compared_with(tmp_path: Path) -> None:
-    """A thousand times as dear as it was: the file is made to say so."""
+def test_a_run_is_compared_with_a_saved_run(tmp_path: Path) -> None:
+    """The saved result is divided by 1000, so the new run must look much slower."""
     path = tmp_path / "before.json"
     run("bench.run", "--only", "wire", "--quick", "--save", str(path))
     before = json.loads(path.read_text())
@@ -81,26 +80,26 @@ def test_a_saved_run_can_be_compared_with(tmp_path: Path) -> None:
     path.write_text(json.dumps(before))
     printed = run("bench.run", "--only", "wire", "--quick", "--against", str(path))
     [line] = [line for line in printed.splitlines() if "pack puts" in line]
-    ratio = float(line.split()[-6])
+    ratio = float(line.split()[-5])
     assert ratio > 50, line
-    assert "Of one run each" in printed
+    assert "compare single runs" in printed
 
 
-@pytest.mark.skipif(not (REPOSITORY / ".git").exists(), reason="this is no clone: there are no commits")
+@pytest.mark.skipif(not (REPOSITORY / ".git").exists(), reason="needs a git checkout")
 @pytest.mark.slow
 def test_an_earlier_commit_is_interleaved_with_this_one() -> None:
     printed = run("bench.run", "--only", "wire", "--quick", "--rounds", "2", "--against", "HEAD")
     [line] = [line for line in printed.splitlines() if "parse Accepted" in line]
-    assert len([part for part in line.split() if part.replace(".", "").isdecimal()]) == 6, "and both rounds' ratios"
+    assert len([part for part in line.split() if part.replace(".", "").isdecimal()]) == 6, "each round has a ratio"
     trees = subprocess.run(["git", "worktree", "list"], cwd=REPOSITORY, capture_output=True, text=True, check=True)
-    assert "/bench-" not in trees.stdout, "the commit's tree is gone"
+    assert "/bench-" not in trees.stdout, "the worktree is removed"
 
 
-def test_what_is_no_commit_and_no_file_is_refused() -> None:
+def test_an_unknown_baseline_is_refused() -> None:
     command = [sys.executable, "-m", "bench.run", "--against", "no-such-thing"]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, timeout=60)
     assert done.returncode == 2
-    assert "neither a file of --save nor a commit" in done.stderr
+    assert "neither a saved run nor a commit" in done.stderr
 
 
 def test_the_profile_names_the_functions_of_the_engine() -> None:
@@ -140,7 +139,7 @@ def test_each_redis_run_is_compared_with_the_preceding_etcd_run(
 
 
 class _FakeRedis(socketserver.StreamRequestHandler):
-    """Answers SET with OK, but for the first `failing`, and INFO with how many errors it has answered."""
+    """Fails the first `failing` SETs, and reports the number of errors in INFO."""
 
     failing = 0
     errors = 0
@@ -166,13 +165,12 @@ class _FakeRedis(socketserver.StreamRequestHandler):
 
 @pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="redis-benchmark is not installed")
 @pytest.mark.parametrize(("failing", "figures"), [(0, 5), (2, 5), (1000, 1)])
-def test_a_run_that_an_error_ended_is_made_again_and_the_errors_are_counted(failing: int, figures: int) -> None:
-    bench = runpy.run_path(str(REPOSITORY / "bench" / "redis_door.py"))
+def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(failing: int, figures: int) -> None:
     _FakeRedis.failing, _FakeRedis.errors = failing, 0
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _FakeRedis) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        target = bench["Target"]("fake", [server.server_address[1]], [])
-        found = bench["measure"](target, "set", clients=1, pipeline=1, requests=20)
+        target = redis_door.Target("fake", [server.server_address[1]], [])
+        found = redis_door.measure(target, "set", clients=1, pipeline=1, requests=20)
         server.shutdown()
     assert len(found) == figures
     assert found["errors"] == _FakeRedis.errors >= min(failing, 5)
