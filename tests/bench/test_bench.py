@@ -63,6 +63,7 @@ def test_a_quick_run_measures_every_row_at_every_batch_size(name: str, tmp_path:
         assert all(cell["bytes"] > 0 for cell in written[name]["a cached key"].values())
 
 
+@pytest.mark.extended
 def test_the_checker_is_measured_on_each_kind_of_history() -> None:
     printed = run("bench.run", "--only", "checker", "--quick")
     for row in ("with versions", "values alone", "values alone, 1 % without an answer"):
@@ -70,6 +71,7 @@ def test_the_checker_is_measured_on_each_kind_of_history() -> None:
     assert printed.count("CPU us per operation") == 3, "one table"
 
 
+@pytest.mark.extended
 def test_a_run_is_compared_with_a_saved_run(tmp_path: Path) -> None:
     """The saved result is divided by 1000, so the new run must look much slower."""
     path = tmp_path / "before.json"
@@ -95,6 +97,7 @@ def test_an_earlier_commit_is_interleaved_with_this_one() -> None:
     assert "/bench-" not in trees.stdout, "the worktree is removed"
 
 
+@pytest.mark.extended
 def test_an_unknown_baseline_is_refused() -> None:
     command = [sys.executable, "-m", "bench.run", "--against", "no-such-thing"]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, timeout=60)
@@ -102,6 +105,7 @@ def test_an_unknown_baseline_is_refused() -> None:
     assert "neither a saved run nor a commit" in done.stderr
 
 
+@pytest.mark.extended
 def test_the_profile_names_the_functions_of_the_engine() -> None:
     assert "(accept)" in run("bench.engine_profile", "put, key held", "64")
 
@@ -165,6 +169,7 @@ class _FakeRedis(socketserver.StreamRequestHandler):
 
 @pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="redis-benchmark is not installed")
 @pytest.mark.parametrize(("failing", "figures"), [(0, 5), (2, 5), (1000, 1)])
+@pytest.mark.extended
 def test_a_run_that_ends_in_an_error_is_repeated_and_its_errors_are_counted(failing: int, figures: int) -> None:
     _FakeRedis.failing, _FakeRedis.errors = failing, 0
     with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _FakeRedis) as server:

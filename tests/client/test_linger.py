@@ -181,6 +181,7 @@ def test_trials_that_are_lost_become_rare() -> None:
     assert 0 < run(play, THREE_MACHINES).lingering_share < 0.005
 
 
+@pytest.mark.extended
 def test_far_nodes_are_not_waited_for() -> None:
     model = run(callers_for(20.0), THREE_CONTINENTS)
     assert model.lingering_share < 0.01
@@ -211,6 +212,7 @@ def test_idle_time_is_not_measured_as_latency() -> None:
 
 
 @pytest.mark.parametrize("cluster", [ONE_MACHINE, THREE_MACHINES])
+@pytest.mark.extended
 def test_calls_that_come_in_bursts_of_their_own_never_linger(cluster: Cluster) -> None:
     async def play(model: Model) -> None:
         for _ in range(3000):
@@ -259,6 +261,7 @@ async def jobs(model: Model, count: int, writes: int) -> None:
         await asyncio.sleep(0.5)
 
 
+@pytest.mark.extended
 def test_trials_that_jobs_end_in_become_rare_too() -> None:
     async def play(model: Model) -> None:
         await jobs(model, 30, 19)
@@ -280,11 +283,13 @@ def test_the_losing_policy_is_retried_across_short_workloads() -> None:
     assert run(play, THREE_MACHINES).lingering_share > 0.3
 
 
+@pytest.mark.extended
 def test_a_few_callers_never_linger() -> None:
     assert run(callers_for(1.0, callers=7), ONE_MACHINE).lingering_share == 0
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.extended
 def test_a_node_that_is_paused_holds_up_the_writes_for_others_once(seed: int) -> None:
     async def play(model: Model) -> None:
         for node in range(3):
@@ -300,6 +305,7 @@ def test_a_node_that_is_paused_holds_up_the_writes_for_others_once(seed: int) ->
     assert sum(seconds > LINGER_S_MAX / 2 for seconds in model.lingered_s) <= 3 * 8
 
 
+@pytest.mark.extended
 def test_occasional_stalls_do_not_disable_lingering() -> None:
     """The nodes stall for 25 ms one after another, like virtual machines on a busy host."""
 

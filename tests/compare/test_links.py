@@ -11,7 +11,7 @@ import pytest
 
 from paxoskv.tools.compare.links import Links
 
-DELAY_S = 0.15
+DELAY_S = 0.05
 
 
 @pytest.fixture
@@ -91,11 +91,11 @@ def test_delays_change_for_connections_that_are_there(links: Links, echo: int) -
 
 
 def test_a_peer_that_is_not_there_is_a_connection_that_ends(links: Links) -> None:
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))
-        port = nobody.getsockname()[1]
-    with (
-        socket.create_connection(("127.0.0.1", links.before(1, port)), timeout=20) as connection,
-        contextlib.suppress(ConnectionResetError),
-    ):
-        assert connection.recv(1) == b""
+    with socket.socket() as not_listening:
+        not_listening.bind(("127.0.0.1", 0))
+        port = links.before(1, not_listening.getsockname()[1])
+        with (
+            socket.create_connection(("127.0.0.1", port), timeout=20) as connection,
+            contextlib.suppress(ConnectionResetError),
+        ):
+            assert connection.recv(1) == b""

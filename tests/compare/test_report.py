@@ -1,5 +1,6 @@
 """Verdicts, outages and report formats."""
 
+import copy
 from xml.etree import ElementTree
 
 import pytest
@@ -13,9 +14,15 @@ from paxoskv.tools.compare.tables import Cell
 WRITES = {"mix": "writes", "connections": "shared", "clients": 16}
 
 
+@pytest.fixture(scope="module")
+def empty_results(tmp_path_factory):
+    """Shared, because describing the machine runs two small benchmarks."""
+    return runner.new_results(runner.Plan([], [], 3, Pace(), tmp_path_factory.mktemp("report")))
+
+
 @pytest.fixture
-def results(tmp_path):
-    found = runner.new_results(runner.Plan([], [], 3, Pace(), tmp_path))
+def results(empty_results):
+    found = copy.deepcopy(empty_results)
     found.about["systems"] = {
         "leaderless": {"title": "Paxos mode"},
         "raft": {"title": "Raft mode", "election_s": [0.4, 0.8]},

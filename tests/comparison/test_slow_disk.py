@@ -16,6 +16,7 @@ SLOW_MS = 20
 
 
 @pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+@pytest.mark.extended
 def test_it_is_slow_for_our_journal_too(tmp_path: Path) -> None:
     """An io_uring makes no call that strace could delay, so ours was the only disk that stayed quick."""
     found = prepare(tmp_path, 1, free_base_port(1), None)

@@ -80,6 +80,7 @@ def test_etcd_gets_the_go_name_of_the_architecture(folders, monkeypatch):
     assert prepared("etcd", folders).command(1)[1] == {"ETCD_UNSUPPORTED_ARCH": "arm64"}
 
 
+@pytest.mark.extended
 def test_the_threaded_variant_runs_without_io_uring(folders):
     system = ALL["leaderless-threaded"]()
     system.start(Layout(folders[:1]))
@@ -174,6 +175,7 @@ def test_ports_that_are_taken_are_passed_over(monkeypatch: pytest.MonkeyPatch) -
             processes.free_ports(1)
 
 
+@pytest.mark.extended
 def test_a_node_that_ends_is_told_with_what_it_said(tmp_path: Path) -> None:
     log = tmp_path / "log"
     process = processes.spawn(["sh", "-c", "echo the disk is full; exit 7"], log)

@@ -229,6 +229,7 @@ async def test_sequential_visits_every_key_of_its_part_once_before_any_twice(
     assert keys[: 2 * len(mine)] == mine * 2
 
 
+@pytest.mark.extended
 async def test_zipf_prefers_few_keys_and_uniform_none(nodes: list[FakeNode]) -> None:
     share = {}
     for distribution in ("zipf", "uniform"):
@@ -417,15 +418,16 @@ async def test_oversized_requests_are_refused_before_sending(nodes: list[FakeNod
     await _idle(nodes)
 
 
-async def test_no_node_at_all_is_not_reached() -> None:
+async def test_no_node_at_all_is_not_reached(closed_port: int) -> None:
     with pytest.raises(paxoskv.NotReached, match="Connection refused"):
-        await Generator(Plan(["127.0.0.1:1"])).run()
+        await Generator(Plan([f"127.0.0.1:{closed_port}"])).run()
 
 
 # Several processes.
 
 
 @pytest.mark.parametrize("processes", [1, 2])
+@pytest.mark.extended
 def test_processes_share_the_clients_and_their_outcomes_add_up(threaded: ThreadedNodes, processes: int) -> None:
     plan = Plan(threaded.endpoints.split(","), clients=5, duration_s=0.7, keys=20, op="incr")
     shown: list[int] = []
@@ -437,8 +439,9 @@ def test_processes_share_the_clients_and_their_outcomes_add_up(threaded: Threade
     assert outcome.operations >= shown[-1]
 
 
-def test_a_worker_failure_stops_all_workers_and_is_reported() -> None:
-    plan = Plan(["127.0.0.1:1"], clients=5, load=False)
+@pytest.mark.extended
+def test_a_worker_failure_stops_all_workers_and_is_reported(closed_port: int) -> None:
+    plan = Plan([f"127.0.0.1:{closed_port}"], clients=5, load=False)
     with pytest.raises(paxoskv.NotReached, match="Connection refused"):
         run(plan, 2, lambda operations: None)
 
@@ -513,6 +516,7 @@ def scannable(nodes: list[FakeNode], page_keys: int = 1000) -> None:
         node.page_keys = page_keys
 
 
+@pytest.mark.extended
 async def test_scans_are_of_drawn_lengths_from_drawn_keys_and_the_rest_inserts(nodes: list[FakeNode]) -> None:
     scannable(nodes)
     plan = plan_for(nodes, op="scan", read_ratio=0.9, keys=500, scan_length=10, load=True)
@@ -559,6 +563,7 @@ async def test_a_scan_of_several_pages_is_one_operation(nodes: list[FakeNode]) -
 
 
 @pytest.mark.parametrize("rate", [0.0, 500.0])
+@pytest.mark.extended
 async def test_a_scan_that_breaks_off_is_counted_once_and_has_changed_nothing(
     nodes: list[FakeNode], rate: float
 ) -> None:

@@ -36,7 +36,7 @@ class Cluster:
 async def kill_once(comes_back: bool) -> tuple[Nemesis, list[str], list[str]]:
     cluster = Cluster(comes_back)
     said: list[str] = []
-    adversary = Nemesis([nemesis.KILL], 1, {1: "127.0.0.1:1"}, cast(LocalCluster, cluster), None, said.append)
+    adversary = Nemesis([nemesis.KILL], 1, {1: "never dialed"}, cast(LocalCluster, cluster), None, said.append)
     await adversary._run_fault(nemesis.KILL, 0.0)
     return adversary, said, cluster.calls
 
@@ -70,13 +70,13 @@ def test_an_unhealed_fault_prevents_the_verdict_ok() -> None:
 
 @pytest.mark.parametrize("kind", [nemesis.SLOW_LINK, nemesis.PARTITION])
 async def test_one_node_alone_has_no_links_to_cut(kind: str) -> None:
-    adversary = Nemesis([kind], 1, {1: "127.0.0.1:1"}, None, {}, lambda text: None)
+    adversary = Nemesis([kind], 1, {1: "never dialed"}, None, {}, lambda text: None)
     await adversary._run_fault(kind, 0.0)
     assert (adversary.incidents, adversary.unmended) == ([], [])
 
 
 async def test_an_error_in_the_nemesis_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    adversary = Nemesis([nemesis.SLOW_LINK], 1, {1: "127.0.0.1:1"}, None, {}, lambda text: None)
+    adversary = Nemesis([nemesis.SLOW_LINK], 1, {1: "never dialed"}, None, {}, lambda text: None)
 
     async def fail(incident: nemesis.Incident) -> nemesis.Undo:
         raise IndexError("of nothing")

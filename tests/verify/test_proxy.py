@@ -136,8 +136,8 @@ async def test_a_lossy_link_breaks_its_connection(link: LinkProxy, connect: Conn
     assert await reader.readexactly(1) == b"y"
 
 
-async def test_an_unreachable_target_closes_only_the_connection(echo: Echo, connect: Connect) -> None:
-    proxy = LinkProxy("127.0.0.1", 1, random.Random(1))
+async def test_an_unreachable_target_closes_only_the_connection(closed_port: int, connect: Connect) -> None:
+    proxy = LinkProxy("127.0.0.1", closed_port, random.Random(1))
     await proxy.start()
     reader, _ = await connect(proxy)
     assert await ends(reader)

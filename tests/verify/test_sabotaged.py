@@ -24,6 +24,7 @@ print(getattr(getattr(importlib.import_module(module), owner), name).__code__.co
 
 @pytest.mark.parametrize(("mutant", "place"), list(zip(MUTANTS, PLACES, strict=True)))
 @pytest.mark.parametrize("command", ["serve", "status"])
+@pytest.mark.extended
 def test_a_mutant_affects_only_node_processes(mutant: str, place: str, command: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", LOOK, command, place],

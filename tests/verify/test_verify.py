@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 from check import reading_reports
+from click.testing import CliRunner
 from harness.processes import running_cluster, started
 
 import paxoskv.sync
+from paxoskv.cli.verify import verify as verify_command
 from paxoskv.core.errors import ConfigurationError, NotReached
 from paxoskv.server import config
 from paxoskv.tools.film import make_reel
@@ -65,6 +67,7 @@ def _operations(path: Path) -> int:
         return 0
 
 
+@pytest.mark.extended
 def test_sigterm_writes_and_checks_the_partial_history(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "paxoskv", "verify", "--duration", "600", "--out", str(tmp_path / "out"), "--json"]
     with started([*command, "--faults", "pause"], stdout=subprocess.PIPE) as process:
@@ -137,14 +140,17 @@ def test_an_interrupted_check_can_be_rerun_from_the_history(tmp_path: Path, numb
     assert (tmp_path / "out" / run.TRACE_NAME).stat().st_size
 
 
+@pytest.mark.extended
 def test_a_truncated_history_is_never_left_behind(tmp_path: Path) -> None:
     """Without the writes that its reads have seen, it would not be linearizable."""
     assert "paxoskv check" not in signalled(tmp_path / "out", signal.SIGINT, "signal_in(jsonl, 'write', 2)")
     assert not (tmp_path / "out" / run.HISTORY_NAME).exists()
 
 
-@pytest.mark.parametrize(("left", "options"), [("cluster", []), ("history.jsonl", ["--endpoints", "127.0.0.1:1"])])
-def test_an_earlier_run_is_not_overwritten(tmp_path: Path, left: str, options: list[str]) -> None:
+@pytest.mark.parametrize(("left", "is_external"), [("cluster", False), ("history.jsonl", True)])
+@pytest.mark.extended
+def test_an_earlier_run_is_not_overwritten(tmp_path: Path, left: str, is_external: bool, closed_port: int) -> None:
+    options = ["--endpoints", f"127.0.0.1:{closed_port}"] if is_external else []
     (tmp_path / left).touch()
     done = verify("--out", str(tmp_path), *options)
     assert done.returncode == 2
@@ -152,32 +158,33 @@ def test_an_earlier_run_is_not_overwritten(tmp_path: Path, left: str, options: l
 
 
 @pytest.mark.slow
-def test_a_failed_start_leaves_no_directory(tmp_path: Path) -> None:
+def test_a_failed_start_leaves_no_directory(tmp_path: Path, closed_port: int) -> None:
     out = tmp_path / "verify"
     base_port = launcher.free_base_port(3)
     with socket.create_server(("127.0.0.1", base_port + 2)):
         done = verify("--out", str(out), "--base-port", str(base_port), "--trace")
     assert done.returncode == 2
     assert f"127.0.0.1:{base_port + 2}" in done.stderr
-    done = verify("--out", str(out), "--endpoints", "127.0.0.1:1")
+    done = verify("--out", str(out), "--endpoints", f"127.0.0.1:{closed_port}")
     assert done.returncode != 0
     assert not out.exists()
 
 
 @pytest.mark.parametrize("option", ["--nodes", "--mode", "--base-port"])
-def test_local_cluster_options_are_refused_with_endpoints(option: str) -> None:
+def test_local_cluster_options_are_refused_with_endpoints(option: str, closed_port: int) -> None:
     value = "raft" if option == "--mode" else "5"
-    done = verify("--endpoints", "127.0.0.1:1", option, value)
-    assert done.returncode == 2
+    done = CliRunner().invoke(verify_command, ["--endpoints", f"127.0.0.1:{closed_port}", option, value])
+    assert done.exit_code == 2
     assert f"{option} applies only to a cluster that verify starts" in done.stderr
 
 
-def test_faults_that_need_processes_are_refused_for_a_cluster_that_runs_already() -> None:
-    done = verify("--endpoints", "127.0.0.1:1", "--faults", "kill,clock")
-    assert done.returncode == 2
+def test_faults_that_need_processes_are_refused_for_a_cluster_that_runs_already(closed_port: int) -> None:
+    done = CliRunner().invoke(verify_command, ["--endpoints", f"127.0.0.1:{closed_port}", "--faults", "kill,clock"])
+    assert done.exit_code == 2
     assert "cannot be given kill" in done.stderr
 
 
+@pytest.mark.extended
 def test_faults_are_refused_if_the_cluster_disables_injection(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", 1) as cluster:
         arguments = ("--endpoints", cluster.endpoints[0], "--duration", "1", "--out", str(tmp_path / "out"))
