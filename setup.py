@@ -58,7 +58,8 @@ GROUPS = {
     ],
 }
 # numbers.py has a 16,384-bit constant that mypyc would inline into C. errors.py uses tuple assignment in class bodies,
-# which mypyc does not support. The others define msgspec classes, which need their annotations at run time.
+# which mypyc does not support. No server runs reference.py. The others define msgspec classes, which need their
+# annotations at run time.
 INTERPRETED = {
     "paxoskv/core/cluster/id_agreement.py",
     "paxoskv/core/cluster/layout.py",
@@ -69,6 +70,7 @@ INTERPRETED = {
     "paxoskv/core/message.py",
     "paxoskv/core/results.py",
     "paxoskv/paxos/messages.py",
+    "paxoskv/paxos/reference.py",
     "paxoskv/raft/messages.py",
     "paxoskv/server/redis/atomic/messages.py",
     "paxoskv/server/redis/atomic/process.py",

@@ -1,0 +1,329 @@
+"""The per-key protocol, written plainly. Read this before the rest of the engine.
+
+This module is the specification. It replicates one key, sends one message at a time, and is never run by a server. The
+engine adds batching, storage, forwarding, tombstone collection and moves, and the simulator checks every Paxos run of
+the engine against this code (`paxoskv.sim.engine.refinement`). Labels such as A1 and B3 refer to the rules and
+counterexamples in docs/internals/protocol.md.
+
+Theory of operation
+-------------------
+
+Single-decree Paxos chooses one value, once. A store needs a value that changes, and the usual answer is a log of Paxos
+instances. Here there is no log. As in CASPaxos, the replicas agree on the key's whole state, its *register*. A proposer
+learns the latest register, computes the next one, and asks the replicas to accept that in its place.
+
+    proposer                                    each acceptor
+       | -- Prepare(ballot) --------------------> |   phase 1: promise to refuse lower ballots,
+       | <--------------------------- its vote -- |   and report the last vote
+       |    with a quorum of promises, own the key and start from the highest vote
+       | -- Accept((ballot, step 1), register) -> |   phase 2: vote, unless a higher ballot is promised
+       | <--------------------------- its vote -- |
+       |    with a quorum of votes, the step is chosen: answer the client
+       | -- Accept((ballot, step 2), register) -> |   later writes skip phase 1
+
+A *version* is a ballot and a step within it. Each proposal is computed from one *parent*: the step before it or, for
+step 1, the highest vote that phase 1 found. So proposals form a tree, and versions increase along every branch. A
+version is *chosen* once a quorum has voted for it or for a later step of its ballot. Branches arise when proposers
+compete, and the protocol's job is to let only one of them grow.
+
+Messages may be lost, duplicated, delayed and reordered, and nodes may crash and restart. Nodes do not lie, and an
+acceptor's state is durable before it replies (D1). A quorum is a majority, so any two quorums share an acceptor. No
+argument below mentions time: timeouts and backoff matter only for progress.
+
+Why the chosen registers form one chain
+---------------------------------------
+
+First, a version names one proposal (A3). A ballot contains its node's id, and an acceptor promises it at most once, so
+phase 1 succeeds at most once per ballot, even if the node restarts and forgets it. That one owner numbers the steps.
+
+Claim: if version v is chosen, now or later, then every proposal p with a higher version descends from v. By induction
+on p's version:
+
+- If p has v's ballot, it is a later step of the same owner, who computed each step from the one before.
+- If p is a later step of a higher ballot, its parent is also above v, and descends from v by induction.
+- Otherwise p is step 1 of a higher ballot, which a quorum promised. One acceptor of that quorum is also in the quorum
+  that chooses v. It voted before it promised, because afterwards it would have refused (A1). An acceptor's vote never
+  goes back, so its promise reported v or higher. The parent of p is the highest vote reported, so it is at least v. It
+  is also below p (A2). So it is v, or descends from v by induction.
+
+Of any two chosen versions, then, the higher descends from the lower. They and their ancestors form one *chain*, which
+is the key's history. A proposal that reached only a minority is undecided: it joins the chain if a later owner builds
+on it, and otherwise never does. That is why a write that times out has an unknown outcome.
+
+Why a retried write takes effect once
+-------------------------------------
+
+A proposer that fails to get a quorum cannot tell whether its write will join the chain, so it must try again without
+applying it twice. Each write has an *origin*, the node that received it, and a number that increases per origin. A
+register's *lineage* holds the number of each origin's last write. `apply` skips a write that the lineage covers, and
+registers inherit their parent's lineage, so no branch contains a write twice. The chain is one branch.
+
+The attempts may have computed different results on different branches. The lineage also holds the version that applied
+the write, which tells the origin which result is the true one (B5). It may say so only once its own step is chosen:
+finding the write in a promise proves nothing, as that branch may still lose (B3). A write that changes nothing, such as
+a failed compare-and-swap, takes a step like any other. Otherwise its retry could succeed after it had failed (B2).
+
+Why operations are linearizable
+-------------------------------
+
+Order the writes by their place in the chain, and put each read right after the version that it returns. Every result is
+then that of a sequential execution. It remains to show that this order respects real time. An operation returns only
+when its version, or a descendant, is chosen. So suppose that some version v was chosen before an operation began.
+
+- A write comes after v, because v and its ancestors were computed before the write existed.
+- A read asks a quorum for its votes. One of them is at least v, so the highest is v or descends from it. But that vote
+  may be undecided, and a later read could miss it. The reader therefore *writes it back*: it repeats the owner's
+  Accept, and returns only when the vote is chosen. To the acceptors this is just a duplicated message, so it is safe.
+
+An owner cannot answer a read from memory: it would not know that a higher ballot had replaced it.
+"""
+
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, TypeVar
+
+T = TypeVar("T")
+
+NodeId = int
+
+
+class Ballot(NamedTuple):
+    """One node's attempt to own the key. Ballots and versions compare as tuples."""
+
+    round: int
+    node: NodeId
+
+
+class Version(NamedTuple):
+    """The name of a proposal. A ballot's first proposal is step 1."""
+
+    ballot: Ballot
+    step: int
+
+
+class Applied(NamedTuple):
+    """A lineage entry: the number of an origin's last write, and the version that applied it."""
+
+    number: int
+    version: Version
+
+
+class Register(NamedTuple):
+    """The replicated state. The protocol never looks inside `value`."""
+
+    value: Any
+    lineage: Mapping[NodeId, Applied]
+
+
+class Vote(NamedTuple):
+    """A proposal, or an acceptor's vote for it."""
+
+    version: Version
+    register: Register
+
+
+Change = Callable[[Any, Version], tuple[Any, Any]]
+"""What a write does. It maps the current value and the write's version to the new value and the client's result."""
+
+
+class Write(NamedTuple):
+    """A change with an identity, which all of its attempts share."""
+
+    origin: NodeId
+    number: int
+    change: Change
+
+
+NO_BALLOT: Final = Ballot(0, 0)
+NO_VOTE: Final = Vote(Version(NO_BALLOT, 0), Register(None, {}))
+"""The root of the tree. Every acceptor starts with this vote, so it is chosen from the beginning."""
+
+
+# Messages. An acceptor answers each request with its vote, or with a refusal.
+
+
+@dataclass(frozen=True)
+class Prepare:
+    """Phase 1: asks for a promise."""
+
+    ballot: Ballot
+
+
+@dataclass(frozen=True)
+class Accept:
+    """Phase 2: asks for a vote."""
+
+    proposal: Vote
+
+
+@dataclass(frozen=True)
+class Read:
+    """Asks for the current vote, and changes nothing."""
+
+
+@dataclass(frozen=True)
+class Refusal:
+    """Names the ballot that the proposer has to exceed."""
+
+    promised: Ballot
+
+
+Request = Prepare | Accept | Read
+Reply = Vote | Refusal
+
+
+@dataclass
+class Acceptor:
+    """One replica of the key. Both fields survive a crash, and neither ever decreases."""
+
+    promised: Ballot = NO_BALLOT
+    vote: Vote = NO_VOTE
+
+    def receive(self, request: Request) -> Reply:
+        """Handle one request. The reply may be sent only when the acceptor's state is durable (D1)."""
+        if isinstance(request, Prepare):
+            return self.prepare(request.ballot)
+        if isinstance(request, Accept):
+            return self.accept(request.proposal)
+        return self.vote
+
+    def prepare(self, ballot: Ballot) -> Reply:
+        """Promise to refuse all lower ballots, and report the last vote."""
+        # An equal ballot is refused too: a restarted proposer could use it for other registers (A3).
+        if ballot <= self.promised:
+            return Refusal(self.promised)
+        self.promised = ballot
+        return self.vote
+
+    def accept(self, proposal: Vote) -> Reply:
+        """Vote for the proposal, unless that would break a promise."""
+        if includes(self.vote.version, proposal.version):
+            return self.vote  # A duplicate, or a step that a later one has overtaken.
+        if proposal.version.ballot < self.promised:
+            return Refusal(self.promised)
+        # The Prepare may never have arrived here. Voting implies the promise (A2).
+        self.promised = proposal.version.ballot
+        self.vote = proposal
+        return self.vote
+
+
+# The rules that a proposer follows.
+
+
+def is_quorum(nodes: Collection[NodeId], replicas: Collection[NodeId]) -> bool:
+    """Whether the nodes include a majority of the replicas."""
+    return 2 * len([node for node in replicas if node in nodes]) > len(replicas)
+
+
+def includes(voted: Version, version: Version) -> bool:
+    """Whether a vote for `voted` also counts for `version`.
+
+    A later step of the same ballot does, so an owner may send steps without waiting. A higher ballot does not: it may
+    be on another branch.
+    """
+    return voted.ballot == version.ballot and voted.step >= version.step
+
+
+def is_chosen(version: Version, votes: Mapping[NodeId, Vote], replicas: Collection[NodeId]) -> bool:
+    """Whether these votes prove that the version is chosen. They need not have been held at the same time."""
+    return is_quorum([node for node, vote in votes.items() if includes(vote.version, version)], replicas)
+
+
+def highest_vote(votes: Iterable[Vote]) -> Vote:
+    """Return the vote to continue from. Among a quorum's votes, it descends from everything that is chosen."""
+    return max(votes, key=lambda vote: vote.version)
+
+
+def has_applied(register: Register, origin: NodeId, number: int) -> bool:
+    """Whether the register's history has applied this write, or has passed it and so never will."""
+    return origin in register.lineage and register.lineage[origin].number >= number
+
+
+def apply(register: Register, write: Write, version: Version) -> tuple[Register, Any]:
+    """Return the register after the write, and its result. A duplicate changes nothing, and has no result."""
+    if has_applied(register, write.origin, write.number):
+        return register, None
+    value, result = write.change(register.value, version)
+    return Register(value, {**register.lineage, write.origin: Applied(write.number, version)}), result
+
+
+def descends(later: Register, earlier: Register) -> bool:
+    """Whether `later` covers every write that `earlier` does, as each register does for its ancestors."""
+    return all(has_applied(later, origin, applied.number) for origin, applied in earlier.lineage.items())
+
+
+Exchange = Generator[Request, Mapping[NodeId, Reply], T]
+"""An operation in progress. It yields a request for all replicas, and is resumed with the replies to that very request
+(B9). The caller decides how long to wait for them: any subset is safe, including none."""
+
+
+class Proposer:
+    """Runs one node's operations on the key, one at a time. An operation may be abandoned at any point.
+
+    Nothing here is durable, except that `last_number` must be at least every number that the node used before it
+    restarted. Otherwise new writes would look like duplicates (B13).
+    """
+
+    def __init__(self, node: NodeId, replicas: Collection[NodeId], last_number: int = 0) -> None:
+        self.node = node
+        self.replicas = replicas
+        self.last_number = last_number
+        self.round = 0
+        """The highest round that this proposer has used or been refused by."""
+        self.tail: Vote | None = None
+        """While it owns the key, the parent of its next proposal."""
+
+    def write(self, change: Change) -> Exchange[Any]:
+        """Apply the change exactly once, and return its result."""
+        self.last_number += 1
+        write = Write(self.node, self.last_number, change)
+        results: dict[Version, Any] = {}
+        while True:
+            version, parent = yield from self._next_step()
+            register, results[version] = apply(parent, write, version)
+            if (yield from self._propose(Vote(version, register))):
+                # The lineage names the attempt that is in the chain, which may be an earlier one.
+                return results[register.lineage[self.node].version]
+
+    def read(self) -> Exchange[Any]:
+        """Return the current value. Without a concurrent write, this takes one round trip and changes nothing."""
+        votes = yield from self._ask(Read())
+        if is_quorum(votes, self.replicas):
+            latest = highest_vote(votes.values())
+            if not is_chosen(latest.version, votes, self.replicas):
+                votes = yield from self._ask(Accept(latest))
+            if is_chosen(latest.version, votes, self.replicas):
+                return latest.register.value
+        # A higher promise can block the write-back forever. An identity write gets past it, but preempts the owner.
+        while True:
+            version, register = yield from self._next_step()
+            if (yield from self._propose(Vote(version, register))):
+                return register.value
+
+    def _next_step(self) -> Exchange[tuple[Version, Register]]:
+        """Return the next proposal's version and its parent's register. Runs phase 1 unless this node owns the key."""
+        while self.tail is None:
+            self.round += 1
+            ballot = Ballot(self.round, self.node)
+            promises = yield from self._ask(Prepare(ballot))
+            if is_quorum(promises, self.replicas):
+                self.tail = Vote(Version(ballot, 0), highest_vote(promises.values()).register)
+        ballot, step = self.tail.version
+        return Version(ballot, step + 1), self.tail.register
+
+    def _propose(self, proposal: Vote) -> Exchange[bool]:
+        """Run phase 2. Returns False, and gives up the ballot, if the proposal is not known to be chosen."""
+        self.tail = proposal  # Before sending it, so that an abandoned operation's version is not used again (A3).
+        votes = yield from self._ask(Accept(proposal))
+        if is_chosen(proposal.version, votes, self.replicas):
+            return True
+        self.tail = None
+        return False
+
+    def _ask(self, request: Request) -> Exchange[dict[NodeId, Vote]]:
+        """Send the request, and return the votes of the acceptors that granted it."""
+        replies = yield request
+        for reply in replies.values():
+            if isinstance(reply, Refusal):
+                self.round = max(self.round, reply.promised.round)
+        return {node: reply for node, reply in replies.items() if isinstance(reply, Vote)}
