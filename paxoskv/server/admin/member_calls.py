@@ -83,10 +83,13 @@ class MemberCalls:
         return [node for node in (move.joining if move else ()) if node not in up]
 
     def _must_abort(self, leaving: tuple[int, ...], dry_run: bool) -> bool:
-        """Whether one of these nodes is a lost joiner. Raises Unavailable for a dry run, which cannot plan that far."""
+        """Whether one of these nodes is a lost joiner.
+
+        A dry run cannot plan beyond the abort. It gets Busy, because the joiner may only be reconnecting.
+        """
         lost = [node for node in self._lost_joiners() if node in leaving]
         if lost and dry_run:
-            raise Unavailable(
+            raise move_plan.Busy(
                 f"node {lost[0]} was lost during its join; without --dry-run, this command first aborts that move"
             )
         return bool(lost)
@@ -110,6 +113,7 @@ class MemberCalls:
             if self._must_abort((change.node,), dry_run):
                 return await self._replace_joiner(change.node, candidate)
             planner = partial(move_plan.with_candidate, candidate=candidate, replaces=change.node)
+        await self._members.wait_for_quorums(planner)
         if dry_run:
             return self._members.preview(planner) or self._context.cluster_map
         return await self._members.begin(planner)
@@ -138,7 +142,7 @@ class MemberCalls:
                     lambda current: move_plan.in_place_of_joiner(current, candidate, joiner, aborted)
                 )
             except (Unavailable, OutcomeUnknown) as error:
-                if not isinstance(error, move_plan.Busy) or context.now() > deadline:
+                if not isinstance(error, move_plan.Busy | move_plan.NoQuorum) or context.now() > deadline:
                     raise _Stuck(
                         f"the join of node {joiner} has ended, but its replacement may not have been admitted: "
                         f"{error}; check `paxoskv member list`, and start the new node with `paxoskv serve --join`"

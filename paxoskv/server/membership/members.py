@@ -5,6 +5,7 @@ contains it.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -27,6 +28,8 @@ from paxoskv.wire.members import MemberInfo, MemberList, MemberState
 _POLL_S: Final = 0.01
 _REPEAT_S: Final = 0.1
 _PROPOSAL_S_MAX: Final = 5.0
+# A restarted node serves clients before its peers have reconnected. A refusal because of a dead node takes this long.
+_RECONNECT_S_MAX: Final = 2.0
 _NO_PROGRESS: Final = MoveProgress(-1, False, 0, 0.0, False)
 
 Planner = Callable[[ClusterMap], Target | None]
@@ -87,7 +90,7 @@ class Members:
     # Changing.
 
     def preview(self, planner: Planner) -> ClusterMap | None:
-        """Return the joint map for a change, or None if none is needed. Raises BadRequest, Busy and Unavailable."""
+        """Return the joint map for a change, or None if none is needed. Raises BadRequest, Busy and NoQuorum."""
         current = self._context.cluster_map
         if (target := planner(current)) is None:
             return None
@@ -127,6 +130,18 @@ class Members:
                 raise Busy(f"node {node} has not stored the current cluster map")
             if progress.purging:
                 raise Busy(f"node {node} is still deleting the keys that it gave away")
+
+    async def wait_for_quorums(self, planner: Planner) -> None:
+        """If a change lacks a quorum, give the missing members a moment to reconnect. Raises BadRequest and Busy."""
+        with contextlib.suppress(move_plan.NoQuorum):
+            self.preview(planner)
+            return
+        for link in self._peers.member_links().values():
+            if not link.up:
+                link.wake()
+        deadline = self._context.now() + _RECONNECT_S_MAX
+        while self._peers.missing_voters() and self._context.now() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_S)
 
     async def begin(self, planner: Planner) -> ClusterMap:
         """Begin a move unless the map has the change. Return a map that has it. Raises as `preview` does.

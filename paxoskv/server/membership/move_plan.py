@@ -24,6 +24,10 @@ class Busy(Unavailable):
     """The change has to wait for something that is expected to end."""
 
 
+class NoQuorum(Unavailable):
+    """The change needs members that are unreachable."""
+
+
 @dataclass(frozen=True, slots=True)
 class Target:
     """The configuration that a move leads to."""
@@ -133,7 +137,7 @@ def from_file(
 
 
 def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
-    """Raise Unavailable unless every old and new replica set has a majority among the available nodes.
+    """Raise NoQuorum unless every old and new replica set has a majority among the available nodes.
 
     In a set with a member down, a joining node counts only if the move is a replacement.
     """
@@ -141,7 +145,7 @@ def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
         for nodes, verb in ((each.old, "has"), (each.new, "would have")):
             down = [node for node in nodes if node not in available]
             if not is_majority(nodes, available):
-                raise Unavailable(
+                raise NoQuorum(
                     f"the replica set of nodes {named(nodes)} {verb} no quorum (unreachable: {named(down)}); "
                     "restore the unreachable nodes first, or "
                     + ("remove or replace them" if nodes != each.old else "see `paxoskv salvage` if they are lost")
@@ -154,7 +158,7 @@ def check_quorums(joint: ClusterMap, available: Collection[int]) -> None:
 def _check_independent_of_newcomers(nodes: Nodes, joining: Nodes, available: Collection[int]) -> None:
     down = [node for node in nodes if node not in available]
     if down and not is_majority(nodes, set(available).difference(joining)):
-        raise Unavailable(
+        raise NoQuorum(
             f"node {down[0]} is unreachable, so the replica set of nodes {named(nodes)} would lose its quorum if the "
             f"new node failed; restore node {down[0]} first or, if it is lost, join with `--replace {down[0]}`"
         )
