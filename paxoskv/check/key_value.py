@@ -4,14 +4,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from paxoskv.check.append_rewrite import Texts, is_text
 from paxoskv.check.chain import Chain
 from paxoskv.check.gaps.walk import Walk
-from paxoskv.check.growing import DoesNotGrow, is_counter, is_list, number_counter, number_list
 from paxoskv.check.history import DELETE, Columns, Value
 from paxoskv.check.normal import Finding, NormalForm, OutOfBudget, Tick, Violated
+from paxoskv.check.numbering import DoesNotGrow, is_counter, is_list, number_counter, number_list
 from paxoskv.check.search import explains, search
 from paxoskv.check.sentences import RowFormatter
-from paxoskv.check.texts import Texts, is_text
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
 from paxoskv.check.zones import NotRecognisable, Zones
 

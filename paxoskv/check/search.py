@@ -18,13 +18,13 @@ import math
 from collections.abc import Hashable, Iterator
 from typing import Final, NamedTuple, cast
 
-from paxoskv.check.alike import Alike
-from paxoskv.check.growing import kinds_of
 from paxoskv.check.history import APPEND, CAS, CONDITION_FAILED, DELETE, INCR, PUT, SWAP, Argument, Columns, Value
 from paxoskv.check.normal import Finding, NormalForm, Tick
+from paxoskv.check.numbering import kinds_of
 from paxoskv.check.reachability import Prefixes, Writes, can_grow_into
 from paxoskv.check.semantics import REFUSED, can_make, effect, text_of
 from paxoskv.check.sentences import RowFormatter, quote
+from paxoskv.check.symmetry import Alike
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, Verdict, Way
 
 _ANYTHING: Final = object()

@@ -20,7 +20,7 @@ from check.generator import KEY, SETS, Shape, invented_history, random_history, 
 from paxoskv.check import key_value
 from paxoskv.check.checker import check
 from paxoskv.check.formats import read, write
-from paxoskv.check.gaps import moves
+from paxoskv.check.gaps import transitions
 from paxoskv.check.gaps.walk import Walk
 from paxoskv.check.history import History, Operation
 from paxoskv.check.normal import NormalForm
@@ -393,7 +393,7 @@ def test_a_version_from_before_the_history_that_was_only_demanded_is_named() -> 
 
 def test_an_abandoned_walk_uses_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each state has one successor per unanswered increment, and nearly all are new."""
-    monkeypatch.setattr(moves, "_EFFECTIVE_MAX", 10_000, raising=False)
+    monkeypatch.setattr(transitions, "_EFFECTIVE_MAX", 10_000, raising=False)
     operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(40)]
     operations.append(Operation(40, 40, "put", KEY, -2.0, -1.0, "ok", b"0", None, None, 1))
     operations.append(Operation(41, 41, "get", KEY, 1.0, 2.0, "ok", None, None, b"12345", 2))
@@ -439,7 +439,7 @@ def test_a_gap_does_not_scan_all_unanswered_mutations() -> None:
 def test_the_budget_bounds_work_with_expensive_states(monkeypatch: pytest.MonkeyPatch) -> None:
     """The odd result is unreachable, and every state tries a thousand overflowing increments."""
     tried = itertools.count()
-    monkeypatch.setattr(moves, "effect", lambda *call: (next(tried), effect(*call))[1])
+    monkeypatch.setattr(transitions, "effect", lambda *call: (next(tried), effect(*call))[1])
     operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(20)]
     operations += [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2**63 - at) for at in range(20, 1000)]
     operations.append(Operation(1000, 1000, "put", KEY, -2.0, -1.0, "ok", b"1000", None, None, 1))

@@ -6,7 +6,7 @@ from harness.mutants import Mutant, planted
 from check.test_agreement import compare_seed
 
 _CHAIN = "paxoskv.check.chain:Chain."
-_MOVES = "paxoskv.check.gaps.moves:Moves."
+_MOVES = "paxoskv.check.gaps.transitions:Moves."
 _ZONES = "paxoskv.check.zones:Zones."
 _SEARCH = "paxoskv.check.search:Search."
 _CHECKER = ("paxoskv.check.key_value",)
@@ -81,14 +81,14 @@ MUTANTS = (
     Mutant(
         "a value that was shown is like any other",
         "lost writes",
-        "paxoskv.check.alike:Alike.of",
+        "paxoskv.check.symmetry:Alike.of",
         "is_shown = at < len(self._shown) and self._shown[at] == value",
         "is_shown = False",
     ),
     Mutant(
         "appends that nobody saw came in any order",
         "lists",
-        "paxoskv.check.growing:number_list",
+        "paxoskv.check.numbering:number_list",
         "unseen.sort(key=columns.starts.__getitem__)",
         "unseen.reverse()",
         _CHECKER,
@@ -96,7 +96,7 @@ MUTANTS = (
     Mutant(
         "the length that an append told is not looked at",
         "texts",
-        "paxoskv.check.texts:Texts._rewritten",
+        "paxoskv.check.append_rewrite:Texts._rewritten",
         "if length is not None and (after is None or len(after) != length):",
         "if False:",
     ),

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 from paxoskv.check.chain import Chain
-from paxoskv.check.gaps.parts import Loose, UnknownClass
+from paxoskv.check.gaps.configuration import Loose, UnknownClass
 from paxoskv.check.history import CAS, FAILED, PUT, SWAP, UNKNOWN, Value
 from paxoskv.check.normal import NOBODY, Violated
 from paxoskv.check.semantics import can_make

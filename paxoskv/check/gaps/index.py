@@ -5,7 +5,7 @@ import operator
 from collections import defaultdict
 from collections.abc import Iterable
 
-from paxoskv.check.gaps.parts import UnknownClass
+from paxoskv.check.gaps.configuration import UnknownClass
 from paxoskv.check.history import APPEND, CAS, DELETE, INCR, Argument, Value
 from paxoskv.check.semantics import number_of
 

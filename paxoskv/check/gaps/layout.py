@@ -3,14 +3,14 @@
 import bisect
 from dataclasses import replace
 
-from paxoskv.check.alike import Alike
 from paxoskv.check.chain import Chain
 from paxoskv.check.gaps import explain
+from paxoskv.check.gaps.configuration import Loose, UnknownClass
 from paxoskv.check.gaps.index import Makers
-from paxoskv.check.gaps.parts import Loose, UnknownClass
 from paxoskv.check.history import CAS, DELETE, INCR, OK, PUT, SWAP
 from paxoskv.check.normal import NOBODY, NOT_SEEN
 from paxoskv.check.semantics import REFUSED, effect, text_of
+from paxoskv.check.symmetry import Alike
 
 
 class Layout:

@@ -2,8 +2,8 @@
 
 import heapq
 
+from paxoskv.check.gaps.configuration import Loose
 from paxoskv.check.gaps.layout import Layout
-from paxoskv.check.gaps.parts import Loose
 
 
 class Plan:

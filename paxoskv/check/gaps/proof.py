@@ -5,9 +5,9 @@ from typing import Final, NoReturn
 
 from paxoskv.check.chain import Chain
 from paxoskv.check.gaps import explain
+from paxoskv.check.gaps.configuration import Antichain, Configuration, Loose
 from paxoskv.check.gaps.layout import Layout
-from paxoskv.check.gaps.moves import Moves
-from paxoskv.check.gaps.parts import Antichain, Configuration, Loose
+from paxoskv.check.gaps.transitions import Moves
 from paxoskv.check.history import DELETE, Value
 from paxoskv.check.normal import NOT_SEEN, Tick
 from paxoskv.check.semantics import REFUSED, effect

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.check.chain import Chain
-from paxoskv.check.gaps.hindsight import hindsight
+from paxoskv.check.gaps.configuration import Configuration, Loose
 from paxoskv.check.gaps.layout import Layout
-from paxoskv.check.gaps.moves import Moves
-from paxoskv.check.gaps.parts import Configuration, Loose
+from paxoskv.check.gaps.lookahead import hindsight
 from paxoskv.check.gaps.plan import Plan
 from paxoskv.check.gaps.proof import Proof
+from paxoskv.check.gaps.transitions import Moves
 from paxoskv.check.history import Value
 from paxoskv.check.normal import OutOfBudget, Tick
 

@@ -9,9 +9,9 @@ import itertools
 from collections.abc import Iterable
 from typing import Final
 
-from paxoskv.check.growing import kinds_of
 from paxoskv.check.history import APPEND, CAS, DELETE, INCR, OK, PUT, SWAP, Columns, Value
 from paxoskv.check.normal import NormalForm, Violated
+from paxoskv.check.numbering import kinds_of
 from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX
 from paxoskv.check.zones import NotRecognisable

@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
-from paxoskv.check.alike import Alike
 from paxoskv.check.history import Argument, Value
 from paxoskv.check.semantics import can_make
+from paxoskv.check.symmetry import Alike
 
 
 @dataclass(slots=True, eq=False)

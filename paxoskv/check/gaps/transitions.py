@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from paxoskv.check.chain import Chain
+from paxoskv.check.gaps.configuration import Antichain, Configuration, Loose, UnknownClass
 from paxoskv.check.gaps.index import Conditions, Takers
 from paxoskv.check.gaps.layout import Layout
-from paxoskv.check.gaps.parts import Antichain, Configuration, Loose, UnknownClass
 from paxoskv.check.gaps.plan import Plan
 from paxoskv.check.history import APPEND, CAS, DELETE, INCR, PUT, SWAP, Answer, Argument, Value
 from paxoskv.check.normal import NOBODY, NOT_SEEN, OutOfBudget, Tick
