@@ -48,14 +48,14 @@ def assert_linearizable(
     if result.verdict is Verdict.OK:
         return
     lines = ["the history is not linearizable" if result.violations else "no verdict on the history"]
-    wrong = [*result.violations, *(key for key in result.keys if key.verdict is Verdict.UNKNOWN)]
-    for key in wrong[:_KEYS_SHOWN_MAX]:
+    failing = [*result.violations, *(key for key in result.keys if key.verdict is Verdict.UNKNOWN)]
+    for key in failing[:_KEYS_SHOWN_MAX]:
         lines.append(f"key {quote(key.key)}: {key.sentence}" if key.key else key.sentence)
         lines += [f"    {describe(operation, history.time_unit)}" for operation in key.witness]
         if key.counterexample is not None:
             lines += [f"    {line}" for line in key.counterexample.lines()]
-    if len(wrong) > _KEYS_SHOWN_MAX:
-        lines.append(f"and {len(wrong) - _KEYS_SHOWN_MAX:,} more keys")
+    if len(failing) > _KEYS_SHOWN_MAX:
+        lines.append(f"and {len(failing) - _KEYS_SHOWN_MAX:,} more keys")
     try:
         if directory is None:
             directory = Path(tempfile.mkdtemp(prefix="paxoskv-check-"))

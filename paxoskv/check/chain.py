@@ -12,7 +12,7 @@ import operator
 from collections.abc import Sequence
 
 from paxoskv.check.history import APPEND, CAS, DELETE, INCR, PUT, SWAP, Answer, Columns, Value
-from paxoskv.check.normal import NOBODY, NOT_SEEN, NormalForm, Violated
+from paxoskv.check.normal import NO_ROW, NOT_SEEN, NormalForm, Violated
 from paxoskv.check.semantics import text_of
 from paxoskv.check.sentences import RowFormatter, quote
 
@@ -44,10 +44,10 @@ class Chain:
         self.seen: dict[int, Value] = {}
         """The value read from each state, by state number."""
         self.order: list[int] = []
-        """Rows that have a number, in order."""
-        self.loose: list[int] = []
+        """The rows that have a state number, in the only possible order."""
+        self.unnumbered: list[int] = []
         """Deletes, and reads of the absent key, that have no number."""
-        self._lost_demands: dict[int, int] = {}
+        self._expected_by_unanswered: dict[int, int] = {}
         """Unanswered puts that took effect, by the expected version that only they mention."""
         self._initial = initial
         self._numbers_in_order: list[int] = []
@@ -60,7 +60,7 @@ class Chain:
         self._put_in_order()
 
     def is_exact(self) -> bool:
-        """Whether finding no order means that there is none."""
+        """Whether a failure of the walk through the gaps proves that the key is not linearizable."""
         columns, form = self.columns, self.form
         kinds, conditions = columns.kinds, columns.conditions
         # An unobserved state may have had the version that an unanswered mutation expected.
@@ -70,58 +70,58 @@ class Chain:
         ):
             return False
         # An unnumbered read of the absent key may belong among the reads of a numbered state.
-        return None not in self.seen.values() or all(map(self.versions.__getitem__, form.absences))
+        return None not in self.seen.values() or all(map(self.versions.__getitem__, form.absent_reads))
 
     # Checks that do not depend on time.
 
     def _number_states(self) -> None:
         form, columns, versions = self.form, self.columns, self.versions
-        made = list(map(versions.__getitem__, form.mutations))
-        if all(made):
+        created = list(map(versions.__getitem__, form.mutations))
+        if all(created):
             deletes = []
-            makers = form.mutations
+            numbered_mutations = form.mutations
         else:
             deletes = [row for row in form.mutations if not versions[row]]
-            makers = [row for row in form.mutations if versions[row]]
-            made = list(map(versions.__getitem__, makers))
-        writers: dict[int, int] = dict(zip(made, makers, strict=True))  # type: ignore[arg-type]
+            numbered_mutations = [row for row in form.mutations if versions[row]]
+            created = list(map(versions.__getitem__, numbered_mutations))
+        writers: dict[int, int] = dict(zip(created, numbered_mutations, strict=True))  # type: ignore[arg-type]
         self.writers = writers
-        if len(writers) < len(makers):
-            self._explain_made_twice(makers)
-        readers = form.sightings
+        if len(writers) < len(numbered_mutations):
+            self._explain_duplicate_writers(numbered_mutations)
+        readers = form.value_reads
         values: list[Answer] = list(map(columns.results.__getitem__, readers))
-        absences = [row for row in form.absences if not versions[row]]
-        if len(absences) < len(form.absences):
-            gone = [row for row in form.absences if versions[row]]
-            readers = readers + gone
-            values += [None] * len(gone)
-        told = list(map(versions.__getitem__, readers))
-        seen: dict[int, Value] = dict(zip(told, values, strict=True))  # type: ignore[arg-type]
+        absent_reads = [row for row in form.absent_reads if not versions[row]]
+        if len(absent_reads) < len(form.absent_reads):
+            numbered_absent_reads = [row for row in form.absent_reads if versions[row]]
+            readers = readers + numbered_absent_reads
+            values += [None] * len(numbered_absent_reads)
+        read_numbers = list(map(versions.__getitem__, readers))
+        seen: dict[int, Value] = dict(zip(read_numbers, values, strict=True))  # type: ignore[arg-type]
         self.seen = seen
-        if not all(map(operator.eq, map(seen.__getitem__, told), values)):  # type: ignore[arg-type]
-            self._explain_seen_differently(readers)
-        demanded: set[int] = set()
+        if not all(map(operator.eq, map(seen.__getitem__, read_numbers), values)):  # type: ignore[arg-type]
+            self._explain_conflicting_reads(readers)
+        expected: set[int] = set()
         if int in set(map(type, map(columns.conditions.__getitem__, form.mutations))):
-            demanded = {
+            expected = {
                 condition
                 for row in form.mutations
                 if isinstance(condition := columns.conditions[row], int) and condition > 0
             }
         numbers: set[int] = set()
-        if seen.keys() <= writers.keys() and demanded <= writers.keys():
+        if seen.keys() <= writers.keys() and expected <= writers.keys():
             numbers.update(writers)
         else:
-            numbers = writers.keys() | seen.keys() | demanded
+            numbers = writers.keys() | seen.keys() | expected
         initial = self._initial
-        self._lost_demands = self._demanded_unseen(numbers)
-        numbers |= self._lost_demands.keys()
+        self._expected_by_unanswered = self._find_expected_by_unanswered(numbers)
+        numbers |= self._expected_by_unanswered.keys()
         if initial:
             numbers.discard(initial)
             if initial in writers:
                 row = writers[initial]
                 raise Violated(f"{self.fmt.describe(row)}, which the key already had before the history began.", row)
             if seen.get(initial, form.initial) != form.initial:
-                row = self.sighting_of(initial)
+                row = self.reader_of(initial)
                 raise Violated(
                     f"{self.fmt.describe(row)}, but initially that {self.noun} was {quote(form.initial)}.",
                     row,
@@ -132,21 +132,21 @@ class Chain:
             if version in writers:
                 row = writers[version]
             else:
-                row = self.sighting_of(version) if version in seen else self.demander_of(version)
+                row = self.reader_of(version) if version in seen else self.mutation_expecting(version)
             raise Violated(
                 f"{self.fmt.describe(row)}, but the key had {self.noun} {initial} before the history began.", row
             )
-        self._check_sightings()
-        self.loose = [*deletes, *absences]
+        self._check_reads()
+        self.unnumbered = [*deletes, *absent_reads]
 
-    def _demanded_unseen(self, numbers: set[int]) -> dict[int, int]:
+    def _find_expected_by_unanswered(self, numbers: set[int]) -> dict[int, int]:
         """Versions that only an unanswered put expected, each with that put's row.
 
         Such a version existed if the put's value was observed and no other operation could have written it.
         """
         columns, form = self.columns, self.form
         kinds, arguments, conditions = columns.kinds, columns.arguments, columns.conditions
-        demands = {
+        candidates = {
             argument: (condition, row)
             for row in form.unknowns
             if kinds[row] == PUT
@@ -155,48 +155,50 @@ class Chain:
             and condition > self._initial
             and condition not in numbers
         }
-        if not demands or INCR in kinds:
+        if not candidates or INCR in kinds:
             return {}
-        shown = self.finders()
-        shown.pop(form.initial, None)
+        observed = self.observers()
+        observed.pop(form.initial, None)
         rows = [*form.mutations, *form.unknowns]
         written = collections.Counter(arguments[row] for row in rows if kinds[row] != APPEND)
-        added = {arguments[row] for row in rows if kinds[row] == APPEND}
+        suffixes = {arguments[row] for row in rows if kinds[row] == APPEND}
         return {
             condition: row
-            for value, (condition, row) in demands.items()
-            if value in shown and written[value] == 1 and not any(value[at:] in added for at in range(len(value) + 1))
+            for value, (condition, row) in candidates.items()
+            if value in observed
+            and written[value] == 1
+            and not any(value[at:] in suffixes for at in range(len(value) + 1))
         }
 
-    def sighting_of(self, version: int, value: object = NOT_SEEN) -> int:
+    def reader_of(self, version: int, value: object = NOT_SEEN) -> int:
         """The first read of `version`, optionally one that returned `value`."""
-        for row in itertools.chain(self.form.sightings, self.form.absences):
+        for row in itertools.chain(self.form.value_reads, self.form.absent_reads):
             if self.versions[row] == version and (value is NOT_SEEN or self._value_seen(row) == value):
                 return row
         raise AssertionError("no operation observed that version")
 
-    def finders(self) -> dict[Value, int]:
+    def observers(self) -> dict[Value, int]:
         """For each observed value, a read, cas or swap that observed it."""
         form, columns = self.form, self.columns
         found = {columns.conditions[row]: row for row in form.mutations if columns.kinds[row] == CAS}
         found.update((columns.results[row], row) for row in form.mutations if columns.kinds[row] == SWAP)
-        found.update((columns.results[row], row) for row in form.sightings)
+        found.update((columns.results[row], row) for row in form.value_reads)
         return found  # type: ignore[return-value]
 
-    def demander_of(self, version: int) -> int:
+    def mutation_expecting(self, version: int) -> int:
         """A mutation that expected `version` and took effect, preferably an answered one."""
         conditions = self.columns.conditions
         answered = (row for row in self.form.mutations if conditions[row] == version)
-        return next(answered, self._lost_demands.get(version, NOBODY))
+        return next(answered, self._expected_by_unanswered.get(version, NO_ROW))
 
     def _value_seen(self, row: int) -> Value:
         result = self.columns.results[row]
         return result if isinstance(result, bytes) else None
 
-    def _explain_made_twice(self, makers: list[int]) -> None:
+    def _explain_duplicate_writers(self, numbered_mutations: list[int]) -> None:
         first: dict[int, int] = {}
         columns = self.columns
-        for second in makers:
+        for second in numbered_mutations:
             version = self.versions[second]
             assert version
             row = first.setdefault(version, second)
@@ -207,7 +209,7 @@ class Chain:
                 raise Violated(f"{both} both created version {version}.", row, second)
             raise Violated(f"{both} both returned {columns.results[second]!r}, so one of them was lost.", row, second)
 
-    def _explain_seen_differently(self, readers: list[int]) -> None:
+    def _explain_conflicting_reads(self, readers: list[int]) -> None:
         first: dict[int, int] = {}
         for row in readers:
             version = self.versions[row]
@@ -222,13 +224,13 @@ class Chain:
                     other,
                 )
 
-    def _check_sightings(self) -> None:
+    def _check_reads(self) -> None:
         """Check that the reads of each state match its writer, as far as the writer alone determines the value."""
         columns, seen = self.columns, self.seen
         arguments, results = columns.arguments, columns.results
         kinds, writers = columns.kinds, self.writers
         for version, value in seen.items():
-            row = writers.get(version, NOBODY)
+            row = writers.get(version, NO_ROW)
             if row < 0:
                 continue
             argument = arguments[row]
@@ -237,21 +239,21 @@ class Chain:
                 continue
             kind = kinds[row]
             if kind in (PUT, CAS, SWAP):
-                right = False
+                matches = False
             elif kind == INCR:
                 result = results[row]
-                right = result is None or (isinstance(result, int) and value == text_of(result))
+                matches = result is None or (isinstance(result, int) and value == text_of(result))
             elif kind == APPEND:
                 suffix, length = arguments[row], results[row]
                 assert isinstance(suffix, bytes)
-                right = isinstance(value, bytes) and value.endswith(suffix) and length in (None, len(value))
+                matches = isinstance(value, bytes) and value.endswith(suffix) and length in (None, len(value))
             else:
-                right = value is None
-            if not right:
-                sighting = self.sighting_of(version)
+                matches = value is None
+            if not matches:
+                reader = self.reader_of(version)
                 raise Violated(
-                    f"{self.fmt.describe(sighting)}, but that {self.noun} was created by {self.fmt.describe(row)}.",
-                    sighting,
+                    f"{self.fmt.describe(reader)}, but that {self.noun} was created by {self.fmt.describe(row)}.",
+                    reader,
                     row,
                 )
 
@@ -260,7 +262,7 @@ class Chain:
     def _put_in_order(self) -> None:
         columns, versions = self.columns, self.versions
         starts, finishes = columns.starts, columns.finishes
-        readers = [row for row in self.form.absences if versions[row]] + self.form.sightings
+        readers = [row for row in self.form.absent_reads if versions[row]] + self.form.value_reads
         for in_order in (False, True):
             if in_order:
                 readers.sort(key=starts.__getitem__)
@@ -275,7 +277,7 @@ class Chain:
                 break
         else:
             self._explain_time(next(at for at, pair in enumerate(zip(latest, ended, strict=True)) if pair[0] > pair[1]))
-        if not self.loose and not self.form.unknowns:
+        if not self.unnumbered and not self.form.unknowns:
             return
         earliest = list(itertools.accumulate(reversed(ended), min))
         earliest.reverse()
@@ -287,12 +289,12 @@ class Chain:
         return bisect.bisect_right(self._numbers_in_order, self.numbers[gap])
 
     def finish_after(self, gap: int) -> float:
-        """The earliest finish of anything that comes after a gap."""
+        """The earliest finish of the numbered operations after `gap`. An operation in the gap must start by then."""
         at = self.end_of(gap)
         return self._earliest_finish[at] if at < len(self._earliest_finish) else math.inf
 
     def first_gap(self, start: float) -> int:
-        """The first gap after which nothing finishes before `start`."""
+        """The first gap that real time allows for an operation that starts at `start`."""
         at = bisect.bisect_left(self._earliest_finish, start)
         if at == 0:
             return 0
@@ -300,14 +302,14 @@ class Chain:
         return bisect.bisect_left(self.numbers, self._numbers_in_order[at - 1])
 
     def last_gap(self, finish: float) -> int:
-        """The last gap before which nothing starts after `finish`; -1 if there is none."""
+        """The last gap that real time allows for an operation that finishes at `finish`, or -1."""
         at = bisect.bisect_right(self._latest_start, finish)
         if at == len(self._latest_start):
             return len(self.numbers) - 1
         return bisect.bisect_left(self.numbers, self._numbers_in_order[at]) - 1
 
     def _explain_time(self, at: int) -> None:
-        """Something earlier in order began after the operation at place `at` had finished."""
+        """Report that the operation at index `at` finished before one that precedes it in `order` started."""
         rows, versions, fmt = self.order, self.versions, self.fmt
         starts = self.columns.starts
         late = rows[at]
@@ -346,20 +348,20 @@ class Chain:
     def _explain_list(self, early: int, late: int) -> None:
         """Report two appends that appear in the list against their real-time order."""
         fmt, versions = self.fmt, self.versions
-        longest = max(self.form.sightings, key=lambda row: versions[row] or 0, default=NOBODY)
-        if longest != NOBODY and (versions[longest] or 0) >= (versions[late] or 0):
+        longest = max(self.form.value_reads, key=lambda row: versions[row] or 0, default=NO_ROW)
+        if longest != NO_ROW and (versions[longest] or 0) >= (versions[late] or 0):
             text = f"{fmt.describe(longest)}, where {fmt.identify(early)} comes before {fmt.identify(late)}"
             raise Violated(f"{text}, although it began only after that had succeeded.", longest, early, late)
         # No read shows the later append, but both returned the list's length.
         text = f"{fmt.describe(early)}, although it began after {fmt.describe(late)}"
         raise Violated(f"{text}: it must have found a longer list.", early, late)
 
-    def maker(self, position: int) -> int | None:
+    def writer_or_reader(self, position: int) -> int | None:
         """The writer of the state at `position`, or else one of its readers."""
         if position == 0 or position >= len(self.numbers):
             return None
         number = self.numbers[position]
         row = self.writers.get(number)
         if row is None and number in self.seen:
-            row = self.sighting_of(number)
+            row = self.reader_of(number)
         return row

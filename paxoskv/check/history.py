@@ -228,7 +228,7 @@ class History:
         """How the input wrote values: "text", "edn", or "edn-list" and "edn-string" for keys that are appended to."""
         self._columns: dict[bytes, Columns] = {}
         self._size = 0
-        self._held = 0
+        self._rows_in_memory = 0
         self._rows_max = rows_max
         self._file: BinaryIO | None = None
         self._segments: dict[bytes, list[tuple[int, int]]] = {}
@@ -249,8 +249,8 @@ class History:
             columns = self._columns[key] = Columns()
         columns.extend(rows)
         self._size += len(rows)
-        self._held += len(rows)
-        if self._held > self._rows_max:
+        self._rows_in_memory += len(rows)
+        if self._rows_in_memory > self._rows_max:
             self._spill()
 
     def _spill(self) -> None:
@@ -264,25 +264,25 @@ class History:
                 self._segments.setdefault(key, []).append((self._file.tell(), len(data)))
                 self._file.write(data)
                 self._columns[key] = Columns()
-        self._held = 0
+        self._rows_in_memory = 0
 
     @property
     def keys(self) -> list[bytes]:
-        """All keys, in the order in which they were first seen."""
+        """All keys, in order of first appearance."""
         return list(self._columns)
 
     def columns(self, key: bytes) -> Columns:
         """Return one key's operations as columns, which the caller must not modify."""
-        held = self._columns[key]
+        in_memory = self._columns[key]
         segments = self._segments.get(key)
         if segments is None:
-            return held
+            return in_memory
         assert self._file is not None
         columns = Columns()
         for offset, size in segments:
             self._file.seek(offset)
             columns.extend_lists(marshal.loads(self._file.read(size)))
-        columns.extend_lists(held.lists())
+        columns.extend_lists(in_memory.lists())
         return columns
 
     def operations(self, key: bytes) -> list[Operation]:

@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from paxoskv.check.append_rewrite import Texts, is_text
+from paxoskv.check.append_rewrite import AppendRewrite, is_rewritable
 from paxoskv.check.chain import Chain
 from paxoskv.check.gaps.walk import Walk
 from paxoskv.check.history import DELETE, Columns, Value
 from paxoskv.check.normal import Finding, NormalForm, OutOfBudget, Tick, Violated
-from paxoskv.check.numbering import DoesNotGrow, is_counter, is_list, number_counter, number_list
+from paxoskv.check.numbering import NotMonotonic, is_counter, is_list, number_counter, number_list
 from paxoskv.check.search import explains, search
 from paxoskv.check.sentences import RowFormatter
 from paxoskv.check.verdict import KeyVerdict, Verdict, Way
-from paxoskv.check.zones import NotRecognisable, Zones
+from paxoskv.check.zones import AmbiguousWrites, Zones
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,21 +53,21 @@ class KeyValueTask:
 def _decide(form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick, orders: bool) -> tuple[Finding, str]:
     """The finding, and the reason for the choice of algorithm."""
     if form.impossible is not None:
-        row, why_not = form.impossible
-        sentence = f"{fmt.describe(row)}, {why_not}."
+        row, problem = form.impossible
+        sentence = f"{fmt.describe(row)}, {problem}."
         return Finding(Verdict.ILLEGAL, Way.ANSWER, None, sentence, (row,)), "one response contradicts itself"
     if not _lacks_version(form):
         found = _by_number(form, form.columns.versions, form.initial_version or 0, fmt, Way.CHAIN, budget, tick)
         if found is not None:
             return found, "every response has a version"
     # If some responses have versions, an order derived from values must also match those.
-    told = any(form.columns.versions) or bool(form.initial_version)
+    has_versions = any(form.columns.versions) or bool(form.initial_version)
     try:
-        finding = _by_value(form, fmt, budget, tick, orders or told)
-        if not told or finding.order is None or explains(form, finding.order):
+        finding = _by_value(form, fmt, budget, tick, orders or has_versions)
+        if not has_versions or finding.order is None or explains(form, finding.order):
             return finding, _WHY[finding.way]
         why = "the order inferred from values conflicts with the versions"
-    except (DoesNotGrow, NotRecognisable) as reason:
+    except (NotMonotonic, AmbiguousWrites) as reason:
         why = str(reason)
     return search(form, fmt, budget, tick), why
 
@@ -81,11 +81,11 @@ _WHY: Final = {
 
 
 def _by_value(form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick, orders: bool) -> Finding:
-    """Check a key whose writes are identified by their values. Raises DoesNotGrow or NotRecognisable otherwise."""
+    """Check a key whose writes are identified by their values. Raises NotMonotonic or AmbiguousWrites otherwise."""
     if is_counter(form):
         try:
             numbers, initial = number_counter(form)
-        except DoesNotGrow:
+        except NotMonotonic:
             # A counter that also decreases may still have unique values.
             pass
         else:
@@ -100,19 +100,19 @@ def _by_value(form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick, orde
         found = _by_number(form, numbers, initial, fmt, Way.LIST, budget, tick)
         assert found is not None
         return found
-    texts = None
-    if is_text(form):
+    rewrite = None
+    if is_rewritable(form):
         try:
-            texts = Texts(form, fmt)
+            rewrite = AppendRewrite(form, fmt)
         except Violated as violated:
             return Finding(Verdict.ILLEGAL, Way.ZONES, None, violated.sentence, violated.witness)
-        form = texts.register
+        form = rewrite.register
     zones = Zones(form, fmt, orders)
     finding = zones.check()
-    if texts is not None:
-        finding.witness = texts.proof(finding.witness)
+    if rewrite is not None:
+        finding.witness = rewrite.extend_witness(finding.witness)
     if finding.verdict is Verdict.ILLEGAL and not zones.exact:
-        raise NotRecognisable("an unknown mutation may have had an effect that no value identifies")
+        raise AmbiguousWrites("an unknown mutation may have had an effect that no value identifies")
     return finding
 
 
@@ -142,11 +142,11 @@ def _lacks_version(form: NormalForm) -> bool:
     versions = columns.versions
     if form.initial is not None and not form.initial_version:
         return True
-    if not all(map(versions.__getitem__, form.sightings)):
+    if not all(map(versions.__getitem__, form.value_reads)):
         return True
     kinds = columns.kinds
-    silent = [row for row in form.mutations if not versions[row]]
-    if any(kinds[row] != DELETE for row in silent):
+    unversioned = [row for row in form.mutations if not versions[row]]
+    if any(kinds[row] != DELETE for row in unversioned):
         return True
     # If absent states have versions, a delete without one could have created any of them.
-    return bool(silent) and any(map(versions.__getitem__, form.absences))
+    return bool(unversioned) and any(map(versions.__getitem__, form.absent_reads))

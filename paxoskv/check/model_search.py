@@ -123,7 +123,7 @@ class _Search:
         with model_errors(model, "is_read_only"):
             self._read_only = [model.is_read_only(each) for each in self._answered]
             self._unanswered = [each for each in by_start if each.outcome == "unknown" and not model.is_read_only(each)]
-        self._twins = _earlier_twins(self._unanswered) if model.anonymous else {}
+        self._previous_equal = _previous_equal_calls(self._unanswered) if model.anonymous else {}
 
     def run(self) -> _Node:
         """The node with the most answered operations placed. Raises OutOfBudget."""
@@ -177,8 +177,8 @@ class _Search:
         for index, operation in enumerate(self._unanswered):
             if operation.start > limit:
                 break
-            twin = self._twins.get(index)
-            if not node.used >> index & 1 and (twin is None or node.used >> twin & 1):
+            previous = self._previous_equal.get(index)
+            if not node.used >> index & 1 and (previous is None or node.used >> previous & 1):
                 for state in self._step(node.state, operation):
                     yield _Node(node.pending, node.following, state, node.used | 1 << index, (node, operation))
 
@@ -214,14 +214,14 @@ class _Search:
         )
 
 
-def _earlier_twins(operations: list[ModelOperation]) -> dict[int, int]:
+def _previous_equal_calls(operations: list[ModelOperation]) -> dict[int, int]:
     """Map each operation's index to that of the previous one with the same kind and the same hashable argument."""
-    twins: dict[int, int] = {}
+    previous_equal: dict[int, int] = {}
     latest: dict[Hashable, int] = {}
     for index, operation in enumerate(operations):
         call = operation.kind, tag_booleans(operation.argument)
         with contextlib.suppress(TypeError):
             if call in latest:
-                twins[index] = latest[call]
+                previous_equal[index] = latest[call]
             latest[call] = index
-    return twins
+    return previous_equal

@@ -33,13 +33,13 @@ from paxoskv.check.history import (
 from paxoskv.check.semantics import INTEGER_MAX, INTEGER_MIN, number_of
 from paxoskv.check.verdict import Verdict, Way
 
-NOBODY: Final = -1
+NO_ROW: Final = -1
 """Sentinel for no row."""
 NOT_SEEN: Final = object()
 """Sentinel for a value that was not observed."""
 
-# A kind and an outcome make a code of one byte, so that rows can be picked without a loop in Python.
-_PLACES: Final = [len(KINDS) * outcome for outcome in range(len(OUTCOMES))]
+# Kind and outcome are combined into one byte, so that `bytes.translate` can select rows without a Python loop.
+_OUTCOME_OFFSETS: Final = [len(KINDS) * outcome for outcome in range(len(OUTCOMES))]
 _MUTATIONS: Final = frozenset((PUT, DELETE, CAS, INCR, APPEND, SWAP))
 
 
@@ -53,13 +53,13 @@ def codes_of(columns: Columns) -> bytes:
     outcomes = bytes(columns.outcomes)
     if outcomes.count(OK) == len(outcomes):
         return bytes(columns.kinds)
-    return bytes(map(operator.add, columns.kinds, map(_PLACES.__getitem__, outcomes)))
+    return bytes(map(operator.add, columns.kinds, map(_OUTCOME_OFFSETS.__getitem__, outcomes)))
 
 
 _REFUSED: Final = frozenset(range(len(OUTCOMES))) - {OK, FAILED, UNKNOWN}
-_LOOKS: Final = bytes(map(operator.or_, _table({OK}, {GET}), _table(_REFUSED, range(len(KINDS)))))
-_MUTATES: Final = _table({OK}, _MUTATIONS)
-_DOUBTFUL: Final = _table({UNKNOWN}, _MUTATIONS)
+_IS_READ: Final = bytes(map(operator.or_, _table({OK}, {GET}), _table(_REFUSED, range(len(KINDS)))))
+_IS_MUTATION: Final = _table({OK}, _MUTATIONS)
+_IS_UNANSWERED_MUTATION: Final = _table({UNKNOWN}, _MUTATIONS)
 _MAY_CONTRADICT: Final = bytes(
     map(operator.or_, _table({OK}, {INCR, APPEND, DELETE}), _table(_REFUSED, range(len(KINDS))))
 )
@@ -72,7 +72,7 @@ class Finding:
     verdict: Verdict
     way: Way
     order: list[int] | None = None
-    """If ok: an order that explains every answer."""
+    """If the verdict is ok, an order that explains every response."""
     sentence: str = ""
     witness: tuple[int, ...] = ()
     states: int = 0
@@ -96,36 +96,36 @@ Tick = Callable[[int], None]
 
 
 class NormalForm:
-    """The operations of a key, as rows of its columns.
+    """One key's operations, classified. Each list holds rows of `columns`.
 
-    `sightings` saw a value, `absences` saw that there was none, `mutations` were answered and took effect, `unknowns`
-    are mutations of unknown outcome.
+    `value_reads` observed a value and `absent_reads` observed an absent key. `mutations` were answered and took effect.
+    `unknowns` are unanswered mutations, whose outcome is unknown.
     """
 
     __slots__ = (
         "_named",
-        "absences",
+        "absent_reads",
         "columns",
         "impossible",
         "initial",
         "initial_version",
         "mutations",
-        "sightings",
         "unknowns",
+        "value_reads",
     )
 
     def __init__(self, columns: Columns, initial: Value = None, initial_version: int | None = None) -> None:
         self.columns = columns
         self.initial = initial
         self.initial_version = initial_version
-        self.sightings: list[int] = []
-        self.absences: list[int] = []
+        self.value_reads: list[int] = []
+        self.absent_reads: list[int] = []
         self.mutations: list[int] = []
         self.unknowns: list[int] = []
         self.impossible: tuple[int, str] | None = None
-        """An operation whose answer contradicts itself, and why."""
+        """The row of an operation whose response contradicts itself, and the reason."""
         self._named: frozenset[int] | None = None
-        self._sort()
+        self._classify()
 
     def named_versions(self) -> frozenset[int]:
         """The versions that a response reported or a mutation expected."""
@@ -139,33 +139,33 @@ class NormalForm:
             self._named = frozenset(version for version in named if version)
         return self._named
 
-    def _sort(self) -> None:
+    def _classify(self) -> None:
         columns = self.columns
         results = columns.results
         codes = codes_of(columns)
         rows = range(len(codes))
-        looking = list(itertools.compress(rows, codes.translate(_LOOKS)))
-        self.mutations = list(itertools.compress(rows, codes.translate(_MUTATES)))
-        self.unknowns = list(itertools.compress(rows, codes.translate(_DOUBTFUL)))
-        seen = list(map(results.__getitem__, looking))
+        reads = list(itertools.compress(rows, codes.translate(_IS_READ)))
+        self.mutations = list(itertools.compress(rows, codes.translate(_IS_MUTATION)))
+        self.unknowns = list(itertools.compress(rows, codes.translate(_IS_UNANSWERED_MUTATION)))
+        seen = list(map(results.__getitem__, reads))
         if None in seen:
-            self.sightings = [row for row, result in zip(looking, seen, strict=True) if result is not None]
-            self.absences = [row for row, result in zip(looking, seen, strict=True) if result is None]
+            self.value_reads = [row for row, result in zip(reads, seen, strict=True) if result is not None]
+            self.absent_reads = [row for row, result in zip(reads, seen, strict=True) if result is None]
         else:
-            self.sightings = looking
+            self.value_reads = reads
         if DELETE in columns.kinds:
             conditions = columns.conditions
-            idle = [row for row in self.mutations if codes[row] == DELETE and not _deletes(columns, row)]
-            if idle:
-                self.absences = sorted([*self.absences, *idle])
-                found_nothing = set(idle)
+            no_ops = [row for row in self.mutations if codes[row] == DELETE and not _may_have_deleted(columns, row)]
+            if no_ops:
+                self.absent_reads = sorted([*self.absent_reads, *no_ops])
+                found_nothing = set(no_ops)
                 self.mutations = [row for row in self.mutations if row not in found_nothing]
-            self._sort_blind_deletes()
+            self._reclassify_resultless_deletes()
             # Only an absent key has version 0, so such a delete has no effect.
             self.unknowns = [row for row in self.unknowns if columns.kinds[row] != DELETE or conditions[row] != 0]
         self._find_contradiction(codes)
 
-    def _sort_blind_deletes(self) -> None:
+    def _reclassify_resultless_deletes(self) -> None:
         """Reclassify as reads the deletes that reported only a version and cannot have created it.
 
         At most one delete creates a version, and the one that started first is the best candidate.
@@ -174,30 +174,30 @@ class NormalForm:
         kinds, conditions, results = columns.kinds, columns.conditions, columns.results
         versions, starts = columns.versions, columns.starts
         # A successful conditional delete removed the version that it expected.
-        blind = [
+        resultless = [
             row
             for row in self.mutations
             if kinds[row] == DELETE and results[row] is None and conditions[row] is None and versions[row]
         ]
-        makers = collections.Counter(map(versions.__getitem__, self.mutations))
+        writer_counts = collections.Counter(map(versions.__getitem__, self.mutations))
         # A version that was read before any of its deletes started was created by none of them.
         seen: dict[int | None, float] = {}
-        for row in self.absences:
+        for row in self.absent_reads:
             seen[versions[row]] = min(seen.get(versions[row], math.inf), columns.finishes[row])
-        alike: dict[int | None, list[int]] = {}
-        for row in blind:
+        by_version: dict[int | None, list[int]] = {}
+        for row in resultless:
             version = versions[row]
-            if makers[version] > 1 or version in seen or version == self.initial_version:
-                alike.setdefault(version, []).append(row)
-        idle = set(itertools.chain.from_iterable(alike.values()))
-        for version, rows in alike.items():
+            if writer_counts[version] > 1 or version in seen or version == self.initial_version:
+                by_version.setdefault(version, []).append(row)
+        no_ops = set(itertools.chain.from_iterable(by_version.values()))
+        for version, rows in by_version.items():
             first = min(rows, key=starts.__getitem__)
-            is_known = makers[version] > len(rows) or version == self.initial_version
-            if not is_known and seen.get(version, math.inf) >= starts[first]:
-                idle.remove(first)
-        if idle:
-            self.absences = sorted([*self.absences, *idle])
-            self.mutations = [row for row in self.mutations if row not in idle]
+            has_other_origin = writer_counts[version] > len(rows) or version == self.initial_version
+            if not has_other_origin and seen.get(version, math.inf) >= starts[first]:
+                no_ops.remove(first)
+        if no_ops:
+            self.absent_reads = sorted([*self.absent_reads, *no_ops])
+            self.mutations = [row for row in self.mutations if row not in no_ops]
 
     def _find_contradiction(self, codes: bytes) -> None:
         columns = self.columns
@@ -227,13 +227,13 @@ class NormalForm:
         return lowest >= INTEGER_MIN and highest <= INTEGER_MAX
 
 
-def _deletes(columns: Columns, row: int) -> bool:
+def _may_have_deleted(columns: Columns, row: int) -> bool:
     """Whether an answered delete may have removed a value."""
     return columns.results[row] is not False and columns.conditions[row] != 0
 
 
 def contradiction(columns: Columns, row: int) -> str:
-    """Why no state of the key explains the answer to an operation, or the empty string."""
+    """The reason why no state of the key can explain an operation's response, or the empty string."""
     kind, outcome = columns.kinds[row], columns.outcomes[row]
     argument, condition = columns.arguments[row], columns.conditions[row]
     result, version = columns.results[row], columns.versions[row]

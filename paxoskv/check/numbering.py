@@ -11,7 +11,7 @@ from paxoskv.check.sentences import RowFormatter, quote
 Numbers = Sequence[int | None]
 
 
-class DoesNotGrow(Exception):
+class NotMonotonic(Exception):
     """The key is not such a counter or list. The message gives the reason."""
 
 
@@ -24,36 +24,36 @@ def kinds_of(form: NormalForm) -> set[int]:
 def number_counter(form: NormalForm) -> tuple[Numbers, int]:
     """The state number of each row and of the initial state, derived from the counter's value.
 
-    Raises DoesNotGrow unless all mutations are positive increments and the answered ones report their result.
+    Raises NotMonotonic unless all mutations are positive increments and the answered ones report their result.
     """
     columns = form.columns
     arguments, results = columns.arguments, columns.results
     origin = number_of(form.initial)
     if origin is None:
-        raise DoesNotGrow("the initial value is not a number")
+        raise NotMonotonic("the initial value is not a number")
     numbers: list[int | None] = [None] * len(columns)
     for row in form.unknowns:
         amount = arguments[row]
         if not isinstance(amount, int) or amount <= 0:
-            raise DoesNotGrow("not every increment is positive")
-    # An absent key counts as 0 but is not "0", which nobody can have written.
+            raise NotMonotonic("not every increment is positive")
+    # An absent key counts as 0 but differs from "0", which no operation can have written.
     first = 0 if form.initial is None else 1
     if form.mutations:
         sums = list(map(results.__getitem__, form.mutations))
         if set(map(type, sums)) != {int}:
-            raise DoesNotGrow("some increments report no result")
+            raise NotMonotonic("some increments report no result")
         if min(map(arguments.__getitem__, form.mutations)) <= 0:  # type: ignore[operator, type-var]
-            raise DoesNotGrow("not every increment is positive")
+            raise NotMonotonic("not every increment is positive")
         if min(sums) <= origin:  # type: ignore[operator, type-var]
-            raise DoesNotGrow("an increment returned less than the initial value")
+            raise NotMonotonic("an increment returned less than the initial value")
         for row, result in zip(form.mutations, sums, strict=True):
             numbers[row] = result - origin + 1  # type: ignore[operator]
-    for row in form.sightings:
+    for row in form.value_reads:
         seen = number_of(results[row])  # type: ignore[arg-type]
         if seen is None:
-            raise DoesNotGrow("a non-numeric value was observed")
+            raise NotMonotonic("a non-numeric value was observed")
         if seen < origin:
-            raise DoesNotGrow("a value below the initial one was observed")
+            raise NotMonotonic("a value below the initial one was observed")
         numbers[row] = seen - origin + 1
     return numbers, first
 
@@ -61,7 +61,7 @@ def number_counter(form: NormalForm) -> tuple[Numbers, int]:
 def number_list(form: NormalForm, fmt: RowFormatter) -> tuple[Numbers, int]:
     """The state number of each row and of the initial state, derived from the number of appends.
 
-    The longest value read gives the order. Raises DoesNotGrow if splitting it into appends could be ambiguous, and
+    The longest value read gives the order. Raises NotMonotonic if splitting it into appends could be ambiguous, and
     Violated if that is impossible or reads contradict each other.
     """
     columns = form.columns
@@ -71,15 +71,15 @@ def number_list(form: NormalForm, fmt: RowFormatter) -> tuple[Numbers, int]:
         suffix = arguments[row]
         assert isinstance(suffix, bytes)
         if not suffix:
-            raise DoesNotGrow("an empty append cannot be observed")
+            raise NotMonotonic("an empty append cannot be observed")
         if appended.setdefault(suffix, row) != row:
-            raise DoesNotGrow("the same suffix was appended twice")
+            raise NotMonotonic("the same suffix was appended twice")
     in_order = sorted(appended)
     for shorter, longer in itertools.pairwise(in_order):
         if longer.startswith(shorter):
-            raise DoesNotGrow("one appended value is a prefix of another")
+            raise NotMonotonic("one appended value is a prefix of another")
     by_length: dict[int, int] = {}
-    for row in form.sightings:
+    for row in form.value_reads:
         value = results[row]
         assert isinstance(value, bytes)
         by_length.setdefault(len(value), row)
@@ -90,14 +90,14 @@ def number_list(form: NormalForm, fmt: RowFormatter) -> tuple[Numbers, int]:
         seen = results[longest]
         assert isinstance(seen, bytes)
         text = seen
-    ends = _take_apart(text, base, appended, columns, fmt, longest)
+    ends = _split_into_appends(text, base, appended, columns, fmt, longest)
     numbers: list[int | None] = [None] * len(columns)
     first = 0 if form.initial is None else 1
-    place_of_end = {len(base): 1}
-    for place, (end, row) in enumerate(ends, 2):
-        place_of_end[end] = place
-        numbers[row] = place
-    for row in form.sightings:
+    number_by_length = {len(base): 1}
+    for number, (end, row) in enumerate(ends, 2):
+        number_by_length[end] = number
+        numbers[row] = number
+    for row in form.value_reads:
         value = results[row]
         assert isinstance(value, bytes)
         assert longest is not None
@@ -107,40 +107,40 @@ def number_list(form: NormalForm, fmt: RowFormatter) -> tuple[Numbers, int]:
                 row,
                 longest,
             )
-        place = place_of_end.get(len(value), 0)
-        if not place or (place == 1 and form.initial is None):
+        number = number_by_length.get(len(value), 0)
+        if not number or (number == 1 and form.initial is None):
             raise Violated(
                 f"{fmt.describe(row)}, which ends in the middle of an appended value: {fmt.describe(longest)}.",
                 row,
                 longest,
             )
-        numbers[row] = place
+        numbers[row] = number
     # Unobserved appends come after the longest value read.
-    unseen = [row for row in form.mutations if numbers[row] is None]
-    if any(results[row] is not None for row in unseen):
-        unseen.sort(key=lambda row: (results[row] is None, results[row]))
-        if any(results[row] is None for row in unseen):
-            raise DoesNotGrow("only some appends report a length")
+    unobserved = [row for row in form.mutations if numbers[row] is None]
+    if any(results[row] is not None for row in unobserved):
+        unobserved.sort(key=lambda row: (results[row] is None, results[row]))
+        if any(results[row] is None for row in unobserved):
+            raise NotMonotonic("only some appends report a length")
         if form.unknowns:
-            raise DoesNotGrow("appends of unknown outcome may lie between unobserved appends")
+            raise NotMonotonic("appends of unknown outcome may lie between unobserved appends")
     else:
-        unseen.sort(key=columns.starts.__getitem__)
-    for place, row in enumerate(unseen, len(ends) + 2):
-        numbers[row] = place
+        unobserved.sort(key=columns.starts.__getitem__)
+    for number, row in enumerate(unobserved, len(ends) + 2):
+        numbers[row] = number
     return numbers, first
 
 
-def _take_apart(
+def _split_into_appends(
     text: bytes, base: bytes, appended: dict[bytes, int], columns: Columns, fmt: RowFormatter, longest: int | None
 ) -> list[tuple[int, int]]:
-    """(end, row) of each append that a text shows, in its order."""
+    """The end offset and row of each append in `text`, in order."""
     if longest is None:
         return []
     if not text.startswith(base):
         raise Violated(f"{fmt.describe(longest)}, but the list began as {quote(base)}.", longest)
     lengths = sorted({len(suffix) for suffix in appended})
     ends: list[tuple[int, int]] = []
-    met: set[int] = set()
+    used: set[int] = set()
     at = len(base)
     while at < len(text):
         for length in lengths:
@@ -159,9 +159,9 @@ def _take_apart(
                     )
             raise Violated(f"{fmt.describe(longest)}, of which {quote(rest)} was never appended.", longest)
         at += length
-        if row in met:
+        if row in used:
             raise Violated(f"{fmt.describe(longest)}, which has {fmt.identify(row)} in it twice.", longest, row)
-        met.add(row)
+        used.add(row)
         ends.append((at, row))
     return ends
 

@@ -42,13 +42,13 @@ def assert_linearizable_fixture(tmp_path: Path) -> AssertLinearizable:
 
     def check(history: "Checkable", *, budget: int = BUDGET, timeout: float | None = None, jobs: int = 1) -> None:
         __tracebackhide__ = True
-        sentences = ""
+        message = ""
         try:
             assert_linearizable(history, tmp_path, budget, timeout=timeout, jobs=jobs)
         except NotLinearizable as error:
-            sentences = str(error)
+            message = str(error)
         # Outside the handler, or exception chaining would print the message twice.
-        if sentences:
-            pytest.fail(sentences, pytrace=False)
+        if message:
+            pytest.fail(message, pytrace=False)
 
     return check

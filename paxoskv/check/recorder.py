@@ -216,19 +216,19 @@ class Recorder(BaseRecorder[Operation]):
             condition = _version(if_version, "if_version")
         else:
             condition = _value(expected, "expected")
-        place = to_bytes(key, "key")
+        key_bytes = to_bytes(key, "key")
         check_name(client, "client")
         operation = self._begin(
-            lambda number, now: Operation(number, client, kind, place, now, None, "unknown", argument, condition)
+            lambda number, now: Operation(number, client, kind, key_bytes, now, None, "unknown", argument, condition)
         )
         return Call(self, operation)
 
     def initially(self, key: Data, value: Data | None, version: int | None = None) -> None:
         """Declare a key's value before the first call. Keys are absent by default."""
-        held = _value(value, "value")
-        if held is not None and version == 0:
+        initial = _value(value, "value")
+        if initial is not None and version == 0:
             raise ValueError("version must not be 0 for an existing key; omit it if the store has no versions")
-        self._initial[to_bytes(key, "key")] = held, _version(version, "version")
+        self._initial[to_bytes(key, "key")] = initial, _version(version, "version")
 
     def history(self) -> History:
         """The calls so far. Those in progress count as unanswered."""

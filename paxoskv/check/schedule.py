@@ -38,7 +38,7 @@ class Schedule:
     def run(self, keys: list[bytes], runner: Runner, on_key: OnKey, tick: Tick) -> list[KeyVerdict]:
         """The verdicts in the order of `keys`. `on_key` gets each one when it is final."""
         remaining = keys
-        should_stop = self._is_late
+        should_stop = self._is_past_deadline
         for planned in (*_EARLY_BUDGETS, self._budget):
             base = planned if len(remaining) > 1 else self._budget
             retry = set()
@@ -51,7 +51,7 @@ class Schedule:
                     continue
                 on_key(verdict)
             remaining = [key for key in remaining if key in retry]
-            should_stop = self._is_late_or_settled
+            should_stop = self._is_past_deadline_or_settled
         return [self._verdicts[key] for key in keys]
 
     def _attempts(self, keys: list[bytes], base: int) -> Iterator[Attempt]:
@@ -61,11 +61,11 @@ class Schedule:
     def _allowance(self, base: int, operations: int) -> int:
         return min(self._budget, base + _STATES_PER_OPERATION * operations)
 
-    def _is_late(self) -> bool:
+    def _is_past_deadline(self) -> bool:
         return time.monotonic() >= self._deadline
 
-    def _is_late_or_settled(self) -> bool:
-        return self._settled or self._is_late()
+    def _is_past_deadline_or_settled(self) -> bool:
+        return self._settled or self._is_past_deadline()
 
     def _record(self, verdict: KeyVerdict) -> None:
         if earlier := self._verdicts.get(verdict.key):
@@ -76,7 +76,7 @@ class Schedule:
             self._settled = True
 
     def _explain_stop(self, verdict: KeyVerdict) -> None:
-        if self._is_late():
+        if self._is_past_deadline():
             self.timed_out = True
             verdict.why = "the timeout expired"
             verdict.sentence = f"Undecided: the timeout of {self._timeout:g} s expired."

@@ -4,7 +4,7 @@ A node is the set of operations placed so far and the resulting state. An operat
 the first unplaced operation finished. These reductions keep the search small:
 - A read that matches the state is placed at once.
 - Of operations with equal arguments and results, only the one that finished first is tried.
-- Unanswered writes of unobserved values are made equal before the search (`alike`).
+- Unanswered writes of unobserved values are made equal before the search (`symmetry`).
 - A node is skipped if an equal node was visited that had used only a subset of its unanswered operations.
 - A value or version is not replaced while an unplaced operation needs it and nothing can restore it.
 - Reads of unwritten values are found up front, and appends must lead to later reads (`reachability`).
@@ -22,12 +22,12 @@ from paxoskv.check.history import APPEND, CAS, CONDITION_FAILED, DELETE, INCR, P
 from paxoskv.check.normal import Finding, NormalForm, Tick
 from paxoskv.check.numbering import kinds_of
 from paxoskv.check.reachability import Prefixes, Writes, can_grow_into
-from paxoskv.check.semantics import REFUSED, can_make, effect, text_of
+from paxoskv.check.semantics import REFUSED, can_produce, effect, text_of
 from paxoskv.check.sentences import RowFormatter, quote
-from paxoskv.check.symmetry import Alike
+from paxoskv.check.symmetry import Symmetry
 from paxoskv.check.verdict import WITNESS_OPERATIONS_MAX, Verdict, Way
 
-_ANYTHING: Final = object()
+_ANY_VALUE: Final = object()
 _SHOWN_MAX: Final = 4
 _STATE_BYTES: Final = 800
 """Measured memory per visited state, excluding the part that grows with pending operations."""
@@ -36,14 +36,15 @@ _STATE_BYTES_MAX: Final = 2048
 
 
 class State(NamedTuple):
-    """The state of a key. `version` is None if no response reported it; `floor` is the highest reported so far.
+    """The state of a key.
 
-    Version 0 from a delete counts as unreported, because every absent key has version 0.
+    `version` is None if no response reported it, and `version_floor` is the highest version reported so far. Version 0
+    from a delete counts as unreported, because every absent key has version 0.
     """
 
     value: Value
     version: int | None
-    floor: int
+    version_floor: int
     refuted: frozenset[int] = frozenset()
     """While the version is unreported: the versions that failed conditions have ruled out."""
 
@@ -54,46 +55,52 @@ def initial_state(form: NormalForm) -> State:
     return State(form.initial, 0 if form.initial is None and version is None else version, version or 0)
 
 
-def follow(form: NormalForm, row: int, seen: bool, answered: bool, state: State, named: frozenset[int]) -> State | None:
+def apply_operation(
+    form: NormalForm, row: int, is_read: bool, answered: bool, state: State, named: frozenset[int]
+) -> State | None:
     """The state after an operation, or None if it is impossible in `state`.
 
-    `seen` marks a read-only operation. Failed conditions are tracked only for the versions in `named`.
+    `is_read` marks a read-only operation. Failed conditions are tracked only for the versions in `named`.
     """
     columns = form.columns
-    value, version, floor, _ = state
-    told = columns.versions[row] if answered else None
-    if seen:
+    value, version, version_floor, _ = state
+    reported = columns.versions[row] if answered else None
+    if is_read:
         result = columns.results[row]
         if value != (result if isinstance(result, bytes) else None):
             return None
         refuted = _refuted(columns, row)
         if value is not None and version is not None and version == refuted:
             return None
-        if not told and _constrains_version(refuted, state, named):
+        if not reported and _constrains_version(refuted, state, named):
             assert refuted is not None
-            return State(value, None, floor, state.refuted | {refuted})
-        if not told or told == version:
+            return State(value, None, version_floor, state.refuted | {refuted})
+        if not reported or reported == version:
             return state
-        return State(value, told, told) if version is None and told > floor and told not in state.refuted else None
+        return (
+            State(value, reported, reported)
+            if version is None and reported > version_floor and reported not in state.refuted
+            else None
+        )
     kind, condition = columns.kinds[row], columns.conditions[row]
     if (
         version is None
         and value is not None
         and kind in (PUT, DELETE)
         and isinstance(condition, int)
-        and condition > floor
+        and condition > version_floor
         and condition not in state.refuted
     ):
-        version = floor = condition
+        version = version_floor = condition
     after = effect(kind, columns.arguments[row], condition, columns.results[row], answered, value, version)
     if after is REFUSED:
         return None
     assert after is None or isinstance(after, bytes)
-    if after is None and value is None and (not told or told == version):
+    if after is None and value is None and (not reported or reported == version):
         return state
-    if not told:
-        return State(after, None, floor)
-    return State(after, told, told) if told > floor else None
+    if not reported:
+        return State(after, None, version_floor)
+    return State(after, reported, reported) if reported > version_floor else None
 
 
 def _refuted(columns: Columns, row: int) -> int | None:
@@ -107,7 +114,7 @@ def _constrains_version(refuted: int | None, state: State, named: frozenset[int]
     """Whether a failed condition adds a relevant constraint on an unreported version."""
     return (
         refuted is not None
-        and refuted > state.floor
+        and refuted > state.version_floor
         and state.version is None
         and state.value is not None
         and refuted not in state.refuted
@@ -123,7 +130,7 @@ def explains(form: NormalForm, order: list[int]) -> bool:
     state: State | None = initial_state(form)
     for row in order:
         assert state is not None
-        state = follow(form, row, row not in mutating, row not in unknown, state, named)
+        state = apply_operation(form, row, row not in mutating, row not in unknown, state, named)
         if state is None:
             return False
     return True
@@ -143,11 +150,11 @@ class _Node(NamedTuple):
     """Index of the first operation that has not started."""
     state: State
     used: int
-    """Bits of the unknown operations that were used."""
+    """Bits of the unanswered operations that were used."""
     trail: "tuple[object, int] | None"
 
 
-_Place = tuple[tuple[int, ...], int, Hashable]
+_MemoKey = tuple[tuple[int, ...], int, Hashable]
 """The memoization key: a node without its `used` bits."""
 
 
@@ -169,8 +176,8 @@ def _bits(group: _Class) -> int:
     return ((1 << len(members)) - 1) << offset
 
 
-def _count(used: int, group: _Class) -> int:
-    """How many of a class were used."""
+def _count_used(used: int, group: _Class) -> int:
+    """The number of a class's members that were used."""
     members, offset = group
     return ((used >> offset) & ((1 << len(members)) - 1)).bit_count()
 
@@ -186,13 +193,13 @@ def _order_of(node: _Node) -> list[int]:
     return order
 
 
-def _remember(visited: dict[_Place, list[int]], node: _Node, prefixes: Prefixes | None) -> bool:
+def _remember(visited: dict[_MemoKey, list[int]], node: _Node, prefixes: Prefixes | None) -> bool:
     """Record `node`. Returns False if a node that is at least as good was visited before."""
     state = node.state if prefixes is None else (prefixes.identity(node.state.value), *node.state[1:])
-    place = node.pending, node.following, state
-    before = visited.get(place)
+    memo_key = node.pending, node.following, state
+    before = visited.get(memo_key)
     if before is None:
-        visited[place] = [node.used]
+        visited[memo_key] = [node.used]
         return True
     if any(used & ~node.used == 0 for used in before):
         return False
@@ -201,14 +208,14 @@ def _remember(visited: dict[_Place, list[int]], node: _Node, prefixes: Prefixes 
     return True
 
 
-def _merge_equivalent_writes(form: NormalForm, alike: Alike) -> NormalForm:
+def _merge_equivalent_writes(form: NormalForm, symmetry: Symmetry) -> NormalForm:
     """A copy of `form` in which unanswered writes of equivalent values write the same value."""
     if not form.unknowns:
         return form
     columns = copy.copy(form.columns)
     columns.arguments = columns.arguments.copy()
     for row in form.unknowns:
-        columns.arguments[row] = alike.of_argument(columns.kinds[row], columns.arguments[row])
+        columns.arguments[row] = symmetry.canonical_argument(columns.kinds[row], columns.arguments[row])
     changed = copy.copy(form)
     changed.columns = columns
     return changed
@@ -221,18 +228,18 @@ class Search:
         self, form: NormalForm, fmt: RowFormatter, budget: int, tick: Tick, named: frozenset[int] = frozenset()
     ) -> None:
         self._named = named
-        self._alike = Alike(form.columns, form.unknowns)
-        form = self._form = _merge_equivalent_writes(form, self._alike)
+        self._symmetry = Symmetry(form.columns, form.unknowns)
+        form = self._form = _merge_equivalent_writes(form, self._symmetry)
         self._fmt = fmt
         self._budget = budget
         self._tick = tick
         columns = form.columns
-        looking = set(form.sightings) | set(form.absences)
+        reads = set(form.value_reads) | set(form.absent_reads)
         # Answered operations are identified by their index in start order.
-        self._rows = sorted([*form.sightings, *form.absences, *form.mutations], key=columns.starts.__getitem__)
+        self._rows = sorted([*form.value_reads, *form.absent_reads, *form.mutations], key=columns.starts.__getitem__)
         self._starts = [columns.starts[row] for row in self._rows]
         self._finishes = [columns.finishes[row] for row in self._rows]
-        self._sees = [row in looking for row in self._rows]
+        self._is_read = [row in reads for row in self._rows]
         self._calls = [
             (
                 columns.kinds[row],
@@ -248,20 +255,20 @@ class Search:
         self._last_need: dict[object, int] = {need: at for at, need in enumerate(self._needs)}
         self._producers: dict[Value, tuple[frozenset[int], int, int]] = {}
         self._by_argument: dict[Value, list[int]] = {}
-        self._computing: list[int] = []
+        self._value_dependent: list[int] = []
         """Mutations whose new value depends on the previous one."""
         for at, (kind, argument, _, result, _) in enumerate(self._calls):
-            if self._sees[at]:
+            if self._is_read[at]:
                 continue
             if kind == INCR and isinstance(result, int):
                 self._by_argument.setdefault(text_of(result), []).append(at)
             elif kind in (INCR, APPEND):
-                self._computing.append(at)
+                self._value_dependent.append(at)
             else:
                 # A delete's argument is None, which is also its new value.
                 assert not isinstance(argument, int)
                 self._by_argument.setdefault(argument, []).append(at)
-        self._lowest_version = self._suffix_minimum()
+        self._lowest_version = self._lowest_later_versions()
         self._classes: list[_Class] = []
         """Sorted by the start of their first members."""
         self._class_starts: list[float] = []
@@ -269,9 +276,9 @@ class Search:
         self._class_of_bit: list[_Class] = []
         self._bits_by_argument: dict[Value, int] = {}
         """Bits of unanswered mutations, by the value that they write. Excludes increments and appends."""
-        self._computing_classes: list[_Class] = []
-        self._sort_unknowns()
-        self._observed = {at: cast(Value, need) for at, need in enumerate(self._needs) if need is not _ANYTHING}
+        self._value_dependent_classes: list[_Class] = []
+        self._group_unknowns()
+        self._observed = {at: cast(Value, need) for at, need in enumerate(self._needs) if need is not _ANY_VALUE}
         self._prefixes: Prefixes | None = None
         if kinds_of(form) & {APPEND, INCR} == {APPEND}:
             self._prefixes = Prefixes(form, self._rows, self._observed, self._by_argument, self._bits_by_argument)
@@ -280,20 +287,21 @@ class Search:
         self._bytes = 0
         """Estimated memory of the visited states."""
         self._furthest = -math.inf
-        self._urgent: int | None = None
+        self._first_due: int | None = None
         """The pending operation that finishes first, at the furthest point reached."""
-        self._stuck: dict[Value, None] = {}
+        self._furthest_values: dict[Value, None] = {}
         """The key's values at that point."""
-        self._victim: int | None = None
-        """An operation that placing `_urgent` would make impossible."""
-        self._grew = False
-        """Whether the reason is the victim's version rather than its value."""
-        self._loser = 0
+        self._blocked: int | None = None
+        """An operation that placing `_first_due` would make impossible."""
+        self._blocked_by_version = False
+        """Whether `_blocked` would lose its version rather than its value."""
+        self._last_blocked = 0
+        """The operation that would have become impossible after the last move that `_may_leave` rejected."""
 
     def _need(self, at: int) -> object:
-        """The value that an operation requires, or _ANYTHING."""
+        """The value that an operation requires, or _ANY_VALUE."""
         kind, argument, condition, result, _ = self._calls[at]
-        if self._sees[at]:
+        if self._is_read[at]:
             return result if isinstance(result, bytes) else None
         if kind == CAS:
             return condition
@@ -303,15 +311,16 @@ class Search:
             return text_of(result - argument)
         if kind == PUT and condition == 0:
             return None
-        return _ANYTHING
+        return _ANY_VALUE
 
-    def _suffix_minimum(self) -> list[float]:
+    def _lowest_later_versions(self) -> list[float]:
+        """For each index, the lowest version that an operation at or after it reported."""
         lowest = [math.inf] * (len(self._rows) + 1)
         for at in range(len(self._rows) - 1, -1, -1):
             lowest[at] = min(lowest[at + 1], self._calls[at][4] or math.inf)
         return lowest
 
-    def _sort_unknowns(self) -> None:
+    def _group_unknowns(self) -> None:
         """Group the relevant unanswered operations into equivalence classes, in start order."""
         columns = self._form.columns
         rows = self._form.unknowns
@@ -319,9 +328,9 @@ class Search:
         values.update(columns.conditions[row] for row in rows if columns.kinds[row] == CAS)
         # Any value can matter if some operation requires only presence, a number or a version.
         versioned = self._lowest_version[0] < math.inf
-        calls = [call for at, call in enumerate(self._calls) if not self._sees[at]]
+        calls = [call for at, call in enumerate(self._calls) if not self._is_read[at]]
         calls += [(columns.kinds[row], columns.arguments[row], columns.conditions[row], False, None) for row in rows]
-        particular = not any(
+        only_needed_values_matter = not any(
             kind in (INCR, APPEND)
             or (kind == DELETE and (result is not False or versioned))
             or (kind in (PUT, DELETE) and condition)
@@ -330,7 +339,7 @@ class Search:
         classes: dict[tuple[int, Argument, Argument], list[int]] = {}
         for row in sorted(rows, key=columns.starts.__getitem__):
             kind, argument = columns.kinds[row], columns.arguments[row]
-            if particular and kind != DELETE and argument not in values:
+            if only_needed_values_matter and kind != DELETE and argument not in values:
                 continue
             classes.setdefault((kind, argument, columns.conditions[row]), []).append(row)
         for (kind, argument, _), members in classes.items():
@@ -340,7 +349,7 @@ class Search:
             self._class_starts.append(columns.starts[members[0]])
             self._class_of_bit += [group] * len(members)
             if kind in (INCR, APPEND):
-                self._computing_classes.append(group)
+                self._value_dependent_classes.append(group)
             else:
                 # A delete's argument is None, which is also its new value.
                 assert not isinstance(argument, int)
@@ -358,29 +367,29 @@ class Search:
             yield group
             unused &= ~_bits(group)
 
-    def _makers(self, value: Value) -> tuple[frozenset[int], int, int]:
+    def _producers_of(self, value: Value) -> tuple[frozenset[int], int, int]:
         """The possible writers of `value`: the answered ones, the last of those, and the bits of unanswered ones."""
         known = self._producers.get(value)
         if known is None:
-            makers = set(self._by_argument.get(value, ()))
-            for at in self._computing:
+            producers = set(self._by_argument.get(value, ()))
+            for at in self._value_dependent:
                 kind, argument, _, result, _ = self._calls[at]
-                if can_make(kind, argument, result, value):
-                    makers.add(at)
+                if can_produce(kind, argument, result, value):
+                    producers.add(at)
             unknown = self._bits_by_argument.get(value, 0)
             columns = self._form.columns
-            for group in self._computing_classes:
+            for group in self._value_dependent_classes:
                 row = group[0][0]
-                if can_make(columns.kinds[row], columns.arguments[row], None, value):
+                if can_produce(columns.kinds[row], columns.arguments[row], None, value):
                     unknown |= _bits(group)
-            known = self._producers[value] = frozenset(makers), max(makers, default=-1), unknown
+            known = self._producers[value] = frozenset(producers), max(producers, default=-1), unknown
         return known
 
     def run(self) -> Finding:
         """Run the search to a verdict, or to the end of the budget."""
         if unwritten := self._find_unwritten():
             return unwritten
-        visited: dict[_Place, list[int]] = {}
+        visited: dict[_MemoKey, list[int]] = {}
         states = 0
         # The stack holds moves rather than child nodes, which are larger and rarely needed in a valid history.
         untried: list[tuple[_Node, list[_Move]]] = []
@@ -400,7 +409,7 @@ class Search:
                         f"the history is linearizable up to {self._fmt.time(self._furthest)}."
                     )
                     return Finding(Verdict.UNKNOWN, Way.SEARCH, None, sentence, (), states)
-                moves = self._next(node)
+                moves = self._possible_moves(node)
                 self._bytes += _STATE_BYTES + 8 * (len(node.pending) + len(moves)) + node.used.bit_length() // 8
                 untried.append((node, moves))
             while untried and not untried[-1][1]:
@@ -424,9 +433,9 @@ class Search:
         """Admit the operations that have started, and place the reads that match the state."""
         pending, following, state, used, trail = node
         starts, finishes, size = self._starts, self._finishes, len(self._rows)
-        sees, calls, rows, refuted = self._sees, self._calls, self._rows, self._refuted
+        is_read, calls, rows, refuted = self._is_read, self._calls, self._rows, self._refuted
         value, version = state.value, state.version
-        fresh = 0
+        untested = 0
         waiting = list(pending)
         limit = min(map(finishes.__getitem__, waiting), default=math.inf)
         while True:
@@ -435,12 +444,12 @@ class Search:
                 limit = min(limit, finishes[following])
                 following += 1
             kept = []
-            # Entries before `fresh` were already tested against this state.
-            for at in waiting[fresh:]:
-                if sees[at]:
-                    result, told = calls[at][3], calls[at][4]
+            # Entries before `untested` were already tested against this state.
+            for at in waiting[untested:]:
+                if is_read[at]:
+                    result, reported = calls[at][3], calls[at][4]
                     seen = result if isinstance(result, bytes) else None
-                    if seen != value or (told and told != version):
+                    if seen != value or (reported and reported != version):
                         fits = False
                     elif version is None:
                         # A read that constrains the version is a real choice and cannot be placed greedily.
@@ -451,10 +460,10 @@ class Search:
                         trail = (trail, rows[at])
                         continue
                 kept.append(at)
-            if len(kept) + fresh == len(waiting):
+            if len(kept) + untested == len(waiting):
                 return _Node(tuple(waiting), following, state, used, trail)
-            waiting[fresh:] = kept
-            fresh = len(waiting)
+            waiting[untested:] = kept
+            untested = len(waiting)
             limit = min(map(finishes.__getitem__, waiting), default=math.inf)
 
     def _move(self, node: _Node, move: _Move) -> _Node:
@@ -462,141 +471,143 @@ class Search:
         pending, following, state, used, trail = node
         if isinstance(move, int):
             row = self._rows[move]
-            after = follow(self._form, row, self._sees[move], True, state, self._named)
+            after = apply_operation(self._form, row, self._is_read[move], True, state, self._named)
             index = pending.index(move)
             pending = pending[:index] + pending[index + 1 :]
         else:
             members, offset = move
-            count = _count(used, move)
+            count = _count_used(used, move)
             row = members[count]
-            after = follow(self._form, row, False, False, state, self._named)
+            after = apply_operation(self._form, row, False, False, state, self._named)
             used |= 1 << (offset + count)
         assert after is not None
         if after.value is not None and self._form.columns.kinds[row] == APPEND:
             self._bytes += len(after.value)
         return _Node(pending, following, after, used, (trail, row))
 
-    def _next(self, node: _Node) -> list[_Move]:
+    def _possible_moves(self, node: _Node) -> list[_Move]:
         """The possible moves, with the most promising last."""
         pending, state, used = node.pending, node.state, node.used
-        form, rows, finishes, sees, calls = self._form, self._rows, self._finishes, self._sees, self._calls
-        urgent = min(pending, key=finishes.__getitem__)
-        limit = finishes[urgent]
-        lacking = self._needs[urgent]
+        form, rows, finishes, is_read, calls = self._form, self._rows, self._finishes, self._is_read, self._calls
+        first_due = min(pending, key=finishes.__getitem__)
+        limit = finishes[first_due]
+        needed = self._needs[first_due]
         if limit > self._furthest:
             self._furthest = limit
-            self._urgent = urgent
-            self._stuck = {}
+            self._first_due = first_due
+            self._furthest_values = {}
             self._unreachable = {}
-            self._victim = None
-        if limit == self._furthest and len(self._stuck) < _SHOWN_MAX:
-            self._stuck[state.value] = None
+            self._blocked = None
+        if limit == self._furthest and len(self._furthest_values) < _SHOWN_MAX:
+            self._furthest_values[state.value] = None
         best: dict[tuple[bool, tuple[object, ...]], int] = {}
         for at in pending:
             # A refused delete can have the same fields as a successful one.
-            call = sees[at], calls[at]
-            rival = best.get(call)
-            if rival is None or finishes[at] < finishes[rival]:
+            call = is_read[at], calls[at]
+            other = best.get(call)
+            if other is None or finishes[at] < finishes[other]:
                 best[call] = at
         moves: list[tuple[tuple[int, float], _Move]] = []
-        needy = [at for at in pending if self._needs[at] == state.value]
-        wanted = list(self._prefixes.constraints(pending, node.following, used)) if self._prefixes else []
-        blind = set()
+        dependents = [at for at in pending if self._needs[at] == state.value]
+        constraints = list(self._prefixes.constraints(pending, node.following, used)) if self._prefixes else []
+        resultless_calls = set()
         for at in best.values():
             kind, argument, condition, result, version = calls[at]
-            after = follow(form, rows[at], sees[at], True, state, self._named)
+            after = apply_operation(form, rows[at], is_read[at], True, state, self._named)
             if after is None:
                 continue
-            if not self._may_leave(node, needy, after, used, at):
-                if at == self._urgent:
-                    self._victim = self._loser
-                    self._grew = after.value == state.value or self._needs[self._loser] != state.value
+            if not self._may_leave(node, dependents, after, used, at):
+                if at == self._first_due:
+                    self._blocked = self._last_blocked
+                    self._blocked_by_version = (
+                        after.value == state.value or self._needs[self._last_blocked] != state.value
+                    )
                 continue
-            if wanted and not self._stays_prefix(wanted, after, at, limit):
+            if constraints and not self._stays_prefix(constraints, after, at, limit):
                 continue
-            if result is None and version is None and not sees[at]:
-                blind.add((kind, self._alike.of_argument(kind, argument), condition))
-            rank = 0 if at == urgent or (after.value == lacking and after.value != state.value) else 1
+            if result is None and version is None and not is_read[at]:
+                resultless_calls.add((kind, self._symmetry.canonical_argument(kind, argument), condition))
+            rank = 0 if at == first_due or (after.value == needed and after.value != state.value) else 1
             moves.append(((rank, finishes[at]), at))
         columns = form.columns
         for group in self._available(used, limit):
             members, offset = group
-            count = _count(used, group)
+            count = _count_used(used, group)
             if columns.starts[members[count]] > limit:
                 continue
             row = members[count]
-            if (columns.kinds[row], columns.arguments[row], columns.conditions[row]) in blind:
+            if (columns.kinds[row], columns.arguments[row], columns.conditions[row]) in resultless_calls:
                 continue
-            after = follow(form, row, False, False, state, self._named)
+            after = apply_operation(form, row, False, False, state, self._named)
             if after is None or after == state:
                 continue
-            spent = used | 1 << (offset + count)
-            if not self._may_leave(node, needy, after, spent, -1):
+            used_after = used | 1 << (offset + count)
+            if not self._may_leave(node, dependents, after, used_after, -1):
                 continue
-            if wanted and not self._stays_prefix(wanted, after, -1, limit):
+            if constraints and not self._stays_prefix(constraints, after, -1, limit):
                 continue
-            rank = 2 if after.value == lacking else 3
+            rank = 2 if after.value == needed else 3
             moves.append(((rank, columns.starts[row]), group))
         moves.sort(key=lambda move: move[0], reverse=True)
         return [move[1] for move in moves]
 
-    def _stays_prefix(self, wanted: list[tuple[int, Value]], after: State, mover: int, limit: float) -> bool:
-        """Whether appends can still lead from `after` to the value that each observer in `wanted` saw."""
-        for at, value in wanted:
-            if at != mover and not can_grow_into(after.value, value):
+    def _stays_prefix(self, constraints: list[tuple[int, Value]], after: State, moved: int, limit: float) -> bool:
+        """Whether appends can still lead from `after` to the value that each observer in `constraints` saw."""
+        for at, value in constraints:
+            if at != moved and not can_grow_into(after.value, value):
                 if limit == self._furthest:
                     self._unreachable[at] = None
                 return False
         return True
 
-    def _may_leave(self, node: _Node, needy: list[int], after: State, used: int, mover: int) -> bool:
+    def _may_leave(self, node: _Node, dependents: list[int], after: State, used: int, moved: int) -> bool:
         """Whether moving to `after` loses no value or version that an unplaced operation needs.
 
-        `needy` lists the pending operations that require the current value.
+        `dependents` lists the pending operations that require the current value.
         """
         pending, following, state, _, _ = node
         if self._lowest_version[0] < math.inf:
             calls = self._calls
             lowest = min(
-                [self._lowest_version[following], *[calls[at][4] or math.inf for at in pending if at != mover]]
+                [self._lowest_version[following], *[calls[at][4] or math.inf for at in pending if at != moved]]
             )
-            # Versions grow. One that is current may still be seen; a lower one is gone.
-            if lowest < after.floor or (lowest == after.floor and after.version != after.floor):
-                self._loser = next(
-                    at for at in (*pending, *range(following, len(calls))) if at != mover and calls[at][4] == lowest
+            # Versions only increase: the current one can still be observed, but a lower one cannot.
+            if lowest < after.version_floor or (lowest == after.version_floor and after.version != after.version_floor):
+                self._last_blocked = next(
+                    at for at in (*pending, *range(following, len(calls))) if at != moved and calls[at][4] == lowest
                 )
                 return False
         value = state.value
         if after.value == value:
             return True
-        needy = [at for at in needy if at != mover]
-        if not needy and self._last_need.get(value, -1) < following:
+        dependents = [at for at in dependents if at != moved]
+        if not dependents and self._last_need.get(value, -1) < following:
             return True
-        makers, last, unknown = self._makers(value)
-        if last >= following or unknown & ~used or any(at != mover and at in makers for at in pending):
+        producers, last, unknown = self._producers_of(value)
+        if last >= following or unknown & ~used or any(at != moved and at in producers for at in pending):
             return True
-        self._loser = needy[0] if needy else self._last_need[value]
+        self._last_blocked = dependents[0] if dependents else self._last_need[value]
         return False
 
     def _explain(self, states: int) -> Finding:
         """Describe the conflict at the furthest point reached."""
         fmt, rows = self._fmt, self._rows
-        assert self._urgent is not None
-        stuck = rows[self._urgent]
-        if self._unreachable and self._victim is None:
+        assert self._first_due is not None
+        stuck = rows[self._first_due]
+        if self._unreachable and self._blocked is None:
             observers = [rows[at] for at in self._unreachable][: WITNESS_OPERATIONS_MAX - 1]
             text = (
                 f"{fmt.describe(observers[0])}, but no order of the writes and appends explains both that and the rest."
             )
             return Finding(Verdict.ILLEGAL, Way.SEARCH, None, text, tuple(dict.fromkeys([*observers, stuck])), states)
         held = " or ".join(
-            "an unobserved value" if self._alike.stands_for_others(value) else quote(value)
-            for value in list(self._stuck)[: _SHOWN_MAX - 1]
+            "an unobserved value" if self._symmetry.is_placeholder(value) else quote(value)
+            for value in list(self._furthest_values)[: _SHOWN_MAX - 1]
         )
-        if len(self._stuck) >= _SHOWN_MAX:
+        if len(self._furthest_values) >= _SHOWN_MAX:
             held += " or other values"
-        if self._victim is None:
-            if self._needs[self._urgent] in self._stuck and self._calls[self._urgent][4]:
+        if self._blocked is None:
+            if self._needs[self._first_due] in self._furthest_values and self._calls[self._first_due][4]:
                 text = (
                     f"{fmt.describe(stuck)}, but that version fits into no order that explains the earlier responses."
                 )
@@ -605,22 +616,22 @@ class Search:
                 text += f"the key then held {held}."
             witness = [stuck]
         else:
-            victim = rows[self._victim]
+            blocked = rows[self._blocked]
             why = (
                 "and versions must grow"
-                if self._grew
-                else f"and nothing brings {quote(self._needs[self._victim])} back"  # type: ignore[arg-type]
+                if self._blocked_by_version
+                else f"and nothing brings {quote(self._needs[self._blocked])} back"  # type: ignore[arg-type]
             )
             text = (
-                f"{fmt.describe(victim)}, but in every order that explains the earlier responses "
+                f"{fmt.describe(blocked)}, but in every order that explains the earlier responses "
                 f"{fmt.identify(stuck)} comes before it, {why}."
             )
-            witness = [victim, stuck]
-        needed = self._needs[self._victim if self._victim is not None else self._urgent]
-        for value in dict.fromkeys((needed, *self._stuck)):
-            if value is not _ANYTHING and len(witness) < WITNESS_OPERATIONS_MAX:
-                makers = self._makers(value)[0]  # type: ignore[arg-type]
-                before = [at for at in makers if self._starts[at] <= self._furthest and rows[at] not in witness]
+            witness = [blocked, stuck]
+        needed = self._needs[self._blocked if self._blocked is not None else self._first_due]
+        for value in dict.fromkeys((needed, *self._furthest_values)):
+            if value is not _ANY_VALUE and len(witness) < WITNESS_OPERATIONS_MAX:
+                producers = self._producers_of(value)[0]  # type: ignore[arg-type]
+                before = [at for at in producers if self._starts[at] <= self._furthest and rows[at] not in witness]
                 if before:
                     witness.append(rows[max(before, key=self._finishes.__getitem__)])
         return Finding(Verdict.ILLEGAL, Way.SEARCH, None, text, tuple(dict.fromkeys(witness)), states)

@@ -1,9 +1,9 @@
 """What each operation does to a key, restated from the documentation and not from the store.
 
-A key holds bytes or is absent. put and swap set it; delete makes it absent; cas sets it if it holds what was expected;
-incr adds to the signed 64-bit number that its text is, where an absent key counts as 0; append adds bytes at its end,
-where an absent key counts as empty. put and delete may demand a version, 0 standing for absent: an absent key meets no
-other demand, also where a store tells the version at which the key was deleted.
+A key holds bytes or is absent. put and swap set it; delete makes it absent; cas sets it if it holds the expected value;
+incr adds to its value, read as a signed 64-bit decimal, where an absent key counts as 0; append adds bytes at its end,
+where an absent key counts as empty. put and delete may require a version, where 0 means absent. An absent key satisfies
+no other version, even if the store reports the version at which it was deleted.
 """
 
 from typing import Final
@@ -18,7 +18,7 @@ REFUSED: Final = object()
 
 
 def number_of(value: Value) -> int | None:
-    """The number that a value stands for: 0 for an absent key, None for what is no signed 64-bit decimal number."""
+    """Parse a value as a signed 64-bit decimal. Returns 0 for an absent key, and None if it is not such a number."""
     if value is None:
         return 0
     if len(value) > 20:
@@ -32,17 +32,23 @@ def number_of(value: Value) -> int | None:
 
 
 def text_of(number: int) -> bytes:
-    """The value that a number is written as."""
+    """Encode a number as a value."""
     return b"%d" % number
 
 
 def effect(
-    kind: int, argument: Argument, condition: Argument, result: Answer, told: bool, value: Value, version: int | None
+    kind: int,
+    argument: Argument,
+    condition: Argument,
+    result: Answer,
+    answered: bool,
+    value: Value,
+    version: int | None,
 ) -> object:
     """The value after a mutation takes effect on `value`, or REFUSED.
 
     `version` is the current version. If it is None, a condition on a version above 0 fails. `result` is checked only if
-    `told` is true.
+    `answered` is true.
     """
     if kind == PUT:
         if condition is None:
@@ -50,29 +56,29 @@ def effect(
         return argument if condition == (0 if value is None else version) else REFUSED
     if kind == DELETE:
         # Only an unconditional delete without a result can count as a mutation of an absent key.
-        if value is None and not (told and result is None and condition is None):
+        if value is None and not (answered and result is None and condition is None):
             return REFUSED
         return None if condition is None or (condition != 0 and condition == version) else REFUSED
     if kind == CAS:
         return argument if value == condition else REFUSED
     if kind == SWAP:
-        return REFUSED if told and value != result else argument
+        return REFUSED if answered and value != result else argument
     if kind == INCR:
         number = number_of(value)
         if number is None:
             return REFUSED
         assert isinstance(argument, int)
         number += argument
-        if not INTEGER_MIN <= number <= INTEGER_MAX or (told and result is not None and result != number):
+        if not INTEGER_MIN <= number <= INTEGER_MAX or (answered and result is not None and result != number):
             return REFUSED
         return text_of(number)
     assert kind == APPEND
     assert isinstance(argument, bytes)
     longer = argument if value is None else value + argument
-    return REFUSED if told and result is not None and result != len(longer) else longer
+    return REFUSED if answered and result is not None and result != len(longer) else longer
 
 
-def can_make(kind: int, argument: Argument, result: Answer, value: Value) -> bool:
+def can_produce(kind: int, argument: Argument, result: Answer, value: Value) -> bool:
     """Whether a mutation can produce `value` from some state. `result` is None if it reported none."""
     if kind == DELETE:
         return value is None

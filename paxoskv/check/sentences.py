@@ -19,7 +19,7 @@ def quote(value: Value) -> str:
         digits = value[: _TEXT_CHARACTERS_MAX // 2].hex()
         return f"0x{digits}" + (f"... ({len(value)} bytes)" if len(value) > _TEXT_CHARACTERS_MAX // 2 else "")
     if len(shown) > _TEXT_CHARACTERS_MAX:
-        # Both ends: lists grow at the end, and that is where two of them differ.
+        # Keep both ends, because appended lists usually differ at the end.
         half = _TEXT_CHARACTERS_MAX // 2
         return f'"{shown[:half]}...{shown[-half:]}" ({len(value)} bytes)'
     return f'"{shown}"'
@@ -76,20 +76,20 @@ def answer(operation: Operation) -> str:
         return "failed"
     seen = result if isinstance(result, bytes) else None
     at = f" at version {version}" if version else ""
-    made = f", creating version {version}" if version else ""
+    created = f", creating version {version}" if version else ""
     if outcome != "ok":
         return f"was refused, finding {quote(seen)}{at}"
     if kind == "get":
         return f"found nothing{at}" if seen is None else f"returned {quote(seen)}{at}"
     if kind == "swap":
-        return f"returned {quote(seen)}{made}"
+        return f"returned {quote(seen)}{created}"
     if kind == "delete":
         if result is None and condition is None:
             return f"succeeded{at}"
-        return f"found nothing{at}" if result is False else f"removed the key{made}"
+        return f"found nothing{at}" if result is False else f"removed the key{created}"
     if result is not None:
-        return f"returned {int(result)}{made}"
-    return f"succeeded{made}"
+        return f"returned {int(result)}{created}"
+    return f"succeeded{created}"
 
 
 def when(operation: Operation | ModelOperation | Fault, unit: str = "s") -> str:

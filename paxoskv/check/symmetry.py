@@ -7,11 +7,11 @@ from typing import Final
 from paxoskv.check.history import APPEND, CAS, INCR, Argument, Columns, Value
 from paxoskv.check.semantics import number_of
 
-_SEARCHED_MAX: Final = 1_000_000_000
+_SCAN_BYTES_MAX: Final = 1_000_000_000
 """Maximum number of bytes to scan for the suffixes of unanswered appends."""
 
 
-class Alike:
+class Symmetry:
     """Maps equivalent values of a key to one representative.
 
     If no operation returned or expected a value, or an extension of it, only its presence and length matter. Crashed
@@ -21,67 +21,72 @@ class Alike:
 
     def __init__(self, columns: Columns, unknowns: list[int]) -> None:
         kinds = columns.kinds
-        self._shown: list[bytes] = []
+        self._observed: list[bytes] = []
         """The values that were returned or expected, sorted."""
-        self._filler = b""
-        """With appends, a byte that occurs in no shown value; otherwise an unshown value. Empty disables the
+        self._placeholder = b""
+        """With appends, a byte that occurs in no observed value; otherwise an unobserved value. Empty disables the
         reduction."""
-        self._all = b""
-        self._grow = APPEND in kinds
-        self._count = INCR in kinds
+        self._joined = b""
+        """The observed values, joined by the placeholder. If empty, suffixes are not reduced."""
+        self._has_appends = APPEND in kinds
+        self._has_increments = INCR in kinds
         # An append can turn a non-number into a number.
-        if not unknowns or (self._grow and self._count):
+        if not unknowns or (self._has_appends and self._has_increments):
             return
-        shown = {result for result in columns.results if isinstance(result, bytes)}
+        observed = {result for result in columns.results if isinstance(result, bytes)}
         if CAS in kinds:
-            shown.update(condition for condition in columns.conditions if isinstance(condition, bytes))
-        if not self._grow:
-            self._shown = sorted(shown)
-            self._filler = next(value for value in map(_text, itertools.count()) if value not in shown)
+            observed.update(condition for condition in columns.conditions if isinstance(condition, bytes))
+        if not self._has_appends:
+            self._observed = sorted(observed)
+            self._placeholder = next(
+                value for value in map(_placeholder_candidate, itertools.count()) if value not in observed
+            )
             return
-        together = b"".join(shown)
-        filler = next((byte for byte in map(_byte, range(256)) if byte not in together), b"")
-        if filler:
-            self._filler = filler
-            self._shown = sorted(shown)
+        concatenated = b"".join(observed)
+        placeholder = next((byte for byte in map(_byte, range(256)) if byte not in concatenated), b"")
+        if placeholder:
+            self._placeholder = placeholder
+            self._observed = sorted(observed)
             appends = sum(kinds[row] == APPEND for row in unknowns)
-            if appends and appends * len(together) <= _SEARCHED_MAX:
-                self._all = filler.join(self._shown)
+            if appends and appends * len(concatenated) <= _SCAN_BYTES_MAX:
+                self._joined = placeholder.join(self._observed)
 
-    def of(self, value: Value) -> Value:
+    def canonical(self, value: Value) -> Value:
         """The representative of `value`."""
-        if not self._filler or value is None:
+        if not self._placeholder or value is None:
             return value
-        at = bisect.bisect_left(self._shown, value)
-        if not self._grow:
-            is_shown = at < len(self._shown) and self._shown[at] == value
-            return value if is_shown or (self._count and number_of(value) is not None) else self._filler
-        if at < len(self._shown) and self._shown[at].startswith(value):
+        at = bisect.bisect_left(self._observed, value)
+        if not self._has_appends:
+            is_observed = at < len(self._observed) and self._observed[at] == value
+            return (
+                value if is_observed or (self._has_increments and number_of(value) is not None) else self._placeholder
+            )
+        if at < len(self._observed) and self._observed[at].startswith(value):
             return value
-        return self._filler * len(value)
+        return self._placeholder * len(value)
 
-    def stands_for_others(self, value: Value) -> bool:
+    def is_placeholder(self, value: Value) -> bool:
         """Whether `value` is a placeholder for unobserved values, or extends one."""
-        if not self._filler or value is None:
+        if not self._placeholder or value is None:
             return False
-        return self._filler in value if self._grow else self._filler == value
+        return self._placeholder in value if self._has_appends else self._placeholder == value
 
-    def of_argument(self, kind: int, argument: Argument) -> Argument:
+    def canonical_argument(self, kind: int, argument: Argument) -> Argument:
         """The representative of a mutation's argument."""
         if not isinstance(argument, bytes):
             return argument
         if kind != APPEND:
-            return self.of(argument)
-        return argument if not self._all or argument in self._all else self._filler * len(argument)
+            return self.canonical(argument)
+        return argument if not self._joined or argument in self._joined else self._placeholder * len(argument)
 
-    def is_shown(self, kind: int, argument: Argument) -> bool:
+    def is_observed(self, kind: int, argument: Argument) -> bool:
         """Whether some response may depend on this exact argument."""
-        return self.of_argument(kind, argument) == argument
+        return self.canonical_argument(kind, argument) == argument
 
 
 def _byte(number: int) -> bytes:
     return bytes((number,))
 
 
-def _text(number: int) -> bytes:
+def _placeholder_candidate(number: int) -> bytes:
     return b"?%d" % number

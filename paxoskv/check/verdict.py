@@ -26,11 +26,11 @@ class Way(enum.Enum):
     CHAIN = "chain"
     """Versions put the writes in order; checked in one pass."""
     ZONES = "zones"
-    """Every write is recognisable by its value; near-linear, after Gibbons and Korach."""
+    """Every write has a unique value; near-linear, after Gibbons and Korach."""
     COUNTER = "counter"
-    """Increments by one; near-linear."""
+    """All writes are positive increments that report their result; near-linear."""
     LIST = "list"
-    """Appends of recognisable elements; near-linear."""
+    """All writes are distinct appends; near-linear."""
     SEARCH = "search"
     """Wing, Gong and Lowe's search."""
 
@@ -52,12 +52,12 @@ class KeyVerdict:
     sentence: str = ""
     """The explanation of an illegal or unknown verdict."""
     witness: tuple[Operation, ...] = ()
-    """If illegal: the operations, six at most, that prove it; the first is the one that the sentence is about."""
+    """If illegal, up to six operations that prove it. `sentence` is about the first."""
     order: list[int] | None = None
-    """If ok and orders were asked for: numbers of the operations that took effect or were answered, in an order that
-    explains every answer. Operations that failed, or are best explained as never having happened, are missing."""
+    """If ok and `orders` was set, operation numbers in an order that explains every response. It omits failed
+    operations, and unanswered ones that it treats as never having taken effect."""
     states: int = 0
-    """States that the search visited; 0 when there was none."""
+    """The number of states that the search visited, or 0 if no search was needed."""
     seconds: float = 0.0
     """Time it took to decide."""
     counterexample: Counterexample | None = None
@@ -69,17 +69,17 @@ class Result:
     """The verdict on a history, with its statistics."""
 
     verdict: Verdict
-    """Illegal if any key is, else unknown if any key is, or no call was answered, else ok."""
+    """Illegal if any key is illegal. Otherwise unknown if any key is unknown or no call was answered, and else ok."""
     keys: list[KeyVerdict]
     """One for each key, in the history's order."""
     operations: int
     clients: int
     outcomes: dict[str, dict[str, int]] = field(default_factory=dict)
-    """How many operations by kind, then by outcome."""
+    """Operation counts by kind, then by outcome."""
     ways: dict[str, int] = field(default_factory=dict)
-    """How many keys by the way they were decided."""
+    """Key counts by the algorithm that decided them."""
     seconds: float = 0.0
-    """Time that checking took, reading not counted."""
+    """Time spent checking, excluding reading the history."""
     timed_out: bool = False
     """Whether the timeout left a key undecided."""
 

@@ -1,13 +1,13 @@
 """Checks a register with unique written values, without a search.
 
-A value's cluster is its writer and its readers. A mutation that reports the value it replaced ties its cluster directly
-after that value's. Tied clusters form a block. If a block's earliest finish precedes its latest start, it occupies the
-interval between them: a forward zone (Gibbons and Korach, Testing Shared Memories, 1997). The history is linearizable
-exactly if:
+A value's cluster is its writer and its readers. A mutation that reports the value it replaced links its cluster
+directly after that value's. Linked clusters form a block. If a block's earliest finish precedes its latest start, it
+occupies the interval between them: a forward zone (Gibbons and Korach, Testing Shared Memories, 1997). The history is
+linearizable exactly if:
 - Rule 1: every observed value was written.
 - Rule 2: no read finishes before its writer starts.
 - Rule 3: no value is replaced twice.
-- Rule 4: ties are acyclic and agree with real time.
+- Rule 4: links are acyclic and agree with real time.
 - Rule 5: forward zones do not overlap, and no other block's zone lies inside one.
 
 An unanswered mutation lasts from its start to infinity if its value was observed, and is dropped otherwise.
@@ -31,12 +31,12 @@ _ZERO: Final = b""
 _WRITES: Final = frozenset((PUT, CAS, SWAP))
 
 
-class NotRecognisable(Exception):
+class AmbiguousWrites(Exception):
     """Values do not identify this key's writes. The message gives the reason."""
 
 
 class Zones:
-    """Checks one key, and with `orders` also builds the order. Raises NotRecognisable if zones do not apply."""
+    """Checks one key, and with `orders` also builds the order. Raises AmbiguousWrites if zones do not apply."""
 
     def __init__(self, form: NormalForm, fmt: RowFormatter, orders: bool) -> None:
         self._form = form
@@ -44,11 +44,12 @@ class Zones:
         self._fmt = fmt
         self._orders = orders
         self.exact = True
-        """Whether ILLEGAL is a proof: unknown mutations that no value identifies are left out. OK always is one."""
+        """Whether an ILLEGAL verdict is a proof. False if an omitted unanswered mutation may matter. OK is always a
+        proof."""
         self._sources: dict[int, Value] = {}
         """The value that each mutation replaced, if known, by row."""
         self._writers: list[int] = [_NONE]
-        """Row by cluster; cluster 0 is the initial value's."""
+        """The writer's row for each cluster. Cluster 0 belongs to the initial value and has no writer."""
         self._clusters: dict[Value, int] = {form.initial: _INITIAL}
         self._readers: list[int] = []
         """Read-only rows. `_seen` holds the cluster of each."""
@@ -57,13 +58,13 @@ class Zones:
         self._latest: list[float] = []
         self._before: list[int] = []
         self._after: list[int] = []
-        self._recognise()
+        self._match_writers()
 
     def check(self) -> Finding:
         """The verdict, with an order or a witness."""
         try:
-            self._look()
-            self._tie()
+            self._check_reads()
+            self._link_clusters()
             blocks = self._blocks()
             order = self._put_in_order(blocks) if self._orders else None
         except Violated as violated:
@@ -72,7 +73,7 @@ class Zones:
 
     # Match values to writers.
 
-    def _recognise(self) -> None:
+    def _match_writers(self) -> None:
         form, columns = self._form, self._columns
         kinds, arguments, conditions, results = columns.kinds, columns.arguments, columns.conditions, columns.results
         sources = self._sources
@@ -85,7 +86,7 @@ class Zones:
                 condition = conditions[row]
                 if condition is not None:
                     if condition != 0:
-                        raise NotRecognisable("a put requires a version, but some responses have none")
+                        raise AmbiguousWrites("a put requires a version, but some responses have none")
                     sources[row] = None
                 write(arguments[row])  # type: ignore[arg-type]
             elif kind == CAS:
@@ -101,18 +102,18 @@ class Zones:
                 sources[row] = text_of(number - amount) if number != amount else _ZERO
                 write(text_of(number))
             elif kind == DELETE:
-                raise NotRecognisable("the key was deleted, and absent states cannot be distinguished")
+                raise AmbiguousWrites("the key was deleted, and absent states cannot be distinguished")
             else:
-                raise NotRecognisable("the value after an append or blind increment depends on the previous one")
+                raise AmbiguousWrites("the value after an append or blind increment depends on the previous one")
         clusters = self._clusters
         clusters.update(zip(written, range(1, len(written) + 1), strict=True))
         if len(clusters) != len(written) + 1:
-            raise NotRecognisable("the same value was written twice")
+            raise AmbiguousWrites("the same value was written twice")
         self._writers += mutations
         for row, source in sources.items():
             if source == _ZERO and kinds[row] == INCR:
                 if clusters.get(None) == _INITIAL and b"0" in clusters:
-                    raise NotRecognisable('an increment may have found "0" or an absent key')
+                    raise AmbiguousWrites('an increment may have found "0" or an absent key')
                 sources[row] = None if None in clusters else b"0"
                 self.exact &= all(arguments[each] != b"0" for each in form.unknowns)
         self._admit_unknown()
@@ -133,7 +134,7 @@ class Zones:
             if value in self._clusters or candidates.setdefault(value, row) != row:
                 self.exact = False
         results = columns.results
-        missing = {results[row] for row in form.sightings if results[row] not in self._clusters}
+        missing = {results[row] for row in form.value_reads if results[row] not in self._clusters}
         missing.update(source for source in self._sources.values() if source not in self._clusters)
         work = [value for value in missing if value in candidates]
         while work:
@@ -152,13 +153,13 @@ class Zones:
 
     # Rules 1 and 2.
 
-    def _look(self) -> None:
+    def _check_reads(self) -> None:
         form, columns = self._form, self._columns
         starts, finishes, results = columns.starts, columns.finishes, columns.results
         clusters, writers = self._clusters, self._writers
-        readers = form.sightings + form.absences
-        values: list[Value] = list(map(results.__getitem__, form.sightings))  # type: ignore[arg-type]
-        values += [None] * len(form.absences)
+        readers = form.value_reads + form.absent_reads
+        values: list[Value] = list(map(results.__getitem__, form.value_reads))  # type: ignore[arg-type]
+        values += [None] * len(form.absent_reads)
         seen = list(map(clusters.get, values))
         if None in seen:
             at = seen.index(None)
@@ -174,10 +175,10 @@ class Zones:
             if finish < earliest[cluster]:
                 earliest[cluster] = finish
         if any(map(operator.lt, earliest, begun)):
-            self._explain_future(begun)
+            self._explain_read_before_write(begun)
         self._earliest, self._latest = earliest, latest
 
-    def _explain_future(self, begun: list[float]) -> None:
+    def _explain_read_before_write(self, begun: list[float]) -> None:
         finishes = self._columns.finishes
         for row, cluster in zip(self._readers, self._seen, strict=True):
             if finishes[row] < begun[cluster]:
@@ -205,7 +206,7 @@ class Zones:
 
     # Rule 3.
 
-    def _tie(self) -> None:
+    def _link_clusters(self) -> None:
         clusters, writers, fmt = self._clusters, self._writers, self._fmt
         before = self._before = [_NONE] * len(writers)
         after = self._after = [_NONE] * len(writers)
@@ -238,10 +239,10 @@ class Zones:
     def _blocks(self) -> list[int]:
         """The first clusters of the blocks, in order."""
         earliest, latest, before, after = self._earliest, self._latest, self._before, self._after
-        roots = [cluster for cluster, tied in enumerate(before) if tied == _NONE]
+        roots = [cluster for cluster, predecessor in enumerate(before) if predecessor == _NONE]
         # The earliest finish and latest start of each block.
         finishes, starts = list(map(earliest.__getitem__, roots)), list(map(latest.__getitem__, roots))
-        met = len(roots)
+        reached = len(roots)
         for at, root in enumerate(roots):
             cluster = after[root]
             if cluster == _NONE:
@@ -252,26 +253,26 @@ class Zones:
                     self._explain_chain(root, cluster)
                 finish = min(finish, earliest[cluster])
                 start = max(start, latest[cluster])
-                met += 1
+                reached += 1
                 cluster = after[cluster]
             finishes[at], starts[at] = finish, start
-        if met < len(before):
-            self._explain_circle()
+        if reached < len(before):
+            self._explain_cycle()
         # Sort forward zones by earliest finish and other blocks by latest start, the latter first on ties. This order
         # respects real time if any does.
         keys = list(map(min, finishes, starts))
         is_forward = list(map(operator.lt, finishes, starts))
-        places = [at for at, forward in enumerate(is_forward) if not forward]
-        places += itertools.compress(range(len(roots)), is_forward)
-        places.sort(key=keys.__getitem__)
+        positions = [at for at, forward in enumerate(is_forward) if not forward]
+        positions += itertools.compress(range(len(roots)), is_forward)
+        positions.sort(key=keys.__getitem__)
         # It fails if an operation starts after one in a later block has finished.
-        begun = list(itertools.accumulate(map(starts.__getitem__, places), max))
-        ended = list(map(finishes.__getitem__, places))
+        begun = list(itertools.accumulate(map(starts.__getitem__, positions), max))
+        ended = list(map(finishes.__getitem__, positions))
         if any(map(operator.gt, begun, ended[1:])):
             at = next(at for at, pair in enumerate(zip(begun, ended[1:], strict=False)) if pair[0] > pair[1])
-            early = max(places[: at + 1], key=starts.__getitem__)
-            self._explain_overlap(roots[early], roots[places[at + 1]])
-        return list(map(roots.__getitem__, places))
+            early = max(positions[: at + 1], key=starts.__getitem__)
+            self._explain_overlap(roots[early], roots[positions[at + 1]])
+        return list(map(roots.__getitem__, positions))
 
     def _put_in_order(self, roots: list[int]) -> list[int]:
         after, writers = self._after, self._writers
@@ -281,13 +282,13 @@ class Zones:
             while cluster != _NONE:
                 clusters.append(cluster)
                 cluster = after[cluster]
-        places = [0] * len(writers)
-        for place, cluster in enumerate(clusters):
-            places[cluster] = place
+        positions = [0] * len(writers)
+        for position, cluster in enumerate(clusters):
+            positions[cluster] = position
         starts, finishes = self._columns.starts, self._columns.finishes
         readers = sorted(zip(self._readers, self._seen, strict=True), key=lambda pair: starts[pair[0]])
-        keys = dict(zip(writers[1:], places[1:], strict=True))
-        keys.update((row, places[cluster]) for row, cluster in readers)
+        keys = dict(zip(writers[1:], positions[1:], strict=True))
+        keys.update((row, positions[cluster]) for row, cluster in readers)
         # The stable sort keeps each writer before its readers, which are in start order.
         order = sorted(keys, key=keys.__getitem__)
         latest = itertools.accumulate(map(starts.__getitem__, order), max)
@@ -318,40 +319,42 @@ class Zones:
         return result if isinstance(result, bytes) else None
 
     def _explain_chain(self, root: int, cluster: int) -> None:
-        """Report tied clusters whose order contradicts real time."""
+        """Report linked clusters whose order contradicts real time."""
         starts, finishes, fmt = self._columns.starts, self._columns.finishes, self._fmt
         earlier = self._chain_of(root)
         earlier = earlier[: earlier.index(cluster)]
         first = min(self._members([cluster]), key=finishes.__getitem__)
         late = max(self._members(earlier), key=starts.__getitem__)
         source = self._before[cluster]
-        tie = self._writers[cluster]
-        witness = [late, first, tie]
+        replacer = self._writers[cluster]
+        witness = [late, first, replacer]
         text = f"{fmt.describe(late)}, but before it began "
-        if first == tie:
+        if first == replacer:
             text += f"{fmt.describe(first)}"
         else:
             text += f"{fmt.describe(first)}"
             if self._value_of(late) == self._value_of(self._writers[source]):
-                text += f", which {fmt.identify(tie)} had written over it"
+                text += f", which {fmt.identify(replacer)} had written over it"
         if late != self._writers[source] and source != _INITIAL:
             witness.append(self._writers[source])
         raise Violated(f"{text}: that had been replaced by then.", *dict.fromkeys(witness))
 
-    def _explain_circle(self) -> None:
-        met = set()
-        for root, tied in enumerate(self._before):
-            if tied == _NONE:
-                met.update(self._chain_of(root))
-        cluster = next(each for each in range(len(self._before)) if each not in met)
-        circle = [cluster]
-        while self._after[circle[-1]] != cluster:
-            circle.append(self._after[circle[-1]])
-        rows = [self._writers[each] for each in circle]
+    def _explain_cycle(self) -> None:
+        reached = set()
+        for root, predecessor in enumerate(self._before):
+            if predecessor == _NONE:
+                reached.update(self._chain_of(root))
+        cluster = next(each for each in range(len(self._before)) if each not in reached)
+        cycle = [cluster]
+        while self._after[cycle[-1]] != cluster:
+            cycle.append(self._after[cycle[-1]])
+        rows = [self._writers[each] for each in cycle]
         shown = rows[:WITNESS_OPERATIONS_MAX]
         more = f" and {len(rows) - len(shown)} more" if len(rows) > len(shown) else ""
-        says = "; ".join(self._fmt.describe(row) for row in shown)
-        raise Violated(f"{says}{more}: each replaced what another of them wrote, so none can have been first.", *shown)
+        descriptions = "; ".join(self._fmt.describe(row) for row in shown)
+        raise Violated(
+            f"{descriptions}{more}: each replaced what another of them wrote, so none can have been first.", *shown
+        )
 
     def _explain_overlap(self, one: int, other: int) -> None:
         """Report two blocks that must each precede the other."""

@@ -149,7 +149,7 @@ def test_no_gap_of_a_linearizable_history_is_refuted(monkeypatch: pytest.MonkeyP
     def and_try_every_gap(walk: Walk) -> list[int]:
         order = find_order(walk)
         for gap in range(len(walk._numbers)):
-            walk._proof.of_one_gap(gap)
+            walk._proof.refute_gap(gap)
         return order
 
     monkeypatch.setattr(Walk, "find_order", and_try_every_gap)
@@ -393,7 +393,7 @@ def test_a_version_from_before_the_history_that_was_only_demanded_is_named() -> 
 
 def test_an_abandoned_walk_uses_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each state has one successor per unanswered increment, and nearly all are new."""
-    monkeypatch.setattr(transitions, "_EFFECTIVE_MAX", 10_000, raising=False)
+    monkeypatch.setattr(transitions, "_CACHED_EFFECTS_MAX", 10_000)
     operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(40)]
     operations.append(Operation(40, 40, "put", KEY, -2.0, -1.0, "ok", b"0", None, None, 1))
     operations.append(Operation(41, 41, "get", KEY, 1.0, 2.0, "ok", None, None, b"12345", 2))

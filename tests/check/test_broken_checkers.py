@@ -6,7 +6,7 @@ from harness.mutants import Mutant, planted
 from check.test_agreement import compare_seed
 
 _CHAIN = "paxoskv.check.chain:Chain."
-_MOVES = "paxoskv.check.gaps.transitions:Moves."
+_TRANSITIONS = "paxoskv.check.gaps.transitions:Transitions."
 _ZONES = "paxoskv.check.zones:Zones."
 _SEARCH = "paxoskv.check.search:Search."
 _CHECKER = ("paxoskv.check.key_value",)
@@ -20,19 +20,19 @@ MUTANTS = (
         "if True:",
     ),
     Mutant(
-        "what was seen need not be what was made", "rule 1", _CHAIN + "_check_sightings", "if not right:", "if False:"
+        "what was seen need not be what was made", "rule 1", _CHAIN + "_check_reads", "if not matches:", "if False:"
     ),
     Mutant(
         "one version may be made twice",
         "rule 3",
         _CHAIN + "_number_states",
-        "if len(writers) < len(makers):",
+        "if len(writers) < len(numbered_mutations):",
         "if False:",
     ),
     Mutant(
         "a mutation that nobody saw never happened",
         "unknown outcomes",
-        _MOVES + "_effective",
+        _TRANSITIONS + "_useful_effects",
         "if value is REFUSED or value == content:",
         "if True:",
     ),
@@ -81,29 +81,29 @@ MUTANTS = (
     Mutant(
         "a value that was shown is like any other",
         "lost writes",
-        "paxoskv.check.symmetry:Alike.of",
-        "is_shown = at < len(self._shown) and self._shown[at] == value",
-        "is_shown = False",
+        "paxoskv.check.symmetry:Symmetry.canonical",
+        "is_observed = at < len(self._observed) and self._observed[at] == value",
+        "is_observed = False",
     ),
     Mutant(
         "appends that nobody saw came in any order",
         "lists",
         "paxoskv.check.numbering:number_list",
-        "unseen.sort(key=columns.starts.__getitem__)",
-        "unseen.reverse()",
+        "unobserved.sort(key=columns.starts.__getitem__)",
+        "unobserved.reverse()",
         _CHECKER,
     ),
     Mutant(
         "the length that an append told is not looked at",
         "texts",
-        "paxoskv.check.append_rewrite:Texts._rewritten",
+        "paxoskv.check.append_rewrite:AppendRewrite._build_register",
         "if length is not None and (after is None or len(after) != length):",
         "if False:",
     ),
     Mutant(
         "a delete that found nothing removed something",
         "normal form",
-        "paxoskv.check.normal:_deletes",
+        "paxoskv.check.normal:_may_have_deleted",
         "columns.results[row] is not False and ",
         "",
     ),

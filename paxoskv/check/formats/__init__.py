@@ -1,4 +1,4 @@
-"""Histories in files: our own JSON Lines, and what Jepsen writes."""
+"""Reads and writes history files: paxoskv's JSON Lines, and Jepsen's formats."""
 
 from paxoskv.check.formats.jsonl import line_of_fault, line_of_initial, line_of_operation, write, write_jsonl
 from paxoskv.check.formats.reading import FORMATS, MODELS, read, read_for_model

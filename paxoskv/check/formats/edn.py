@@ -41,7 +41,7 @@ _CONSTANTS: Final = {"nil": None, "true": True, "false": False}
 _CLOSING: Final = {"{": "}", "[": "]", "(": ")"}
 _DIGITS_MAX: Final = 1000
 _FIELDS_MAX: Final = 1000
-"""Of a top-level map. Without a limit, one missing brace would pull the rest of the file into memory."""
+"""Maximum fields in a top-level map. Without it, one missing brace would pull the rest of the file into memory."""
 
 # What a layout accepts as a value: an atom, a string without escapes, or vectors of these up to three deep.
 _SCALAR: Final = r'[-\w:.]{1,100}+(?![-\w:.])|"[^"\\\n]*+"'

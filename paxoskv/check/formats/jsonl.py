@@ -1,4 +1,4 @@
-"""JSON Lines, one operation, fault or initial value each. docs/reference/history-format.md describes them."""
+"""Reads and writes JSON Lines: one operation, fault or initial value per line. See docs/reference/history-format.md."""
 
 import base64
 import binascii
@@ -40,7 +40,7 @@ from paxoskv.check.history import (
 )
 from paxoskv.check.sentences import printable
 
-_TWICE: Final = '"%s" is given both as text and as "%s_base64"; give only one'
+_GIVEN_TWICE: Final = '"%s" is given both as text and as "%s_base64"; give only one'
 _WITHOUT_VALUE: Final = {GET: ', use "result" for the value read', DELETE: "", INCR: ', use "by" for the amount'}
 
 _Scalar = str | int | float | UnsetType | None
@@ -52,7 +52,7 @@ class _Line(msgspec.Struct, gc=False):
     kind: str = ""
     client: int | str | None = None
     key: str | None = None
-    # Integer times stay integers: a float cannot hold nanoseconds since the epoch.
+    # Integer times stay integers: a float cannot hold nanoseconds since the Unix epoch.
     start: int | float | None = None
     finish: int | float | None = None
     outcome: str | None = None
@@ -78,9 +78,9 @@ class _InvalidLine(Exception):
 
 
 _UNKNOWN_FIELD: Final = re.compile(r"Object contains unknown field `(.*)` - at `\$\[(\d+)\]`", re.DOTALL)
-_OF_NO_OPERATION: Final = frozenset(("initial", "initial_base64", "fault", "node"))
+_NON_OPERATION_FIELDS: Final = frozenset(("initial", "initial_base64", "fault", "node"))
 _UNKNOWN_FIELDS_MAX: Final = 100
-_LIKENESS: Final = 0.7
+_SIMILARITY_MIN: Final = 0.7
 """Similarity above which an unknown field, such as "finish_time", is reported as a misspelling."""
 
 
@@ -91,9 +91,9 @@ class _Decoder:
         self.single = msgspec.json.Decoder(_Line)
         self._warnings = warnings
         self._ignored: list[str] = []
-        self._strict = self._make()
+        self._strict = self._build_strict_decoder()
 
-    def _make(self) -> "msgspec.json.Decoder[_Line]":
+    def _build_strict_decoder(self) -> "msgspec.json.Decoder[_Line]":
         """Build a decoder that rejects new field names, which detects them at no extra cost."""
         if len(self._ignored) > _UNKNOWN_FIELDS_MAX:
             return self.single
@@ -117,15 +117,15 @@ class _Decoder:
 
     def _ignore_field(self, name: str, line: _Line) -> None:
         self._ignored.append(name)
-        self._strict = self._make()
+        self._strict = self._build_strict_decoder()
         # A field that the line already has cannot be the intended spelling.
         missing = [
             field
             for field in _Line.__struct_fields__
-            if getattr(line, field) in (None, UNSET) and not (line.kind and field in _OF_NO_OPERATION)
+            if getattr(line, field) in (None, UNSET) and not (line.kind and field in _NON_OPERATION_FIELDS)
         ]
-        for meant in difflib.get_close_matches(name.lower(), missing, 1, _LIKENESS):
-            self._warnings.append(f'ignored the unknown field "{printable(name)}"; did you mean "{meant}"?')
+        for intended in difflib.get_close_matches(name.lower(), missing, 1, _SIMILARITY_MIN):
+            self._warnings.append(f'ignored the unknown field "{printable(name)}"; did you mean "{intended}"?')
 
 
 def read(blocks: Iterable[bytes], history: History) -> None:
@@ -145,7 +145,7 @@ def _read_block(decoder: _Decoder, text: bytes, line: int, history: History) -> 
     lines: Iterable[int] = range(line, line + len(objects))
     if len(objects) != text.count(b"\n") + (not text.endswith(b"\n")):
         # The block has a blank or invalid line.
-        objects, lines = _read_singly(decoder.single, text, line)
+        objects, lines = _read_line_by_line(decoder.single, text, line)
     rows: dict[bytes, list[Row]] = {}
     keys: dict[str, bytes] = {}
     for at, each in zip(lines, objects, strict=True):
@@ -157,7 +157,7 @@ def _read_block(decoder: _Decoder, text: bytes, line: int, history: History) -> 
                 if name is None:
                     key = _bytes(each.key_base64, "key_base64") if each.key_base64 is not None else b""
                 elif each.key_base64 is not None:
-                    raise _InvalidLine(_TWICE % ("key", "key"))
+                    raise _InvalidLine(_GIVEN_TWICE % ("key", "key"))
                 else:
                     known = keys.get(name)
                     if known is None:
@@ -170,13 +170,13 @@ def _read_block(decoder: _Decoder, text: bytes, line: int, history: History) -> 
                     rows[key] = [row]
             else:
                 _read_other(each, history)
-        except _InvalidLine as wrong:
-            raise Unreadable(at, str(wrong)) from None
+        except _InvalidLine as error:
+            raise Unreadable(at, str(error)) from None
     for key, new in rows.items():
         history.extend(key, new)
 
 
-def _read_singly(decoder: "msgspec.json.Decoder[_Line]", text: bytes, line: int) -> tuple[list[_Line], list[int]]:
+def _read_line_by_line(decoder: "msgspec.json.Decoder[_Line]", text: bytes, line: int) -> tuple[list[_Line], list[int]]:
     objects: list[_Line] = []
     lines: list[int] = []
     for at, each in enumerate(text.split(b"\n"), line):
@@ -258,10 +258,10 @@ def _row(number: int, line: _Line) -> Row:
 def _result(kind: int, outcome: int, condition: Argument, line: _Line) -> Answer:
     if outcome == OK and kind in (PUT, CAS):
         return None
-    told = line.result is not UNSET or line.result_base64 is not UNSET
+    has_result = line.result is not UNSET or line.result_base64 is not UNSET
     if outcome == OK and kind in (DELETE, INCR, APPEND):
         result = line.result
-        if not told or result is None:
+        if not has_result or result is None:
             return None
         if kind == DELETE and isinstance(result, bool):
             return result
@@ -269,7 +269,7 @@ def _result(kind: int, outcome: int, condition: Argument, line: _Line) -> Answer
             return result
         wanted = {DELETE: "true or false: whether the key existed", INCR: "the new number", APPEND: "the length"}
         raise _InvalidLine(f'the "result" of {line.kind} must be {wanted[kind]}')
-    if not told:
+    if not has_result:
         what = {GET: "the value, null for an absent key", SWAP: "the previous value, null for an absent key"}
         raise _InvalidLine(f'"result" is missing: {what.get(kind, "the value that was found, null for an absent key")}')
     if outcome != OK:
@@ -285,7 +285,7 @@ def _result(kind: int, outcome: int, condition: Argument, line: _Line) -> Answer
 
 def _value(text: _Scalar, encoded: str | UnsetType, name: str) -> Value:
     if text is not UNSET and encoded is not UNSET:
-        raise _InvalidLine(_TWICE % (name, name))
+        raise _InvalidLine(_GIVEN_TWICE % (name, name))
     if isinstance(text, str):
         return text.encode() if text.isascii() else _encode(text)
     if isinstance(text, (int, float)):
@@ -316,7 +316,7 @@ def _read_other(line: _Line, history: History) -> None:
     elif line.initial is not UNSET or line.initial_base64 is not UNSET:
         key = _encode(line.key) if line.key is not None else b""
         if line.key is not None and line.key_base64 is not None:
-            raise _InvalidLine(_TWICE % ("key", "key"))
+            raise _InvalidLine(_GIVEN_TWICE % ("key", "key"))
         if line.key_base64 is not None:
             key = _bytes(line.key_base64, "key_base64")
         value = _value(line.initial, line.initial_base64, "initial")

@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 
 from paxoskv.check.history import Argument, Value
-from paxoskv.check.semantics import can_make
-from paxoskv.check.symmetry import Alike
+from paxoskv.check.semantics import can_produce
+from paxoskv.check.symmetry import Symmetry
 
 
 @dataclass(slots=True, eq=False)
-class Loose:
+class Unnumbered:
     """A delete, or a read of the absent key, without a version. It belongs in a gap from `low` to `high`."""
 
     row: int
@@ -19,8 +19,8 @@ class Loose:
     finish: float
     bit: int = 0
     """Its bit in a configuration, while it is pending."""
-    wake: int = 0
-    """The gap at which the plan reconsiders it."""
+    deadline: int = 0
+    """The gap by which the walk tries to place it: `high`, or for a planned read the last gap that can suit it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -33,14 +33,14 @@ class UnknownClass:
     rows: list[int]
     starts: list[float]
     offset: int
-    """Where its bits begin in a configuration's `used`."""
+    """The position of its first bit in `Configuration.used`."""
     mask: int = 0
-    only_for: int = -1
+    reserved_for: int = -1
     """The state that this class is reserved for because nothing else can have written it, or -1."""
 
-    def can_make(self, value: Value) -> bool:
+    def can_produce(self, value: Value) -> bool:
         """Whether a member can produce `value` from some state."""
-        return can_make(self.kind, self.argument, None, value)
+        return can_produce(self.kind, self.argument, None, value)
 
 
 Trail = tuple["Trail | None", int, int]
@@ -52,41 +52,44 @@ class Configuration:
     """One possible execution up to the current gap."""
 
     content: Value
-    direct: bool
-    """Nothing has happened in this gap yet: the state is the numbered one."""
+    unchanged: bool
+    """Whether the key is still in the gap's numbered state, so that its version is known."""
     deletes: int
-    """Bits of the pending loose deletes that have been placed."""
-    absences: int
+    """Bits of the pending unnumbered deletes that have been placed."""
+    absent_reads: int
+    """Bits of the pending reads of the absent key that have been placed."""
     used: int
-    """Bits of the unknown mutations that have been used."""
+    """Bits of the unanswered mutations that have been used."""
     trail: Trail | None
 
 
 class Antichain:
     """A set of configurations in which none dominates another."""
 
-    def __init__(self, alike: Alike) -> None:
+    def __init__(self, symmetry: Symmetry) -> None:
         self.compared = 0
         """An upper bound on the comparisons made, which are charged to the budget."""
-        self._alike = alike
+        self._symmetry = symmetry
         self._by_state: dict[tuple[Value, bool, int], list[Configuration]] = {}
 
     def add(self, new: Configuration) -> bool:
         """Add `new` unless it is dominated, and drop the members that it dominates."""
-        state = (self._alike.of(new.content), new.direct, new.deletes)
-        rivals = self._by_state.get(state)
-        if rivals is None:
+        state = (self._symmetry.canonical(new.content), new.unchanged, new.deletes)
+        comparable = self._by_state.get(state)
+        if comparable is None:
             self._by_state[state] = [new]
             return True
-        self.compared += len(rivals)
-        for rival in rivals:
-            if rival.used & ~new.used == 0 and new.absences & ~rival.absences == 0:
+        self.compared += len(comparable)
+        for other in comparable:
+            if other.used & ~new.used == 0 and new.absent_reads & ~other.absent_reads == 0:
                 return False
-        rivals[:] = [rival for rival in rivals if new.used & ~rival.used or rival.absences & ~new.absences]
-        rivals.append(new)
+        comparable[:] = [
+            other for other in comparable if new.used & ~other.used or other.absent_reads & ~new.absent_reads
+        ]
+        comparable.append(new)
         return True
 
     @property
     def members(self) -> list[Configuration]:
         """The current configurations."""
-        return [each for rivals in self._by_state.values() for each in rivals]
+        return [each for comparable in self._by_state.values() for each in comparable]

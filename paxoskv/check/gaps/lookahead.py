@@ -3,29 +3,30 @@
 from paxoskv.check.chain import Chain
 from paxoskv.check.gaps.layout import Layout
 from paxoskv.check.history import APPEND, CAS, INCR, SWAP, Value
-from paxoskv.check.normal import NOBODY
+from paxoskv.check.normal import NO_ROW
 from paxoskv.check.semantics import text_of
 
 
-def hindsight(chain: Chain, layout: Layout) -> list[bytes | None]:
-    """For each gap, a value that probably extends the value at the gap's end, or None.
+def predict_values(chain: Chain, layout: Layout) -> list[bytes | None]:
+    """For each gap, a value that probably has the key's value at the end of the gap as a prefix, or None.
 
-    It is only a hint, because an unobserved write may have replaced the value.
+    It is computed backwards, by undoing each numbered mutation. It is only a prediction, because an unobserved write
+    may have replaced the value.
     """
     columns, seen, numbers = chain.columns, chain.seen, chain.numbers
     only_appends = all(each.kind == APPEND for each in layout.classes)
-    reserved = {each.only_for: each.rows[0] for each in layout.classes}
+    reserved = {each.reserved_for: each.rows[0] for each in layout.classes}
     unknown_cas = _UnknownCas(layout)
     following: Value = None
-    found: list[bytes | None] = [None]
+    predictions: list[bytes | None] = [None]
     for position in range(len(numbers) - 1, 0, -1):
         number = numbers[position]
-        row = chain.writers.get(number, reserved.get(position, NOBODY))
-        kind = columns.kinds[row] if row >= 0 else NOBODY
+        row = chain.writers.get(number, reserved.get(position, NO_ROW))
+        kind = columns.kinds[row] if row >= 0 else NO_ROW
         if kind == APPEND:
-            added, length = columns.arguments[row], columns.results[row]
-            before = _before(seen.get(number, following), added, length, number in seen)
-            following = before or _before(unknown_cas.replaced_by(following), added, length, False)
+            suffix, length = columns.arguments[row], columns.results[row]
+            before = _value_before_append(seen.get(number, following), suffix, length, number in seen)
+            following = before or _value_before_append(unknown_cas.replaced_by(following), suffix, length, False)
         elif kind == INCR:
             result, amount = columns.results[row], columns.arguments[row]
             following = text_of(result - amount) if isinstance(result, int) and isinstance(amount, int) else None
@@ -34,9 +35,9 @@ def hindsight(chain: Chain, layout: Layout) -> list[bytes | None]:
             following = needed if isinstance(needed, bytes) else None
         else:
             following = seen.get(number, following) if row < 0 and only_appends else None
-        found.append(following)
-    found.reverse()
-    return found
+        predictions.append(following)
+    predictions.reverse()
+    return predictions
 
 
 class _UnknownCas:
@@ -52,15 +53,15 @@ class _UnknownCas:
 
     def replaced_by(self, value: Value) -> Value:
         """The condition of a cas that wrote a prefix of `value`, or None."""
-        beginnings = [value[:length] for length in self._lengths] if value else []
-        return next((self._conditions[each] for each in beginnings if each in self._conditions), None)
+        prefixes = [value[:length] for length in self._lengths] if value else []
+        return next((self._conditions[each] for each in prefixes if each in self._conditions), None)
 
 
-def _before(after: Value, added: object, length: object, exact: bool) -> Value:
+def _value_before_append(after: Value, suffix: object, length: object, exact: bool) -> Value:
     """The value before an append. `after` is its new value or, unless `exact`, an extension of it."""
     if after is None or not (exact or isinstance(length, int)):
         return after
-    assert isinstance(added, bytes)
-    before = max(0, (len(after) if exact or not isinstance(length, int) else length) - len(added))
+    assert isinstance(suffix, bytes)
+    before = max(0, (len(after) if exact or not isinstance(length, int) else length) - len(suffix))
     # If the suffix is not at that position, the value was overwritten.
-    return after[:before] or None if after.startswith(added, before) else None
+    return after[:before] or None if after.startswith(suffix, before) else None

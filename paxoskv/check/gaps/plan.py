@@ -2,36 +2,41 @@
 
 import heapq
 
-from paxoskv.check.gaps.configuration import Loose
+from paxoskv.check.gaps.configuration import Unnumbered
 from paxoskv.check.gaps.layout import Layout
 
 
 class Plan:
-    """Schedules the deletes of one component as late as possible. The walk verifies the result."""
+    """Schedules the deletes of one component as late as possible. The walk verifies the result.
 
-    def __init__(self, layout: Layout, low: int, high: int, members: list[Loose]) -> None:
+    A slot is a gap in which the plan places a delete. Each gap in which the key can be absent takes at most one.
+    """
+
+    def __init__(self, layout: Layout, low: int, high: int, members: list[Unnumbered]) -> None:
         self._low = low
         self._slots: set[int] = set()
-        chances = [gap for gap in range(low, high + 1) if layout.can_be_absent(gap)]
-        self._last_chance: list[int] = []
-        """By gap from `low` on: the last gap up to there in which the key can be absent."""
-        at = -1
-        chance = set(chances)
+        absent_gaps = [gap for gap in range(low, high + 1) if layout.can_be_absent(gap)]
+        self._last_absent_gap: list[int] = []
+        """Indexed by `gap - low`: the last gap up to that one in which the key can be absent, or -1."""
+        latest = -1
+        absent_gap_set = set(absent_gaps)
         for gap in range(low, high + 1):
-            if gap in chance:
-                at = gap
-            self._last_chance.append(at)
+            if gap in absent_gap_set:
+                latest = gap
+            self._last_absent_gap.append(latest)
         # Fill the slots backwards, each with the delete whose interval starts last.
         waiting: list[int] = []
-        deletes = sorted((loose for loose in members if loose.is_delete), key=lambda loose: loose.high)
-        for gap in reversed(chances):
+        deletes = sorted(
+            (operation for operation in members if operation.is_delete), key=lambda operation: operation.high
+        )
+        for gap in reversed(absent_gaps):
             while deletes and deletes[-1].high >= gap:
                 heapq.heappush(waiting, -deletes.pop().low)
             if waiting and -heapq.heappop(waiting) <= gap:
                 self._slots.add(gap)
         following = high
         self._next_slot: list[int] = []
-        """By gap, backwards: the first from there on into which a delete has to go, or the last gap."""
+        """Indexed by `high - gap`: the first slot at or after that gap, or else `high`."""
         for gap in range(high, low - 1, -1):
             if gap in self._slots:
                 following = gap
@@ -42,12 +47,15 @@ class Plan:
         return self._next_slot[-1 - (gap - self._low)]
 
     def is_slot(self, gap: int) -> bool:
-        """Whether a delete has to go into a gap so that all find room, if none was placed earlier than it had to be."""
+        """Whether the plan places a delete in `gap`.
+
+        Unless the walk is ahead of plan, skipping this slot leaves too few gaps for the remaining deletes.
+        """
         return gap in self._slots
 
-    def last_chance(self, high: int) -> int:
+    def last_absent_gap(self, high: int) -> int:
         """The last gap up to `high` in which the key can be absent."""
-        return self._last_chance[high - self._low]
+        return self._last_absent_gap[high - self._low]
 
     def credit(self, gap: int, credit: int, deleted: int) -> int:
         """The number of deletes ahead of plan after placing `deleted` of them in `gap`."""

@@ -5,9 +5,9 @@ from typing import Final, NoReturn
 
 from paxoskv.check.chain import Chain
 from paxoskv.check.gaps import explain
-from paxoskv.check.gaps.configuration import Antichain, Configuration, Loose
+from paxoskv.check.gaps.configuration import Antichain, Configuration, Unnumbered
 from paxoskv.check.gaps.layout import Layout
-from paxoskv.check.gaps.transitions import Moves
+from paxoskv.check.gaps.transitions import Transitions
 from paxoskv.check.history import DELETE, Value
 from paxoskv.check.normal import NOT_SEEN, Tick
 from paxoskv.check.semantics import REFUSED, effect
@@ -19,63 +19,65 @@ _GAPS_MAX: Final = 1_000
 class Proof:
     """Looks for a violation at the gap where a walk failed."""
 
-    def __init__(self, chain: Chain, layout: Layout, moves: Moves, tick: Tick) -> None:
+    def __init__(self, chain: Chain, layout: Layout, transitions: Transitions, tick: Tick) -> None:
         self._tick = tick
         self._chain = chain
         self._layout = layout
-        self._moves = moves
+        self._transitions = transitions
         self._columns = chain.columns
         self._numbers = chain.numbers
 
-    def of_one_gap(self, gap: int) -> None:
-        """Raise Violated if one gap alone, or those of one loose operation, show that there is no order."""
+    def refute_gap(self, gap: int) -> None:
+        """Raise Violated if `gap` cannot reach the next state, or an unnumbered operation fits none of its gaps."""
         last = len(self._numbers) - 1
         if gap < last:
             relaxed = self._relax(gap)
             if relaxed is not None and not relaxed[1]:
-                explain.link(self._chain, self._layout.classes, gap, relaxed[0])
-        for loose in self._layout.members(gap):
-            if loose.low <= gap <= loose.high and loose.high - loose.low <= _GAPS_MAX:
-                for each in range(loose.low, loose.high + 1):
+                explain.impossible_transition(self._chain, self._layout.classes, gap, relaxed[0])
+        for operation in self._layout.members(gap):
+            if operation.low <= gap <= operation.high and operation.high - operation.low <= _GAPS_MAX:
+                for each in range(operation.low, operation.high + 1):
                     relaxed = self._relax(each)
-                    if relaxed is None or self._suits(loose, relaxed[0]):
+                    if relaxed is None or self._is_possible(operation, relaxed[0]):
                         break
                 else:
-                    explain.stuck(self._chain, self._layout.members(loose.low), loose)
+                    explain.unplaceable(self._chain, self._layout.members(operation.low), operation)
 
-    def _suits(self, loose: Loose, contents: list[Value]) -> bool:
-        """Whether `loose` is possible on one of these values."""
-        if not loose.is_delete:
+    def _is_possible(self, operation: Unnumbered, contents: list[Value]) -> bool:
+        """Whether `operation` is possible on one of these values."""
+        if not operation.is_delete:
             return None in contents
         # A delete without a result may have found the key absent.
-        tells = self._columns.results[loose.row] is not None or self._columns.conditions[loose.row] is not None
-        return not tells or any(value is not None for value in contents)
+        needs_value = (
+            self._columns.results[operation.row] is not None or self._columns.conditions[operation.row] is not None
+        )
+        return not needs_value or any(value is not None for value in contents)
 
     def _relax(self, gap: int) -> tuple[list[Value], bool] | None:
         """A superset of the key's values in a gap, and whether the next state may be reachable.
 
         Returns None if the gap's first value is unknown or there are too many states.
         """
-        value = self._layout.solid_value(gap)
+        value = self._layout.known_value(gap)
         if value is NOT_SEEN:
             return None
         assert value is None or isinstance(value, bytes)
         columns = self._columns
         calls = {
-            (columns.conditions[loose.row], columns.results[loose.row])
-            for loose in self._layout.members(gap)
-            if loose.is_delete and loose.low <= gap <= loose.high
+            (columns.conditions[operation.row], columns.results[operation.row])
+            for operation in self._layout.members(gap)
+            if operation.is_delete and operation.low <= gap <= operation.high
         }
         until = self._chain.finish_after(gap)
-        unseen = self._moves.unseen(gap)
+        unobserved = self._transitions.unobserved_effects(gap)
         work: collections.deque[Configuration] = collections.deque()
-        fresh = [Configuration(value, True, 0, 0, 0, None)]
-        visited = Antichain(self._layout.alike)
+        discovered = [Configuration(value, True, 0, 0, 0, None)]
+        visited = Antichain(self._layout.symmetry)
         contents: dict[Value, None] = {}
-        leaves = False
+        can_leave = False
         states = 0
         while True:
-            kept = [each for each in fresh if visited.add(each)]
+            kept = [each for each in discovered if visited.add(each)]
             work.extend(kept)
             states += len(kept)
             # These states are outside the budget, but a timeout must still interrupt them.
@@ -84,29 +86,33 @@ class Proof:
                 return None
             if not work:
                 break
-            now = work.popleft()
-            fresh = []
-            contents[now.content] = None
-            leaves = leaves or bool(self._moves.end(now, gap, until))
-            version = self._numbers[gap] if now.direct else None
+            current = work.popleft()
+            discovered = []
+            contents[current.content] = None
+            can_leave = can_leave or bool(self._transitions.leave_gap(current, gap, until))
+            version = self._numbers[gap] if current.unchanged else None
             for condition, result in calls:
-                if effect(DELETE, None, condition, result, True, now.content, version) is not REFUSED:
-                    fresh.append(Configuration(None, now.direct and now.content is None, 0, 0, now.used, None))
-            if unseen is not None:
-                fresh.extend(self._moves.hidden(now, gap, until, True, unseen))
-        return list(contents), leaves
+                if effect(DELETE, None, condition, result, True, current.content, version) is not REFUSED:
+                    discovered.append(
+                        Configuration(None, current.unchanged and current.content is None, 0, 0, current.used, None)
+                    )
+            if unobserved is not None:
+                discovered.extend(self._transitions.apply_unobserved(current, gap, until, True, unobserved))
+        return list(contents), can_leave
 
-    def of_dead_end(self, gap: int) -> NoReturn:
+    def explain_dead_end(self, gap: int) -> NoReturn:
         """Raise Violated for a gap that the exhaustive walk could not leave."""
-        due = [loose for loose in self._layout.members(gap) if loose.high == gap]
-        stuck: collections.Counter[int] = collections.Counter()
+        due = [operation for operation in self._layout.members(gap) if operation.high == gap]
+        unplaced_counts: collections.Counter[int] = collections.Counter()
         contents: dict[Value, None] = {}
-        for now in self._moves.dead:
-            missing = [at for at, loose in enumerate(due) if not (now.deletes | now.absences) & loose.bit]
-            stuck.update(missing)
+        for current in self._transitions.last_visited:
+            missing = [
+                at for at, operation in enumerate(due) if not (current.deletes | current.absent_reads) & operation.bit
+            ]
+            unplaced_counts.update(missing)
             if not missing:
-                contents[now.content] = None
+                contents[current.content] = None
         if contents and gap + 1 < len(self._numbers):
-            explain.link(self._chain, self._layout.classes, gap, list(contents))
-        loose = due[stuck.most_common(1)[0][0]]
-        explain.stuck(self._chain, self._layout.members(loose.low), loose)
+            explain.impossible_transition(self._chain, self._layout.classes, gap, list(contents))
+        operation = due[unplaced_counts.most_common(1)[0][0]]
+        explain.unplaceable(self._chain, self._layout.members(operation.low), operation)

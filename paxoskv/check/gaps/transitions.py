@@ -6,56 +6,56 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from paxoskv.check.chain import Chain
-from paxoskv.check.gaps.configuration import Antichain, Configuration, Loose, UnknownClass
-from paxoskv.check.gaps.index import Conditions, Takers
+from paxoskv.check.gaps.configuration import Antichain, Configuration, UnknownClass, Unnumbered
+from paxoskv.check.gaps.index import ConditionIndex, ExpectedValues
 from paxoskv.check.gaps.layout import Layout
 from paxoskv.check.gaps.plan import Plan
 from paxoskv.check.history import APPEND, CAS, DELETE, INCR, PUT, SWAP, Answer, Argument, Value
-from paxoskv.check.normal import NOBODY, NOT_SEEN, OutOfBudget, Tick
+from paxoskv.check.normal import NO_ROW, NOT_SEEN, OutOfBudget, Tick
 from paxoskv.check.semantics import REFUSED, effect, number_of, text_of
 
 _VISITS_PER_CONFIGURATION: Final = 1000
 _WANTED_MAX: Final = 10_000
-_EFFECTIVE_MAX: Final = 1_000_000
-_LOOKS_OF_A_STATE: Final = 100
+_CACHED_EFFECTS_MAX: Final = 1_000_000
+_COMPARISONS_PER_STATE: Final = 100
 """This many comparisons take about as long as one state and count as one, so that the budget also limits time."""
 
 Wanted = frozenset[bytes] | range | None
 """The values or lengths that unanswered mutations may need to produce; None means any."""
-Effective = list[tuple[UnknownClass, Value, bool]]
-"""Unanswered mutations, each with its new value and whether that is a stopgap, written only to be deleted."""
+Effects = list[tuple[UnknownClass, Value, bool]]
+"""Unanswered mutations, each with its new value and whether that value is transient: useful only to be deleted."""
 
 
 @dataclass(slots=True, eq=False)
-class Hidden:
+class UnobservedEffects:
     """The useful effects of unobserved, unanswered mutations in one gap."""
 
     wanted: Wanted
-    stopgaps_max: float
-    """Maximum number of stopgaps to try per configuration."""
-    effective: dict[tuple[Value, bool, bool], Effective] = field(default_factory=dict)
-    """A cache, keyed by value, whether it is the numbered state's, and whether stopgaps are allowed."""
-    kept: int = 0
+    transients_max: float
+    """Maximum number of transient values to try per configuration."""
+    effects: dict[tuple[Value, bool, bool], Effects] = field(default_factory=dict)
+    """A cache, keyed by value, `Configuration.unchanged`, and whether transient values are allowed."""
+    cached: int = 0
     """The total number of cached mutations."""
 
 
-class Moves:
-    """From configurations in a gap to those at the beginning of the next. Raises OutOfBudget past its budget."""
+class Transitions:
+    """Computes the successors of configurations. Raises OutOfBudget after visiting `budget` states."""
 
     def __init__(self, chain: Chain, layout: Layout, budget: int, tick: Tick) -> None:
         self.states = 0
         """States visited so far."""
-        self.dead: list[Configuration] = []
+        self.last_visited: list[Configuration] = []
         """The configurations visited in the most recent gap."""
-        self.grows_to: list[bytes | None] = []
-        """The hints from `hindsight` by gap, or empty when they are not in use."""
+        self.predictions: list[bytes | None] = []
+        """The values that `lookahead` predicts, by gap. Empty when they are not in use."""
         self._chain = chain
         self._layout = layout
         self._classes = layout.classes
-        # A number can become shorter when something is added to it.
-        self._shortest_grown = 22 if any(each.kind == INCR for each in layout.classes) else 0
-        self._conditions = Conditions(layout.classes)
-        self._takers = Takers([each for each in layout.classes if each.only_for < 0])
+        # An increment can shorten a number, so no length that a 64-bit number can have may be excluded.
+        self._length_limit_min = 22 if any(each.kind == INCR for each in layout.classes) else 0
+        self._expected_values = ExpectedValues(layout.classes)
+        self._by_condition = ConditionIndex([each for each in layout.classes if each.reserved_for < 0])
         """Covers only unreserved classes."""
         self._unknowns = sum([len(each.rows) for each in layout.classes])
         self._columns = chain.columns
@@ -63,21 +63,21 @@ class Moves:
         self._writers = chain.writers
         self._seen = chain.seen
         self._budget = budget
-        self._left = budget
-        self._looks = 0
+        self._budget_left = budget
+        self._comparisons = 0
         """Comparisons not yet charged to the budget."""
         self._tick = tick
 
     def reset_budget(self) -> None:
         """Restore the full budget."""
-        self._left, self._looks = self._budget, 0
+        self._budget_left, self._comparisons = self._budget, 0
 
     def advance(
-        self, gap: int, content: Value, stop: int, *, careful: bool = False, present: bool = False
+        self, gap: int, content: Value, stop: int, *, exact: bool = False, present: bool = False
     ) -> tuple[int, Value]:
         """Advance towards `stop` while each mutation fits the previous state.
 
-        `careful` also stops before a state that unanswered mutations may have changed unobserved. `present` also stops
+        `exact` also stops before a state that unanswered mutations may have changed unobserved. `present` also stops
         before the key becomes absent.
         """
         columns, seen, writers, numbers = self._columns, self._seen, self._writers, self._numbers
@@ -85,7 +85,7 @@ class Moves:
         number = numbers[gap]
         while gap < stop:
             following = numbers[gap + 1]
-            row = writers.get(following, NOBODY)
+            row = writers.get(following, NO_ROW)
             if row < 0:
                 break
             kind = kinds[row]
@@ -108,180 +108,189 @@ class Moves:
                 if kind in (APPEND, INCR):
                     if seen.get(following, value) != value:
                         break
-                    if careful and following not in seen and self._layout.any_unknown(gap):
+                    if exact and following not in seen and self._layout.has_unanswered(gap):
                         break
-                    if following not in seen and not self._leads_on(value, row, gap + 1):
+                    if following not in seen and not self._mutation_matches_prediction(value, row, gap + 1):
                         break
                 content = value  # type: ignore[assignment]
             number = following
             gap += 1
         return gap, content
 
-    def _matches_hint(self, content: object, gap: int) -> bool:
-        """Whether `content` is a prefix of the gap's hint, or there is no hint."""
-        whole = self.grows_to[gap] if self.grows_to else None
-        return whole is None or content is None or (isinstance(content, bytes) and whole.startswith(content))
+    def _matches_prediction(self, content: object, gap: int) -> bool:
+        """Whether `content` is a prefix of the gap's predicted value, or there is no prediction."""
+        predicted = self.predictions[gap] if self.predictions else None
+        return predicted is None or content is None or (isinstance(content, bytes) and predicted.startswith(content))
 
-    def _leads_on(self, value: object, row: int, gap: int) -> bool:
-        """Whether a mutation's new value is consistent with the gap's hint."""
-        whole = self.grows_to[gap] if self.grows_to else None
-        if whole is None or self._columns.kinds[row] != APPEND or self._matches_hint(value, gap):
+    def _mutation_matches_prediction(self, value: object, row: int, gap: int) -> bool:
+        """Whether a mutation's new value is consistent with the gap's predicted value."""
+        predicted = self.predictions[gap] if self.predictions else None
+        if predicted is None or self._columns.kinds[row] != APPEND or self._matches_prediction(value, gap):
             return True
-        added = self._columns.arguments[row]
+        suffix = self._columns.arguments[row]
         assert isinstance(value, bytes)
-        assert isinstance(added, bytes)
-        # If the hint lacks this suffix, the value was overwritten in between and the hint does not apply.
-        return self._columns.results[row] is not None and not whole.startswith(added, len(value) - len(added))
+        assert isinstance(suffix, bytes)
+        # If the prediction lacks this suffix, the value was overwritten in between and the prediction does not apply.
+        return self._columns.results[row] is not None and not predicted.startswith(suffix, len(value) - len(suffix))
 
-    def stride(
-        self, gap: int, now: Configuration, pending: list[Loose], wake: int, plan: "Plan", credit: int
+    def step_greedily(
+        self, gap: int, current: Configuration, pending: list[Unnumbered], deadline: int, plan: "Plan", credit: int
     ) -> list[Configuration]:
         """Cross one gap according to the plan, deleting as late as possible."""
-        self._count()
+        self._count_state()
         until = self._chain.finish_after(gap)
-        if now.content is None:
-            now = self._see_absence(now, gap, pending)
-        placed = now.deletes | now.absences
-        open_now = [loose for loose in pending if not placed & loose.bit]
-        limit = open_now[0].finish if open_now else math.inf
-        awake = [loose for loose in open_now if loose.wake <= gap] if wake <= gap else []
-        due = any(loose.high <= gap for loose in awake)
-        urgent = awake or (plan.is_slot(gap) and not credit)
-        if now.content is None or not urgent:
-            after = [] if due else self.end(now, gap, min(until, limit))
-            if after or now.content is None:
+        if current.content is None:
+            current = self._place_absent_reads(current, gap, pending)
+        placed = current.deletes | current.absent_reads
+        unplaced = [operation for operation in pending if not placed & operation.bit]
+        limit = unplaced[0].finish if unplaced else math.inf
+        at_deadline = [operation for operation in unplaced if operation.deadline <= gap] if deadline <= gap else []
+        due = any(operation.high <= gap for operation in at_deadline)
+        urgent = at_deadline or (plan.is_slot(gap) and not credit)
+        if current.content is None or not urgent:
+            after = [] if due else self.leave_gap(current, gap, min(until, limit))
+            if after or current.content is None:
                 return after
-        version = self._numbers[gap] if now.direct else None
-        best = self._best_delete(open_now, limit, now.content, version)
+        version = self._numbers[gap] if current.unchanged else None
+        best = self._best_delete(unplaced, limit, current.content, version)
         if best is not None:
-            trail = (now.trail, gap, best.row)
-            gone = Configuration(None, False, now.deletes | best.bit, now.absences, now.used, trail)
-            gone = self._see_absence(gone, gap, pending)
-            placed = gone.deletes | gone.absences
-            if all(loose.high > gap or placed & loose.bit for loose in awake):
-                then = next((loose.finish for loose in open_now if not placed & loose.bit), math.inf)
-                after = self.end(gone, gap, min(until, then))
+            trail = (current.trail, gap, best.row)
+            deleted = Configuration(None, False, current.deletes | best.bit, current.absent_reads, current.used, trail)
+            deleted = self._place_absent_reads(deleted, gap, pending)
+            placed = deleted.deletes | deleted.absent_reads
+            if all(operation.high > gap or placed & operation.bit for operation in at_deadline):
+                next_limit = next((operation.finish for operation in unplaced if not placed & operation.bit), math.inf)
+                after = self.leave_gap(deleted, gap, min(until, next_limit))
                 if after:
                     return after
-        return [] if due else self.end(now, gap, min(until, limit))
+        return [] if due else self.leave_gap(current, gap, min(until, limit))
 
-    def _best_delete(self, open_now: list[Loose], limit: float, content: Value, version: int | None) -> Loose | None:
+    def _best_delete(
+        self, unplaced: list[Unnumbered], limit: float, content: Value, version: int | None
+    ) -> Unnumbered | None:
         """Choose a delete: a conditional one whose condition holds, or else the one that finished first."""
         conditions, results = self._columns.conditions, self._columns.results
         best = None
-        for loose in open_now:
-            if not loose.is_delete or loose.start > limit:
+        for operation in unplaced:
+            if not operation.is_delete or operation.start > limit:
                 continue
-            condition = conditions[loose.row]
+            condition = conditions[operation.row]
             if best is not None and condition is None:
                 continue
-            if effect(DELETE, None, condition, results[loose.row], True, content, version) is not REFUSED:
+            if effect(DELETE, None, condition, results[operation.row], True, content, version) is not REFUSED:
                 if condition is not None:
-                    return loose
-                best = loose
+                    return operation
+                best = operation
         return best
 
     def step(
-        self, gap: int, frontier: list[Configuration], pending: list[Loose], depth: float, width: int | None
+        self, gap: int, frontier: list[Configuration], pending: list[Unnumbered], depth: float, width: int | None
     ) -> list[Configuration]:
         """The configurations that reach the next gap.
 
         The result may be incomplete with a beam `width`, or with a finite `depth`, which limits unobserved mutations.
         """
-        due_deletes = due_absences = 0
-        for loose in pending:
-            if loose.high <= gap:
-                if loose.is_delete:
-                    due_deletes |= loose.bit
+        due_deletes = due_reads = 0
+        for operation in pending:
+            if operation.high <= gap:
+                if operation.is_delete:
+                    due_deletes |= operation.bit
                 else:
-                    due_absences |= loose.bit
+                    due_reads |= operation.bit
         until = self._chain.finish_after(gap)
-        unseen = self.unseen(gap, depth) if depth else None
-        visited = Antichain(self._layout.alike)
-        after = Antichain(self._layout.alike)
-        self.dead = []
+        unobserved = self.unobserved_effects(gap, depth) if depth else None
+        visited = Antichain(self._layout.symmetry)
+        after = Antichain(self._layout.symmetry)
+        self.last_visited = []
         # Breadth first, because shorter paths dominate most longer ones.
         work: collections.deque[tuple[Configuration, float]] = collections.deque()
-        fresh = [(each, depth) for each in frontier]
+        discovered = [(each, depth) for each in frontier]
         columns = self._columns
         visits = 0
         while True:
-            for each, left in fresh:
-                now = self._see_absence(each, gap, pending) if each.content is None else each
-                if visited.add(now):
-                    self._count()
-                    work.append((now, left))
+            for each, depth_left in discovered:
+                current = self._place_absent_reads(each, gap, pending) if each.content is None else each
+                if visited.add(current):
+                    self._count_state()
+                    work.append((current, depth_left))
             if not work:
                 break
-            self._looks += len(pending) + visited.compared + after.compared
+            self._comparisons += len(pending) + visited.compared + after.compared
             visited.compared = after.compared = 0
-            while self._looks >= _LOOKS_OF_A_STATE:
-                self._looks -= _LOOKS_OF_A_STATE
-                self._count()
-            now, left = work.popleft()
-            fresh = []
+            while self._comparisons >= _COMPARISONS_PER_STATE:
+                self._comparisons -= _COMPARISONS_PER_STATE
+                self._count_state()
+            current, depth_left = work.popleft()
+            discovered = []
             visits += 1
             if width is not None and visits > _VISITS_PER_CONFIGURATION * width:
                 break
-            open_now = [loose for loose in pending if not (now.deletes | now.absences) & loose.bit]
-            limit = open_now[0].finish if open_now else math.inf
-            if now.deletes & due_deletes == due_deletes and now.absences & due_absences == due_absences:
-                for reached in self.end(now, gap, min(until, limit)):
+            unplaced = [
+                operation for operation in pending if not (current.deletes | current.absent_reads) & operation.bit
+            ]
+            limit = unplaced[0].finish if unplaced else math.inf
+            if current.deletes & due_deletes == due_deletes and current.absent_reads & due_reads == due_reads:
+                for reached in self.leave_gap(current, gap, min(until, limit)):
                     after.add(reached)
-            self.dead.append(now)
+            self.last_visited.append(current)
             # Of equal deletes, try only the one that finished first.
-            best: dict[tuple[Argument, Answer], Loose] = {}
-            for loose in open_now:
-                if loose.is_delete and loose.start <= limit:
-                    call = columns.conditions[loose.row], columns.results[loose.row]
-                    best.setdefault(call, loose)
-            version = self._numbers[gap] if now.direct else None
-            for (condition, result), loose in best.items():
-                if effect(DELETE, None, condition, result, True, now.content, version) is REFUSED:
+            best: dict[tuple[Argument, Answer], Unnumbered] = {}
+            for operation in unplaced:
+                if operation.is_delete and operation.start <= limit:
+                    call = columns.conditions[operation.row], columns.results[operation.row]
+                    best.setdefault(call, operation)
+            version = self._numbers[gap] if current.unchanged else None
+            for (condition, result), operation in best.items():
+                if effect(DELETE, None, condition, result, True, current.content, version) is REFUSED:
                     continue
-                direct = now.direct and now.content is None
-                trail = (now.trail, gap, loose.row)
-                gone = Configuration(None, direct, now.deletes | loose.bit, now.absences, now.used, trail)
-                fresh.append((gone, left))
-            if unseen is not None and left:
-                fresh += [(each, left - 1) for each in self.hidden(now, gap, min(until, limit), bool(open_now), unseen)]
+                unchanged = current.unchanged and current.content is None
+                trail = (current.trail, gap, operation.row)
+                deleted = Configuration(
+                    None, unchanged, current.deletes | operation.bit, current.absent_reads, current.used, trail
+                )
+                discovered.append((deleted, depth_left))
+            if unobserved is not None and depth_left:
+                discovered += [
+                    (each, depth_left - 1)
+                    for each in self.apply_unobserved(current, gap, min(until, limit), bool(unplaced), unobserved)
+                ]
         return after.members
 
-    def _count(self) -> None:
+    def _count_state(self) -> None:
         self.states += 1
-        self._left -= 1
+        self._budget_left -= 1
         if not self.states & 0x3FF:
             self._tick(0x400)
-        if self._left < 0:
+        if self._budget_left < 0:
             raise OutOfBudget
 
-    def _see_absence(self, now: Configuration, gap: int, pending: list[Loose]) -> Configuration:
+    def _place_absent_reads(self, current: Configuration, gap: int, pending: list[Unnumbered]) -> Configuration:
         """Greedily place every read of the absent key that real time allows."""
-        absences, trail = now.absences, now.trail
-        open_now = [loose for loose in pending if not (now.deletes | absences) & loose.bit]
-        while open_now:
-            limit = open_now[0].finish
-            placed = [loose for loose in open_now if not loose.is_delete and loose.start <= limit]
+        absent_reads, trail = current.absent_reads, current.trail
+        unplaced = [operation for operation in pending if not (current.deletes | absent_reads) & operation.bit]
+        while unplaced:
+            limit = unplaced[0].finish
+            placed = [operation for operation in unplaced if not operation.is_delete and operation.start <= limit]
             if not placed:
                 break
-            for loose in sorted(placed, key=lambda each: each.start):
-                absences |= loose.bit
-                trail = (trail, gap, loose.row)
-            open_now = [loose for loose in open_now if not absences & loose.bit]
-        if absences == now.absences:
-            return now
-        return Configuration(None, now.direct, now.deletes, absences, now.used, trail)
+            for operation in sorted(placed, key=lambda each: each.start):
+                absent_reads |= operation.bit
+                trail = (trail, gap, operation.row)
+            unplaced = [operation for operation in unplaced if not absent_reads & operation.bit]
+        if absent_reads == current.absent_reads:
+            return current
+        return Configuration(None, current.unchanged, current.deletes, absent_reads, current.used, trail)
 
-    def end(self, now: Configuration, gap: int, until: float) -> list[Configuration]:
-        """Leave a gap. No state follows the last one."""
-        return [now] if gap + 1 == len(self._numbers) else self._leave(now, gap, until)
+    def leave_gap(self, current: Configuration, gap: int, until: float) -> list[Configuration]:
+        """The configurations at the start of the next gap. After the last gap, `current` is final."""
+        return [current] if gap + 1 == len(self._numbers) else self._enter_next_state(current, gap, until)
 
-    def _leave(self, now: Configuration, gap: int, until: float) -> list[Configuration]:
+    def _enter_next_state(self, current: Configuration, gap: int, until: float) -> list[Configuration]:
         """All ways to produce the next numbered state."""
         following = self._numbers[gap + 1]
         seen = self._seen.get(following, NOT_SEEN)
-        version = self._numbers[gap] if now.direct else None
-        row = self._writers.get(following, NOBODY)
+        version = self._numbers[gap] if current.unchanged else None
+        row = self._writers.get(following, NO_ROW)
         columns = self._columns
         if row >= 0:
             value = effect(
@@ -290,33 +299,35 @@ class Moves:
                 columns.conditions[row],
                 columns.results[row],
                 True,
-                now.content,
+                current.content,
                 version,
             )
             if value is REFUSED or (seen is not NOT_SEEN and seen != value):
                 return []
-            if seen is NOT_SEEN and not self._leads_on(value, row, gap + 1):
+            if seen is NOT_SEEN and not self._mutation_matches_prediction(value, row, gap + 1):
                 return []
-            return [Configuration(value, True, now.deletes, now.absences, now.used, now.trail)]  # type: ignore[arg-type]
+            return [Configuration(value, True, current.deletes, current.absent_reads, current.used, current.trail)]  # type: ignore[arg-type]
         reached = []
-        makers = (
-            self._takers.of(now.content, version) if seen is NOT_SEEN else self._layout.makers.of(self._seen[following])
+        producers = (
+            self._by_condition.of(current.content, version)
+            if seen is NOT_SEEN
+            else self._layout.producers.of(self._seen[following])
         )
-        self._looks += len(makers)
-        for each in makers:
-            if each.only_for not in (-1, gap + 1):
+        self._comparisons += len(producers)
+        for each in producers:
+            if each.reserved_for not in (-1, gap + 1):
                 continue
-            used = self._use(each, now.used, until)
+            used = self._use(each, current.used, until)
             if used is None:
                 continue
-            value = effect(each.kind, each.argument, each.condition, None, False, now.content, version)
+            value = effect(each.kind, each.argument, each.condition, None, False, current.content, version)
             # A version known only from a condition belongs to a present key.
             if value is REFUSED or (value is None if seen is NOT_SEEN else seen != value):
                 continue
-            if seen is NOT_SEEN and not self._matches_hint(value, gap + 1):
+            if seen is NOT_SEEN and not self._matches_prediction(value, gap + 1):
                 continue
-            trail = (now.trail, gap, self._row_used(each, now.used))
-            reached.append(Configuration(value, True, now.deletes, now.absences, used, trail))  # type: ignore[arg-type]
+            trail = (current.trail, gap, self._row_used(each, current.used))
+            reached.append(Configuration(value, True, current.deletes, current.absent_reads, used, trail))  # type: ignore[arg-type]
         return reached
 
     def _use(self, each: UnknownClass, used: int, limit: float) -> int | None:
@@ -329,44 +340,51 @@ class Moves:
     def _row_used(self, each: UnknownClass, used: int) -> int:
         return each.rows[((used >> each.offset) & each.mask).bit_count()]
 
-    def unseen(self, gap: int, depth: float = math.inf) -> Hidden | None:
-        """Prepare a gap for `hidden`; None without unanswered mutations. A finite `depth` allows only one stopgap."""
+    def unobserved_effects(self, gap: int, depth: float = math.inf) -> UnobservedEffects | None:
+        """Prepare a gap for `apply_unobserved`, or return None if there are no unanswered mutations.
+
+        A finite `depth` allows only one transient value.
+        """
         if not self._classes:
             return None
-        return Hidden(self._wanted(gap, depth), math.inf if depth == math.inf else 1)
+        return UnobservedEffects(self._wanted(gap, depth), math.inf if depth == math.inf else 1)
 
-    def hidden(self, now: Configuration, gap: int, limit: float, to_place: bool, hidden: Hidden) -> list[Configuration]:
+    def apply_unobserved(
+        self, current: Configuration, gap: int, limit: float, has_unplaced: bool, unobserved: UnobservedEffects
+    ) -> list[Configuration]:
         """The configurations reached by applying one unobserved, unanswered mutation."""
-        content, used = now.content, now.used
-        state = content, now.direct, content is None and (to_place or self._is_deleted_after(gap))
-        known = hidden.effective.get(state)
-        if known is None:
-            # Many configurations differ only in what they have used, and hold one of a few values.
-            known = self._effective(*state, gap, hidden.wanted)
+        content, used = current.content, current.used
+        state = content, current.unchanged, content is None and (has_unplaced or self._is_deleted_after(gap))
+        effects = unobserved.effects.get(state)
+        if effects is None:
+            # Many configurations share a value and differ only in the mutations that they have used.
+            effects = self._useful_effects(*state, gap, unobserved.wanted)
             # Increments make nearly all values distinct, so the cache needs a limit.
-            hidden.kept += len(known)
-            if hidden.kept > _EFFECTIVE_MAX:
-                hidden.effective.clear()
-                hidden.kept = len(known)
-            hidden.effective[state] = known
+            unobserved.cached += len(effects)
+            if unobserved.cached > _CACHED_EFFECTS_MAX:
+                unobserved.effects.clear()
+                unobserved.cached = len(effects)
+            unobserved.effects[state] = effects
         reached = []
-        stopgaps = hidden.stopgaps_max
-        for each, value, is_stopgap in known:
-            if is_stopgap and not stopgaps:
+        transients = unobserved.transients_max
+        for each, value, is_transient in effects:
+            if is_transient and not transients:
                 break
             count = ((used >> each.offset) & each.mask).bit_count()
             if count < len(each.rows) and each.starts[count] <= limit:
-                stopgaps -= is_stopgap
-                trail = (now.trail, gap, each.rows[count])
+                transients -= is_transient
+                trail = (current.trail, gap, each.rows[count])
                 reached.append(
-                    Configuration(value, False, now.deletes, now.absences, used | 1 << (each.offset + count), trail)
+                    Configuration(
+                        value, False, current.deletes, current.absent_reads, used | 1 << (each.offset + count), trail
+                    )
                 )
-        self._looks += len(reached)
+        self._comparisons += len(reached)
         return reached
 
     def _is_overwritten(self, gap: int) -> bool:
-        """Whether the next mutation asks for no particular value."""
-        row = self._writers.get(self._numbers[gap + 1], NOBODY) if gap + 1 < len(self._numbers) else NOBODY
+        """Whether the next numbered mutation is a put or delete, which does not depend on the current value."""
+        row = self._writers.get(self._numbers[gap + 1], NO_ROW) if gap + 1 < len(self._numbers) else NO_ROW
         return row >= 0 and self._columns.kinds[row] in (PUT, DELETE)
 
     def _is_deleted_after(self, gap: int) -> bool:
@@ -374,18 +392,18 @@ class Moves:
         if gap + 1 == len(self._numbers):
             return False
         following = self._numbers[gap + 1]
-        row = self._writers.get(following, NOBODY)
+        row = self._writers.get(following, NO_ROW)
         return self._columns.kinds[row] == DELETE if row >= 0 else self._seen.get(following, NOT_SEEN) is None
 
-    def _effective(self, content: Value, direct: bool, any_value: bool, gap: int, wanted: Wanted) -> Effective:
-        """The unanswered mutations that turn `content` into a useful value, followed by stopgaps if `any_value`."""
-        version = self._numbers[gap] if direct else None
+    def _useful_effects(self, content: Value, unchanged: bool, any_value: bool, gap: int, wanted: Wanted) -> Effects:
+        """The unanswered mutations that turn `content` into a useful value, then, if `any_value`, all the others."""
+        version = self._numbers[gap] if unchanged else None
         until = self._chain.finish_after(gap)
-        effective: Effective = []
-        stopgaps: Effective = []
-        takers = self._takers.of(content, version)
-        self._looks += len(takers)
-        for each in takers:
+        effects: Effects = []
+        transients: Effects = []
+        applicable = self._by_condition.of(content, version)
+        self._comparisons += len(applicable)
+        for each in applicable:
             if each.starts[0] > until:
                 continue
             value = effect(each.kind, each.argument, each.condition, None, False, content, version)
@@ -393,21 +411,21 @@ class Moves:
                 continue
             assert value is None or isinstance(value, bytes)
             if value is None or self._is_wanted(value, gap, wanted):
-                effective.append((each, value, False))
+                effects.append((each, value, False))
             elif any_value:
-                stopgaps.append((each, value, True))
+                transients.append((each, value, True))
         # Prefer mutations that are unlikely to be needed later: old ones, and anything but increments.
-        stopgaps.sort(key=lambda found: (found[0].kind == INCR, found[0].starts[0]))
-        return effective + stopgaps
+        transients.sort(key=lambda found: (found[0].kind == INCR, found[0].starts[0]))
+        return effects + transients
 
     def _is_wanted(self, value: bytes, gap: int, wanted: Wanted) -> bool:
-        """Whether the value may lead to what the next mutation finds."""
+        """Whether `value` may lead to the value that the next numbered mutation requires."""
         if isinstance(wanted, frozenset):
-            # Hints add nothing to an exact set, and do not cover the intermediate sums of increments.
+            # Predictions add nothing to an exact set, and do not cover the intermediate sums of increments.
             return value in wanted
-        if (wanted is None or len(value) in wanted) and self._matches_hint(value, gap):
+        if (wanted is None or len(value) in wanted) and self._matches_prediction(value, gap):
             return True
-        return self._conditions.begin_with(value)
+        return self._expected_values.has_prefix(value)
 
     def _wanted(self, gap: int, depth: float) -> Wanted:
         """The useful values before the next state, given at most `depth` unanswered mutations."""
@@ -415,7 +433,7 @@ class Moves:
             return frozenset()
         following = self._numbers[gap + 1]
         seen = self._seen.get(following, NOT_SEEN)
-        row = self._writers.get(following, NOBODY)
+        row = self._writers.get(following, NO_ROW)
         columns = self._columns
         first: list[Value] = []
         if row < 0:
@@ -447,7 +465,7 @@ class Moves:
                     assert isinstance(seen, bytes)
                     first.append(seen[: len(seen) - len(argument)])
                 elif isinstance(result, int):
-                    return range(max(self._shortest_grown, result - len(argument) + 1))
+                    return range(max(self._length_limit_min, result - len(argument) + 1))
                 else:
                     return None
         return self._leading_to(first, depth - 1)
@@ -455,24 +473,24 @@ class Moves:
     def _leading_to(self, values: list[Value], depth: float) -> frozenset[bytes] | None:
         """The values that lead to one of `values` in zero to `depth` unanswered mutations; None if too many."""
         wanted = {value for value in values if value is not None}
-        fresh = list(wanted)
+        discovered = list(wanted)
         rounds = int(min(depth, self._unknowns))
         for _ in range(rounds):
             before: list[bytes] = []
-            for value in fresh:
-                makers = self._layout.makers.of(value)
-                self._looks += len(makers) + 1
-                before += [source for each in makers if (source := _source(each, value)) is not None]
-            fresh = [value for value in dict.fromkeys(before) if value not in wanted]
-            if not fresh:
+            for value in discovered:
+                producers = self._layout.producers.of(value)
+                self._comparisons += len(producers) + 1
+                before += [source for each in producers if (source := _required_value(each, value)) is not None]
+            discovered = [value for value in dict.fromkeys(before) if value not in wanted]
+            if not discovered:
                 break
-            wanted.update(fresh)
+            wanted.update(discovered)
             if len(wanted) > _WANTED_MAX:
                 return None
         return frozenset(wanted)
 
 
-def _source(each: UnknownClass, value: bytes) -> bytes | None:
+def _required_value(each: UnknownClass, value: bytes) -> bytes | None:
     """The value that a mutation requires in order to produce `value`, if it requires one."""
     argument = each.argument
     if each.kind == INCR:

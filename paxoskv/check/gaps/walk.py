@@ -1,4 +1,4 @@
-"""The walk from gap to gap: with one configuration and a plan, then with a few, then with all of them."""
+"""Searches the gaps in order: greedily, then with a beam search, then exhaustively."""
 
 import bisect
 import itertools
@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from typing import Final
 
 from paxoskv.check.chain import Chain
-from paxoskv.check.gaps.configuration import Configuration, Loose
+from paxoskv.check.gaps.configuration import Configuration, Unnumbered
 from paxoskv.check.gaps.layout import Layout
-from paxoskv.check.gaps.lookahead import hindsight
+from paxoskv.check.gaps.lookahead import predict_values
 from paxoskv.check.gaps.plan import Plan
 from paxoskv.check.gaps.proof import Proof
-from paxoskv.check.gaps.transitions import Moves
+from paxoskv.check.gaps.transitions import Transitions
 from paxoskv.check.history import Value
 from paxoskv.check.normal import OutOfBudget, Tick
 
-_GAPS_BETWEEN_PLACES: Final = 16
-_REPAIRS: Final = ((16, 4), (64, 8), (256, 16), (1024, 32), (4096, 64))
+_CHECKPOINT_INTERVAL: Final = 16
+_RETRIES: Final = ((16, 4), (64, 8), (256, 16), (1024, 32), (4096, 64))
 """Successive retries when the plan fails: the number of gaps to backtrack, and the beam width."""
 _DEPTHS: Final = {1: (0, 1, 2, 3, 4, 8, math.inf), 4: (1, 2, 3, 4, 8, math.inf), 8: (2, 4, 8, math.inf)}
 """By beam width, the iterative-deepening limits on unobserved mutations per gap."""
@@ -27,19 +27,19 @@ _finish = operator.attrgetter("finish")
 
 
 @dataclass(slots=True, eq=False)
-class _Place:
+class _Checkpoint:
     """A backtracking point within a component."""
 
     gap: int
     frontier: list[Configuration]
-    pending: list[Loose]
+    pending: list[Unnumbered]
     """Sorted by finish time."""
     bits: int
     """The bits assigned to pending operations."""
-    wake: int
-    """The first gap in which something that is pending may have to be placed."""
-    arriving: int
-    """The next member whose gaps begin."""
+    deadline: int
+    """The earliest deadline of a pending operation."""
+    next_member: int
+    """Index of the first member of the component whose interval has not begun."""
     credit: int
     """Deletes that were placed earlier than planned."""
 
@@ -52,20 +52,20 @@ class Walk:
         self._columns = chain.columns
         self._numbers = chain.numbers
         self._layout = Layout(chain)
-        self._moves = Moves(chain, self._layout, budget, tick)
-        self._proof = Proof(chain, self._layout, self._moves, tick)
+        self._transitions = Transitions(chain, self._layout, budget, tick)
+        self._proof = Proof(chain, self._layout, self._transitions, tick)
 
     @property
     def states(self) -> int:
         """States visited so far."""
-        return self._moves.states
+        return self._transitions.states
 
     def find_order(self) -> list[int]:
         """A valid order of all operations. Raises Violated or OutOfBudget."""
         initial = self._chain.form.initial
-        followed = self._follow(initial)
-        if followed is not None:
-            return self._with_loose(followed)
+        predicted = self._run_with_predictions(initial)
+        if predicted is not None:
+            return self._merge_order(predicted)
         reached = 0
         try:
             reached, found = self._run(0, initial, False)
@@ -73,36 +73,36 @@ class Walk:
             pass
         else:
             if found is not None:
-                return self._with_loose(found)
-            self._proof.of_one_gap(reached)
-        self._moves.reset_budget()
-        solid = self._layout.last_solid(reached)
-        if solid > 0:
-            content = self._layout.solid_value(solid)
+                return self._merge_order(found)
+            self._proof.refute_gap(reached)
+        self._transitions.reset_budget()
+        known_gap = self._layout.last_known_gap(reached)
+        if known_gap > 0:
+            content = self._layout.known_value(known_gap)
             assert content is None or isinstance(content, bytes)
-            failed, found = self._run(solid, content, True, until=reached)
+            failed, found = self._run(known_gap, content, True, until=reached)
             if found is None:
-                self._proof.of_dead_end(failed)
+                self._proof.explain_dead_end(failed)
         reached, found = self._run(0, initial, True)
         if found is None:
-            self._proof.of_dead_end(reached)
-        return self._with_loose(found)
+            self._proof.explain_dead_end(reached)
+        return self._merge_order(found)
 
-    def _follow(self, initial: Value) -> Configuration | None:
-        """A final configuration, if the hints from `hindsight` lead to one.
+    def _run_with_predictions(self, initial: Value) -> Configuration | None:
+        """A final configuration, if the heuristic walk finds one with the values that `lookahead` predicts.
 
-        A failure here is not reported, because hints are guesses and explanations must hold without them.
+        A failure here is not reported, because predictions are guesses and explanations must hold without them.
         """
         if not self._layout.classes:
             return None
-        self._moves.grows_to = hindsight(self._chain, self._layout)
+        self._transitions.predictions = predict_values(self._chain, self._layout)
         try:
             return self._run(0, initial, False)[1]
         except OutOfBudget:
             return None
         finally:
-            self._moves.grows_to = []
-            self._moves.reset_budget()
+            self._transitions.predictions = []
+            self._transitions.reset_budget()
 
     def _run(self, gap: int, content: Value, exact: bool, until: int | None = None) -> tuple[int, Configuration | None]:
         """Return the last gap reached, and a final configuration or None.
@@ -117,9 +117,9 @@ class Walk:
             low, high, members = components[component] if component < len(components) else (last + 1, last + 1, [])
             if gap < low and all(each.content == frontier[0].content for each in frontier):
                 stop = min(low, last)
-                passed, content = self._moves.advance(gap, frontier[0].content, stop, careful=exact)
-                if passed > gap:
-                    gap = passed
+                advanced, content = self._transitions.advance(gap, frontier[0].content, stop, exact=exact)
+                if advanced > gap:
+                    gap = advanced
                     for each in frontier:
                         each.content = content
                 if gap == last and low > last:
@@ -128,117 +128,134 @@ class Walk:
                 return gap, frontier[0]
             if gap == low:
                 component += 1
-                reached, after = self._cross(gap, high, frontier, members, exact)
+                reached, after = self._cross_component(gap, high, frontier, members, exact)
             else:
-                reached, after = self._cross(gap, gap, frontier, [], exact)
+                reached, after = self._cross_component(gap, gap, frontier, [], exact)
             if not after:
                 return reached, None
             if reached > last:
                 return last, after[0]
             gap, frontier = reached, after
 
-    def _cross(
-        self, gap: int, high: int, frontier: list[Configuration], members: list[Loose], exact: bool
+    def _cross_component(
+        self, gap: int, high: int, frontier: list[Configuration], members: list[Unnumbered], exact: bool
     ) -> tuple[int, list[Configuration]]:
-        """Walk through the gaps up to `high`, placing `members`. The gap reached, and what gets there."""
+        """Walk through the gaps up to `high`, placing `members`.
+
+        Returns the gap reached and the configurations at its start. There are none if the walk failed in that gap.
+        """
         plan = None
         if not exact:
-            members = [self._layout.narrowed(loose) for loose in members]
+            members = [self._layout.narrowed(operation) for operation in members]
             plan = Plan(self._layout, gap, high, members)
-        at = _Place(gap, frontier, [], 0, high, 0, 0)
-        places = [at]
+        position = _Checkpoint(gap, frontier, [], 0, high, 0, 0)
+        checkpoints = [position]
         width = 1
-        trouble = narrow = gap
+        failed_gap = beam_until = gap
         tries = 0
         while True:
-            gap = at.gap
-            pending, bits, wake, arriving = at.pending, at.bits, at.wake, at.arriving
-            if arriving < len(members) and members[arriving].low <= gap:
+            gap = position.gap
+            pending, bits, deadline, next_member = (
+                position.pending,
+                position.bits,
+                position.deadline,
+                position.next_member,
+            )
+            if next_member < len(members) and members[next_member].low <= gap:
                 pending = pending.copy()
-                while arriving < len(members) and members[arriving].low <= gap:
-                    loose = members[arriving]
-                    loose.bit = ~bits & (bits + 1)
-                    loose.wake = loose.high if plan is None or loose.is_delete else plan.last_chance(loose.high)
-                    bits |= loose.bit
-                    wake = min(wake, loose.wake)
-                    bisect.insort(pending, loose, key=_finish)
-                    arriving += 1
+                while next_member < len(members) and members[next_member].low <= gap:
+                    operation = members[next_member]
+                    operation.bit = ~bits & (bits + 1)
+                    operation.deadline = (
+                        operation.high if plan is None or operation.is_delete else plan.last_absent_gap(operation.high)
+                    )
+                    bits |= operation.bit
+                    deadline = min(deadline, operation.deadline)
+                    bisect.insort(pending, operation, key=_finish)
+                    next_member += 1
             if plan is None:
-                after = self._moves.step(gap, at.frontier, pending, math.inf, None)
+                after = self._transitions.step(gap, position.frontier, pending, math.inf, None)
             else:
                 if width == 1:
-                    coming = members[arriving].low if arriving < len(members) else high
-                    passed = self._skip_ahead(gap, at.frontier[0], min(wake, coming, plan.next_slot(gap)))
-                    if passed is not None:
-                        gap, after = passed
-                        at = _Place(gap, after, pending, bits, wake, arriving, at.credit)
-                        if gap >= places[-1].gap + _GAPS_BETWEEN_PLACES:
-                            places.append(at)
+                    next_start = members[next_member].low if next_member < len(members) else high
+                    advanced = self._skip_ahead(
+                        gap, position.frontier[0], min(deadline, next_start, plan.next_slot(gap))
+                    )
+                    if advanced is not None:
+                        gap, after = advanced
+                        position = _Checkpoint(gap, after, pending, bits, deadline, next_member, position.credit)
+                        if gap >= checkpoints[-1].gap + _CHECKPOINT_INTERVAL:
+                            checkpoints.append(position)
                         continue
-                after = self._moves.stride(gap, at.frontier[0], pending, wake, plan, at.credit) if width == 1 else []
+                after = (
+                    self._transitions.step_greedily(gap, position.frontier[0], pending, deadline, plan, position.credit)
+                    if width == 1
+                    else []
+                )
                 for depth in _DEPTHS.get(width, (math.inf,)):
                     if after:
                         break
-                    after = self._moves.step(gap, at.frontier, pending, depth, width)
+                    after = self._transitions.step(gap, position.frontier, pending, depth, width)
             if not after:
                 if plan is None:
                     return gap, []
                 # An earlier choice was wrong: backtrack and widen the beam.
-                if gap > trouble:
-                    trouble, tries = gap, tries if gap <= narrow else 0
-                if tries == len(_REPAIRS):
-                    return trouble, []
-                back, width = _REPAIRS[tries]
+                if gap > failed_gap:
+                    failed_gap, tries = gap, tries if gap <= beam_until else 0
+                if tries == len(_RETRIES):
+                    return failed_gap, []
+                distance, width = _RETRIES[tries]
                 tries += 1
-                narrow = trouble + _GAPS_BETWEEN_PLACES
-                while len(places) > 1 and places[-1].gap > trouble - back:
-                    places.pop()
-                at = places[-1]
+                beam_until = failed_gap + _CHECKPOINT_INTERVAL
+                while len(checkpoints) > 1 and checkpoints[-1].gap > failed_gap - distance:
+                    checkpoints.pop()
+                position = checkpoints[-1]
                 continue
             if plan is not None and len(after) > width:
                 after.sort(key=self._cost)
                 del after[width:]
-            credit = at.credit
+            credit = position.credit
             if plan is not None:
-                deleted = (after[0].deletes & ~at.frontier[0].deletes).bit_count() if width == 1 else 0
+                deleted = (after[0].deletes & ~position.frontier[0].deletes).bit_count() if width == 1 else 0
                 credit = plan.credit(gap, credit, deleted)
             # Release the bits of operations that every configuration has placed, which includes all that were due.
             placed = bits
             for each in after:
-                placed &= each.deletes | each.absences
+                placed &= each.deletes | each.absent_reads
             if placed:
                 bits &= ~placed
-                pending = [loose for loose in pending if loose.bit & bits]
-                wake = min([loose.wake for loose in pending], default=high)
+                pending = [operation for operation in pending if operation.bit & bits]
+                deadline = min([operation.deadline for operation in pending], default=high)
                 for each in after:
                     each.deletes &= bits
-                    each.absences &= bits
+                    each.absent_reads &= bits
             gap += 1
             if gap > high:
                 return gap, after
-            at = _Place(gap, after, pending, bits, wake, arriving, credit)
-            if width > 1 and gap > narrow:
+            position = _Checkpoint(gap, after, pending, bits, deadline, next_member, credit)
+            if width > 1 and gap > beam_until:
                 width = 1
                 del after[1:]
-            if plan is not None and gap >= places[-1].gap + _GAPS_BETWEEN_PLACES:
-                places.append(at)
+            if plan is not None and gap >= checkpoints[-1].gap + _CHECKPOINT_INTERVAL:
+                checkpoints.append(position)
 
-    def _cost(self, now: Configuration) -> tuple[int, int]:
-        """The beam's ranking: mutations used that may be needed later, then all mutations used minus operations
-        placed."""
-        placed = now.absences.bit_count() + now.deletes.bit_count()
-        return (now.used & self._layout.telling).bit_count(), now.used.bit_count() - placed
+    def _cost(self, current: Configuration) -> tuple[int, int]:
+        """Rank by used mutations that may be needed later, then by all used mutations minus placed operations."""
+        placed = current.absent_reads.bit_count() + current.deletes.bit_count()
+        return (current.used & self._layout.observable_bits).bit_count(), current.used.bit_count() - placed
 
-    def _skip_ahead(self, gap: int, now: Configuration, stop: int) -> tuple[int, list[Configuration]] | None:
+    def _skip_ahead(self, gap: int, current: Configuration, stop: int) -> tuple[int, list[Configuration]] | None:
         """Skip towards `stop` while the key is present and there is no choice; None if no gap can be skipped."""
-        if stop <= gap or now.content is None:
+        if stop <= gap or current.content is None:
             return None
-        passed, content = self._moves.advance(gap, now.content, stop, present=True)
-        if passed == gap:
+        advanced, content = self._transitions.advance(gap, current.content, stop, present=True)
+        if advanced == gap:
             return None
-        return passed, [Configuration(content, True, now.deletes, now.absences, now.used, now.trail)]
+        return advanced, [
+            Configuration(content, True, current.deletes, current.absent_reads, current.used, current.trail)
+        ]
 
-    def _with_loose(self, found: Configuration) -> list[int]:
+    def _merge_order(self, found: Configuration) -> list[int]:
         """Merge the numbered operations with those placed in gaps."""
         placed: list[tuple[int, int]] = []
         trail = found.trail

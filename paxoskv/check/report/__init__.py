@@ -14,14 +14,14 @@ from typing import Any, Final, TextIO
 from paxoskv.check.history import KINDS, OUTCOMES, Fault, History
 from paxoskv.check.model import ModelHistory
 from paxoskv.check.report import document, model_page
-from paxoskv.check.report.chunks import Chunks, Shown, text_of
+from paxoskv.check.report.chunks import Chunks, KeyLocation, text_of
 from paxoskv.check.sentences import describe, quote
 from paxoskv.check.verdict import KeyVerdict, Result, Verdict
 
 OPERATIONS_MAX: Final = 500_000
-"""Operations that a report shows. A browser still pans and zooms through them smoothly."""
+"""Maximum number of operations in a report. A browser still pans and zooms through this many smoothly."""
 KEYS_MAX: Final = 20_000
-"""Keys that a report lists."""
+"""Maximum number of keys in a report."""
 FAULTS_MAX: Final = 2_000
 
 _SCRIPTS: Final = (
@@ -43,7 +43,7 @@ _HEADLINES: Final = {
 }
 _COLOURS: Final = {Verdict.OK: "#2e7d4f", Verdict.ILLEGAL: "#cf222e", Verdict.UNKNOWN: "#b7791f"}
 _WORST_FIRST: Final = (Verdict.ILLEGAL, Verdict.UNKNOWN, Verdict.OK)
-# Sentences for browsers without scripts.
+# Maximum number of explanations shown in browsers without JavaScript.
 _SENTENCES_MAX: Final = 50
 
 
@@ -70,11 +70,11 @@ def write_html(
 def _write(target: TextIO, history: History, result: Result, source: str, operations_max: int) -> None:
     headline = _HEADLINES[result.verdict]
     page = document.resource(__name__, "page.html")
-    head, chunks_here, rest = page.partition("{{chunks}}")
-    middle, data_here, tail = rest.partition("{{data}}")
-    assert chunks_here, "page.html has a place for the operations"
-    assert data_here, "page.html has a place for the data"
-    fills = document.parts(__name__, "page.css", _SCRIPTS) | {
+    head, chunks_marker, rest = page.partition("{{chunks}}")
+    middle, data_marker, tail = rest.partition("{{data}}")
+    assert chunks_marker, "page.html has a place for the operations"
+    assert data_marker, "page.html has a place for the data"
+    substitutions = document.parts(__name__, "page.css", _SCRIPTS) | {
         "title": html.escape(f"{headline}: {source}" if source else headline),
         "colour": _COLOURS[result.verdict].replace("#", "%23"),
         "headline": html.escape(headline),
@@ -84,19 +84,19 @@ def _write(target: TextIO, history: History, result: Result, source: str, operat
             if each.sentence
         ),
     }
-    target.write(document.filled(head, fills))
+    target.write(document.filled(head, substitutions))
     chunks = Chunks(history, operations_max, len(result.violations))
-    shown: list[tuple[KeyVerdict, Shown | None]] = []
+    listed: list[tuple[KeyVerdict, KeyLocation | None]] = []
     for verdict in _ranked(result)[:KEYS_MAX]:
-        shown.append((verdict, chunks.add(verdict)))
+        listed.append((verdict, chunks.add(verdict)))
         _write_chunks(target, chunks.take())
     chunks.finish()
     _write_chunks(target, chunks.take())
-    target.write(document.filled(middle, fills))
-    # "<" is all that HTML looks for inside of a script.
-    data = json.dumps(_data(history, result, source, shown, chunks), separators=(",", ":"), allow_nan=False)
+    target.write(document.filled(middle, substitutions))
+    # Inside a script element, only "<" is special to the HTML parser.
+    data = json.dumps(_data(history, result, source, listed, chunks), separators=(",", ":"), allow_nan=False)
     target.write(data.replace("<", "\\u003c"))
-    target.write(document.filled(tail, fills))
+    target.write(document.filled(tail, substitutions))
 
 
 def _write_chunks(target: TextIO, encoded: list[bytes]) -> None:
@@ -108,7 +108,7 @@ def _data(
     history: History,
     result: Result,
     source: str,
-    shown: list[tuple[KeyVerdict, Shown | None]],
+    listed: list[tuple[KeyVerdict, KeyLocation | None]],
     chunks: Chunks,
 ) -> dict[str, Any]:
     """The `report` object of data.js."""
@@ -133,7 +133,7 @@ def _data(
         "client_names": chunks.clients,
         "faults": [_fault(fault, chunks.origin) for fault in faults[:FAULTS_MAX]],
         "faults_all": len(faults),
-        "keys": [_key(history, verdict, rows) for verdict, rows in shown],
+        "keys": [_key(history, verdict, rows) for verdict, rows in listed],
     }
 
 
@@ -147,7 +147,7 @@ def _fault(fault: Fault, origin: int) -> dict[str, Any]:
     }
 
 
-def _key(history: History, verdict: KeyVerdict, rows: Shown | None) -> dict[str, Any]:
+def _key(history: History, verdict: KeyVerdict, rows: KeyLocation | None) -> dict[str, Any]:
     fields: dict[str, Any] = {
         "name": text_of(verdict.key, 1024),
         "verdict": verdict.verdict.value,
@@ -165,10 +165,10 @@ def _key(history: History, verdict: KeyVerdict, rows: Shown | None) -> dict[str,
     if rows is not None:
         fields |= {"chunk": rows.chunk, "offset": rows.offset, "rows": rows.count}
     if verdict.witness:
-        places = [-1] * len(verdict.witness) if rows is None else rows.witness
+        witness_rows = [-1] * len(verdict.witness) if rows is None else rows.witness
         fields["witness"] = [
-            {"row": place, "text": describe(operation, history.time_unit)}
-            for operation, place in zip(verdict.witness, places, strict=True)
+            {"row": row, "text": describe(operation, history.time_unit)}
+            for operation, row in zip(verdict.witness, witness_rows, strict=True)
         ]
     return fields
 

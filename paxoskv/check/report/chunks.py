@@ -1,22 +1,22 @@
-"""The operations of a report, packed.
+"""Packs the operations of a report into compressed chunks.
 
 A chunk holds the operations of one key or of several small ones. Before base64 and zlib it is, little-endian:
 
     count         uint32
     starts        count float64, shuffled
-    finishes      count float64, shuffled; infinite: never
+    finishes      count float64, shuffled; infinite if unanswered
     numbers       count float64, shuffled
-    versions      count float64, shuffled; -1: not told
-    clients       count uint32, shuffled; an index of the report's `client_names`
-    arguments     count uint32, shuffled; an index of the chunk's texts, as the next two
+    versions      count float64, shuffled; -1 if not reported
+    clients       count uint32, shuffled; an index into the report's `client_names`
+    arguments     count uint32, shuffled; an index into the chunk's texts, like the next two
     conditions    count uint32, shuffled
     results       count uint32, shuffled
     kinds         count uint8; as in `paxoskv.check.history`
     outcomes      count uint8; likewise
     texts         JSON, UTF-8: the values that `text_of` describes
 
-Shuffled: the first bytes of all numbers, then their second bytes, and so on. Neighbours share their high bytes, which
-then lie side by side, and zlib finds them: some 20 bytes are left of an operation, instead of 50.
+A shuffled column stores the first byte of every number, then every second byte, and so on. Neighbouring numbers share
+their high bytes, so this compresses better: about 20 bytes per operation instead of 50.
 
 Inside a chunk each key has consecutive rows, sorted by client and then by start.
 """
@@ -50,11 +50,11 @@ Text = None | bool | int | str | list[str | int]
 
 
 def text_of(value: Argument | Answer, bytes_max: int) -> Text:
-    """A value for JSON.
+    """Encode a value for JSON.
 
-    None, booleans and small integers are themselves; an integer that JavaScript cannot hold is ["int", digits]. Bytes
-    that are UTF-8 are a string, or ["cut", head, tail, size] where they are longer than `bytes_max`; others are
-    ["hex", digits, size], the digits likewise cut, at the end.
+    None, booleans and small integers are unchanged. An integer too large for JavaScript becomes ["int", digits]. Valid
+    UTF-8 becomes a string, or ["cut", head, tail, size] if it is longer than `bytes_max`. Other bytes become ["hex",
+    digits, size], with the digits truncated to `bytes_max`.
     """
     if value is None or isinstance(value, bool):
         return value
@@ -66,31 +66,31 @@ def text_of(value: Argument | Answer, bytes_max: int) -> Text:
         return ["hex", value[: bytes_max // 2].hex(), len(value)]
     if len(value) <= bytes_max:
         return text
-    # Both ends: lists grow at the end, and that is where two of them differ.
+    # Keep both ends, because appended lists usually differ at the end.
     half = bytes_max // 2
     return ["cut", value[:half].decode(errors="ignore"), value[-half:].decode(errors="ignore"), len(value)]
 
 
 def _digits(number: int) -> str:
-    # Python refuses to print integers of more digits than this, as that takes quadratic time.
+    # Python limits the length of decimal conversions, which take quadratic time. Hexadecimal has no limit.
     return str(number) if number.bit_length() < 10_000 else f"{number:#x}"
 
 
 @dataclass(slots=True)
-class Shown:
-    """Where the operations of a key are."""
+class KeyLocation:
+    """The position of one key's rows within a chunk."""
 
     chunk: int
     offset: int
     count: int
     witness: list[int]
-    """Rows of the witness, counted from `offset`; -1 where one is not among the operations."""
+    """The rows of the witness, relative to `offset`, or -1 for an operation that is not included."""
 
 
 class Chunks:
-    """Packs keys up to `rows_max` operations. The `wrong` keys with violations must be added first."""
+    """Packs keys, up to `rows_max` operations in total. `violations` keys have a violation and must be added first."""
 
-    def __init__(self, history: History, rows_max: int, wrong: int) -> None:
+    def __init__(self, history: History, rows_max: int, violations: int) -> None:
         self.rows = 0
         """Operations packed so far."""
         self.origin = _origin(history)
@@ -99,13 +99,13 @@ class Chunks:
         self._client_indices: dict[int | str, int] = {}
         self._history = history
         self._rows_max = rows_max
-        self._wrong_left = wrong
-        self._text_share = TEXT_BYTES_MAX / max(1, min(rows_max, len(history)))
+        self._violations_left = violations
+        self._text_bytes_per_row = TEXT_BYTES_MAX / max(1, min(rows_max, len(history)))
         self._chunk = 0
         self._open = _Chunk(self.origin)
         self._closed: list[bytes] = []
 
-    def add(self, verdict: KeyVerdict) -> Shown | None:
+    def add(self, verdict: KeyVerdict) -> KeyLocation | None:
         """Pack a key, or return None if there is no room.
 
         A key with a violation always gets its witness and an equal share of the room. Any other oversized key is
@@ -113,36 +113,36 @@ class Chunks:
         """
         room = max(0, self._rows_max - self.rows)
         if verdict.witness:
-            room //= max(1, self._wrong_left)
-            self._wrong_left -= 1
+            room //= max(1, self._violations_left)
+            self._violations_left -= 1
         elif room == 0 or (verdict.operations > room and self.rows):
             return None
         columns = self._history.columns(verdict.key)
         picked = _pick(columns, verdict, room)
         picked.sort(key=lambda row: (self._client(columns.clients[row]), columns.starts[row]))
-        names = {(each.number, each.client, each.start): at for at, each in enumerate(verdict.witness)}
+        witness_indexes = {(each.number, each.client, each.start): at for at, each in enumerate(verdict.witness)}
         witness = [-1] * len(verdict.witness)
-        if names:
+        if witness_indexes:
             for at, row in enumerate(picked):
-                found = names.get((columns.numbers[row], columns.clients[row], columns.starts[row]))
+                found = witness_indexes.get((columns.numbers[row], columns.clients[row], columns.starts[row]))
                 if found is not None:
                     witness[found] = at
-        shown = Shown(self._chunk, len(self._open), len(picked), witness)
+        location = KeyLocation(self._chunk, len(self._open), len(picked), witness)
         self._open.add(columns, picked, self._client, [picked[at] for at in witness if at >= 0])
         self.rows += len(picked)
         if len(self._open) >= CHUNK_ROWS:
             self.finish()
-        return shown
+        return location
 
     def finish(self) -> None:
         """Close the chunk that is being filled."""
         if len(self._open):
-            self._closed.append(self._open.pack(int(self._text_share * len(self._open))))
+            self._closed.append(self._open.pack(int(self._text_bytes_per_row * len(self._open))))
             self._open = _Chunk(self.origin)
             self._chunk += 1
 
     def take(self) -> list[bytes]:
-        """The chunks closed since the last time, in base64."""
+        """The chunks closed since the previous call, in base64."""
         taken, self._closed = self._closed, []
         return taken
 
@@ -155,13 +155,13 @@ class Chunks:
 
 
 def _origin(history: History) -> int:
-    """An early time if the history has integer times that JavaScript would round, such as epoch nanoseconds; else 0."""
+    """The time to subtract if JavaScript would round the history's times, such as Unix epoch nanoseconds; else 0."""
     first = min((start for key in history.keys[:1] for start in history.columns(key).starts), default=0)
     return first if isinstance(first, int) and abs(first) > _SAFE_INTEGER // 2 else 0
 
 
 def _pick(columns: Columns, verdict: KeyVerdict, room: int) -> list[int]:
-    """The rows to show: all, or as many as there is room for, around the witness, by time of their start."""
+    """The rows to show: all if they fit, or else the witness and the `room` rows that start around it."""
     rows = list(range(len(columns)))
     if len(rows) <= room:
         return rows
@@ -174,10 +174,10 @@ def _pick(columns: Columns, verdict: KeyVerdict, room: int) -> list[int]:
     middle = bisect.bisect_left(times, verdict.witness[0].start)
     begin = max(0, min(middle - room // 2, len(rows) - room))
     picked = rows[begin : begin + room]
-    there = set(picked)
+    included = set(picked)
     numbers, clients = columns.numbers, columns.clients
     # The rest of the witness may have happened long before.
-    return picked + [row for row in rows if row not in there and (numbers[row], clients[row], starts[row]) in wanted]
+    return picked + [row for row in rows if row not in included and (numbers[row], clients[row], starts[row]) in wanted]
 
 
 class _Chunk:
@@ -195,11 +195,11 @@ class _Chunk:
         self._results = array.array("I")
         self._kinds = bytearray()
         self._outcomes = bytearray()
-        # Python has True == 1, so that integers need a table of their own.
+        # Booleans have fixed indexes, because True == 1 would collide with an integer in a dict.
         self._values: list[Argument | Answer] = [None, False, True]
         self._bytes: dict[bytes, int] = {}
         self._integers: dict[int, int] = {}
-        self._uncut: set[int] = set()
+        self._witness_values: set[int] = set()
 
     def __len__(self) -> int:
         return len(self._starts)
@@ -210,11 +210,11 @@ class _Chunk:
         """Add rows of a key. Values of `witness` rows get the larger length limit."""
         for row in witness:
             for value in (columns.arguments[row], columns.conditions[row], columns.results[row]):
-                self._uncut.add(self._index(value))
+                self._witness_values.add(self._index(value))
         self._starts.extend(columns.starts[row] - self._origin for row in rows)
         self._finishes.extend(columns.finishes[row] - self._origin for row in rows)
         self._numbers.extend(_float(columns.numbers[row]) for row in rows)
-        self._versions.extend(-1.0 if (told := columns.versions[row]) is None else _float(told) for row in rows)
+        self._versions.extend(-1.0 if (version := columns.versions[row]) is None else _float(version) for row in rows)
         self._clients.extend(client(columns.clients[row]) for row in rows)
         index = self._index
         self._arguments.extend(index(columns.arguments[row]) for row in rows)
@@ -239,14 +239,14 @@ class _Chunk:
         return found
 
     def pack(self, text_bytes: int) -> bytes:
-        """The chunk in base64, its values cut so that all of them take `text_bytes` or little more."""
+        """The chunk in base64, with values truncated so that together they take about `text_bytes` at most."""
         sizes = [len(value) for value in self._bytes]
         longest = next(
             (step for step in _TEXT_BYTES_STEPS if sum(min(size, step) for size in sizes) <= text_bytes),
             _TEXT_BYTES_STEPS[-1],
         )
         texts = [
-            text_of(value, WITNESS_TEXT_BYTES_MAX if at in self._uncut else longest)
+            text_of(value, WITNESS_TEXT_BYTES_MAX if at in self._witness_values else longest)
             for at, value in enumerate(self._values)
         ]
         data = [struct.pack("<I", len(self))]

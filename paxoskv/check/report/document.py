@@ -28,14 +28,14 @@ def resource(package: str, name: str) -> str:
     return resources.files(package).joinpath(name).read_text(encoding="utf-8")
 
 
-def filled(template: str, fills: Mapping[str, str]) -> str:
+def filled(template: str, substitutions: Mapping[str, str]) -> str:
     """Substitute the placeholders in one pass, so that inserted text is never expanded."""
     pieces = template.split("{{")
-    done = [pieces[0]]
+    output = [pieces[0]]
     for piece in pieces[1:]:
         name, _, rest = piece.partition("}}")
-        done += [fills[name], rest]
-    return "".join(done)
+        output += [substitutions[name], rest]
+    return "".join(output)
 
 
 def _hash(text: str) -> str:

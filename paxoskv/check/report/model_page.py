@@ -41,14 +41,14 @@ def render(history: ModelHistory, result: Result, ranked: list[KeyVerdict], head
         f"operations: {result.operations:,} ({result.answered:,} answered)",
         f"clients: {result.clients:,}",
     )
-    fills = document.parts(__package__, "model.css", ()) | {
+    substitutions = document.parts(__package__, "model.css", ()) | {
         "title": _text(f"{headline}: {source}" if source else headline),
         "verdict": result.verdict.value,
         "headline": headline,
         "summary": _text(" · ".join(filter(None, facts))),
         "sections": "\n".join(f"<section>{section}</section>" for section in sections),
     }
-    return document.filled(document.resource(__package__, "model.html"), fills)
+    return document.filled(document.resource(__package__, "model.html"), substitutions)
 
 
 def _key_section(history: ModelHistory, verdict: KeyVerdict) -> Iterator[str]:

@@ -11,37 +11,37 @@ from paxoskv.check.sentences import printable
 
 def find_faults(entries: Iterable[tuple[float, str, Any]]) -> list[Fault]:
     """Pair (time, function, value) entries. The nemesis logs each action twice: before and after performing it."""
-    found: list[Fault] = []
-    begun: dict[str, Fault] = {}
-    doing: str | None = None
+    finished: list[Fault] = []
+    active: dict[str, Fault] = {}
+    in_progress: str | None = None
     ending: str | None = None
     for time, function, value in entries:
         text = "" if value is None else printable(edn.show(value))
         family = _family(function)
-        if function == doing:
+        if function == in_progress:
             # The second entry describes the effect.
-            doing = None
+            in_progress = None
             if ending is not None:
-                found[-1] = replace(found[-1], finish=time)
-            elif family in begun and text:
-                begun[family] = replace(begun[family], text=text)
+                finished[-1] = replace(finished[-1], finish=time)
+            elif family in active and text:
+                active[family] = replace(active[family], text=text)
             continue
-        doing = function
-        ended = _ends(function) or ()
-        ending = next((each for each in ended if each in begun), None)
+        in_progress = function
+        ended = _families_ended_by(function) or ()
+        ending = next((each for each in ended if each in active), None)
         if ending is not None:
-            found.append(replace(begun.pop(ending), finish=time))
+            finished.append(replace(active.pop(ending), finish=time))
         elif not ended or function == "start":
-            begun.setdefault(family, Fault(printable(function), time, None, None, text))
-    return sorted([*found, *begun.values()], key=lambda fault: fault.start)
+            active.setdefault(family, Fault(printable(function), time, None, None, text))
+    return sorted([*finished, *active.values()], key=lambda fault: fault.start)
 
 
 def _family(function: str) -> str:
     return function.removeprefix("start-").removesuffix("-start")
 
 
-def _ends(function: str) -> tuple[str, ...] | None:
-    """The families of faults that a function of the nemesis ends, None if it begins one."""
+def _families_ended_by(function: str) -> tuple[str, ...] | None:
+    """The fault families that a nemesis function ends, or None if it only starts a fault."""
     if function == "start":
         return ("kill",)
     if function == "stop":
