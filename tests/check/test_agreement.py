@@ -71,9 +71,10 @@ def test_verdicts_match_brute_force() -> None:
         assert min(ways[f"{way} ok"], ways[f"{way} illegal"]) >= 3, ways
 
 
-def test_arbitrary_responses_match_brute_force() -> None:
+@pytest.mark.parametrize("seeds", [500, pytest.param(4000, marks=pytest.mark.extended)])
+def test_arbitrary_responses_match_brute_force(seeds: int) -> None:
     """Includes contradictory versions that no realistic store defect produces."""
-    for seed in range(4000):
+    for seed in range(seeds):
         _, wrong = compare_history(invented_history(random.Random(f"invented {seed}")), seed)
         assert not wrong, wrong
 
@@ -142,7 +143,8 @@ def test_neither_a_file_nor_another_order_of_its_lines_changes_a_verdict() -> No
         assert check(again).verdict is check(history).verdict, seed
 
 
-def test_no_gap_of_a_linearizable_history_is_refuted(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("seeds", [300, pytest.param(1500, marks=pytest.mark.extended)])
+def test_no_gap_of_a_linearizable_history_is_refuted(monkeypatch: pytest.MonkeyPatch, seeds: int) -> None:
     """Refutation runs only after a failed guess, which is rare in short histories."""
     find_order = Walk.find_order
 
@@ -153,7 +155,7 @@ def test_no_gap_of_a_linearizable_history_is_refuted(monkeypatch: pytest.MonkeyP
         return order
 
     monkeypatch.setattr(Walk, "find_order", and_try_every_gap)
-    for seed in range(1500):
+    for seed in range(seeds):
         rng = random.Random(seed)
         history = random_history(rng, replace(random_shape(rng), versions=1.0, spoilt=0, defect=""))
         assert check(history).verdict is not Verdict.ILLEGAL, seed
@@ -391,6 +393,7 @@ def test_a_version_from_before_the_history_that_was_only_demanded_is_named() -> 
     assert found.sentence.endswith("but the key had version 3 before the history began.")
 
 
+@pytest.mark.extended
 def test_an_abandoned_walk_uses_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each state has one successor per unanswered increment, and nearly all are new."""
     monkeypatch.setattr(transitions, "_CACHED_EFFECTS_MAX", 10_000)
@@ -430,12 +433,14 @@ def test_hundreds_of_unanswered_mutations_of_all_kinds_leave_an_order_to_be_foun
     assert model.replay(list(history), found.order, model.initial_state(None, None)) == ""
 
 
+@pytest.mark.extended
 def test_a_gap_does_not_scan_all_unanswered_mutations() -> None:
     short, long = (check(crowded_history(("get", "put", "cas"), 20, 1, calls)).keys[0] for calls in (2000, 16_000))
     assert short.verdict is long.verdict is Verdict.OK
     assert long.states < 12 * short.states
 
 
+@pytest.mark.extended
 def test_the_budget_bounds_work_with_expensive_states(monkeypatch: pytest.MonkeyPatch) -> None:
     """The odd result is unreachable, and every state tries a thousand overflowing increments."""
     tried = itertools.count()
@@ -473,6 +478,7 @@ def test_untried_moves_allocate_no_nodes() -> None:
     assert peak < 5_000_000
 
 
+@pytest.mark.extended
 def test_the_budget_bounds_memory_with_large_states() -> None:
     """Each state records which of 2,000 concurrent writers have finished."""
     writes = [Operation(at, at, "put", KEY, 0.0, 5000.0 + at, "ok", b"%d" % at) for at in range(2000)]

@@ -131,7 +131,12 @@ MUTANTS = (
 )
 SEEDS = 20_000
 # Where the search begins, so that it is short; the others are tried after that.
-BEGIN = {"a state is visited once, whatever was used up": 19_442, "appends that nobody saw came in any order": 4160}
+BEGIN = {
+    "a state is visited once, whatever was used up": 19_442,
+    "appends that nobody saw came in any order": 4160,
+    "the length that an append told is not looked at": 1428,
+    "an unanswered write cannot reset an appended value": 2725,
+}
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)

@@ -99,9 +99,13 @@ def valid_orders(subject: Subject, state: Any, remaining: list[ModelOperation]) 
         rest = [other for other in remaining if other is not first]
         if first.outcome == "failed" or any(other.outcome == "ok" and other.finish < first.start for other in rest):
             continue
+        outcomes = []
         for run in subject.behaviours:
             after = copy.copy(state)
             result = run(after, first.kind, first.argument)
+            if (after, result) in outcomes:  # Behaviours with the same effect would repeat every order.
+                continue
+            outcomes.append((after, result))
             if result != BLOCKED and (first.outcome == "unknown" or result == first.result):
                 yield from ((first.number, *order) for order in valid_orders(subject, after, rest))
 
@@ -125,9 +129,10 @@ def compare(subject: Subject, seed: int) -> Verdict:
 
 
 @pytest.mark.parametrize("name", SUBJECTS)
-def test_verdict_and_longest_order_match_brute_force(name: str) -> None:
-    verdicts = collections.Counter(compare(SUBJECTS[name], seed) for seed in range(600))
-    assert min(verdicts[Verdict.OK], verdicts[Verdict.ILLEGAL]) >= 20, verdicts
+@pytest.mark.parametrize("seeds", [60, pytest.param(600, marks=pytest.mark.extended)])
+def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> None:
+    verdicts = collections.Counter(compare(SUBJECTS[name], seed) for seed in range(seeds))
+    assert min(verdicts[Verdict.OK], verdicts[Verdict.ILLEGAL]) >= seeds // 30, verdicts
 
 
 @pytest.mark.parametrize(

@@ -92,12 +92,14 @@ def store_folder(tmp_path: Path, stale: bool) -> Path:
     return tmp_path
 
 
+@pytest.mark.extended
 def test_the_example_of_the_documentation_passes_for_a_store_that_is_right(tmp_path: Path) -> None:
     done = run_pytest(store_folder(tmp_path, stale=False))
     assert done.returncode == 0, done.stdout
     assert "1 passed" in done.stdout
 
 
+@pytest.mark.extended
 def test_the_example_of_the_documentation_fails_for_one_that_is_stale(tmp_path: Path) -> None:
     done = run_pytest(store_folder(tmp_path, stale=True))
     assert done.returncode == 1
@@ -111,6 +113,7 @@ def test_the_example_of_the_documentation_fails_for_one_that_is_stale(tmp_path: 
         assert check(read(file)).verdict is Verdict.ILLEGAL
 
 
+@pytest.mark.extended
 def test_tasks_record_with_async_with(tmp_path: Path) -> None:
     (tmp_path / "test_good.py").write_text(ASYNC_TEST.replace("LOST", '""'))
     (tmp_path / "test_bad.py").write_text(ASYNC_TEST.replace("LOST", '"3-4"'))
@@ -119,6 +122,7 @@ def test_tasks_record_with_async_with(tmp_path: Path) -> None:
     assert 'returned "3-3"' in done.stdout
 
 
+@pytest.mark.extended
 def test_every_test_has_a_report_of_its_own(tmp_path: Path) -> None:
     (tmp_path / "test_bad.py").write_text(
         "import pytest\n"
@@ -132,6 +136,7 @@ def test_every_test_has_a_report_of_its_own(tmp_path: Path) -> None:
     assert all(Path(path).exists() for path in reports)
 
 
+@pytest.mark.extended
 def test_a_search_out_of_its_budget_is_no_pass(tmp_path: Path) -> None:
     (tmp_path / "test_budget.py").write_text(
         "def test_store(history, assert_linearizable):\n"
@@ -147,6 +152,7 @@ def test_a_search_out_of_its_budget_is_no_pass(tmp_path: Path) -> None:
     assert "no verdict on the history" in done.stdout
 
 
+@pytest.mark.extended
 def test_a_history_in_which_nothing_was_recorded_is_no_pass(tmp_path: Path) -> None:
     (tmp_path / "test_nothing.py").write_text(
         "def test_store(history, assert_linearizable):\n    assert_linearizable(history)\n"
@@ -156,6 +162,7 @@ def test_a_history_in_which_nothing_was_recorded_is_no_pass(tmp_path: Path) -> N
     assert "the history is empty" in done.stdout
 
 
+@pytest.mark.extended
 def test_the_fixtures_have_help_texts(tmp_path: Path) -> None:
     done = run_pytest(tmp_path, "--fixtures")
     assert "A recorder of calls" in done.stdout

@@ -48,9 +48,10 @@ def test_a_read_of_an_unwritten_value_needs_no_search(start: int, outcome: str) 
     assert 'no operation could have written "99"' in found.sentence
 
 
-def test_the_search_over_appends_matches_brute_force() -> None:
+@pytest.mark.parametrize("seeds", [200, pytest.param(2000, marks=pytest.mark.extended)])
+def test_the_search_over_appends_matches_brute_force(seeds: int) -> None:
     verdicts: collections.Counter[bool] = collections.Counter()
-    for seed in range(2000):
+    for seed in range(seeds):
         rng = random.Random(f"appends {seed}")
         kinds = ("get", "append", "append", *rng.sample(("get", "put", "cas", "swap", "delete"), 2))
         history = random_history(rng, replace(random_shape(rng), kinds=kinds, versions=0.0))
@@ -61,4 +62,4 @@ def test_the_search_over_appends_matches_brute_force() -> None:
             expected = model.has_order(history.operations(KEY), model.initial_state(*initial))
             assert (found.verdict is Verdict.OK) == expected, seed
             verdicts[expected] += 1
-    assert min(verdicts[True], verdicts[False]) > 200
+    assert min(verdicts[True], verdicts[False]) > seeds // 10

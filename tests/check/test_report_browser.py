@@ -13,6 +13,8 @@ from check.large import large_history
 from check.test_report import HOSTILE, STALE
 from paxoskv.check import Fault, History, Operation, check, write_html
 
+pytestmark = pytest.mark.extended
+
 Show = Callable[..., None]
 
 READY = """new Promise((done) => {

@@ -15,6 +15,7 @@ from paxoskv.check import History, KeyVerdict, ModelError, ModelHistory, ModelOp
 from paxoskv.check.models import Set
 
 UNLIMITED = 10**12
+JOBS = [1, pytest.param(2, marks=pytest.mark.extended)]
 
 
 def violation(key: bytes, adds: int) -> list[ModelOperation]:
@@ -27,7 +28,7 @@ def history_of(*adds: int, model: type[Set] = Set) -> ModelHistory:
     return ModelHistory(model(), [each for at, count in enumerate(adds) for each in violation(b"%d" % at, count)])
 
 
-@pytest.mark.parametrize("jobs", [1, 2])
+@pytest.mark.parametrize("jobs", JOBS)
 def test_a_hard_key_does_not_delay_a_violation_on_a_later_key(jobs: int) -> None:
     ticks: list[int] = []
     reported: list[KeyVerdict] = []
@@ -49,7 +50,7 @@ def test_every_key_gets_the_full_budget_while_there_is_no_violation() -> None:
         assert "budget of 3,000 states" in found.sentence
 
 
-@pytest.mark.parametrize("jobs", [1, 2])
+@pytest.mark.parametrize("jobs", JOBS)
 def test_the_timeout_interrupts_running_searches(jobs: int, monkeypatch: pytest.MonkeyPatch) -> None:
     ticks: list[int] = []
     # The clock advances by one second per state.
@@ -64,6 +65,7 @@ def test_a_timeout_fails_the_pytest_assertion(assert_linearizable: Any) -> None:
         assert_linearizable(history_of(0), timeout=0)
 
 
+@pytest.mark.extended
 def test_workers_give_the_same_results_as_one_process() -> None:
     rng = random.Random(1)
     history = History(
@@ -77,6 +79,7 @@ def test_workers_give_the_same_results_as_one_process() -> None:
     assert 0 < len(serial.violations) < 100
 
 
+@pytest.mark.extended
 def test_an_interrupt_stops_the_workers() -> None:
     def interrupt(states: int) -> None:
         raise KeyboardInterrupt
@@ -92,12 +95,14 @@ class Exiting(Set):
         os._exit(1)
 
 
+@pytest.mark.extended
 def test_a_worker_that_dies_leaves_its_keys_undecided() -> None:
     result = check(history_of(0, 0, model=Exiting), jobs=2)
     assert result.verdict is Verdict.UNKNOWN
     assert all("worker process exited" in each.sentence for each in result.keys)
 
 
+@pytest.mark.extended
 def test_a_model_that_workers_cannot_import_is_an_error() -> None:
     class Local(Set):
         pass

@@ -78,13 +78,14 @@ def random_history(rng: random.Random) -> History:
     return history
 
 
-def test_texts_are_judged_as_an_exhaustive_search_judges_them() -> None:
+@pytest.mark.parametrize("seeds", [400, pytest.param(4000, marks=pytest.mark.extended)])
+def test_texts_are_judged_as_an_exhaustive_search_judges_them(seeds: int) -> None:
     verdicts = {Verdict.OK: 0, Verdict.ILLEGAL: 0}
-    for seed in range(4000):
+    for seed in range(seeds):
         history = random_history(random.Random(seed))
         [found] = check(history, orders=True).keys
         columns = history.columns(b"")
         finding = Search(NormalForm(columns), RowFormatter(columns), 1_000_000, lambda _: None).run()
         assert found.verdict is finding.verdict, f"seed {seed}: {found.sentence or finding.sentence}"
         verdicts[found.verdict] += found.way is Way.ZONES
-    assert min(verdicts.values()) > 500, verdicts
+    assert min(verdicts.values()) > seeds // 8, verdicts
