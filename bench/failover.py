@@ -21,8 +21,8 @@ import paxoskv
 from bench.measuring import Figures, command, show
 from paxoskv.client.connection import Connection
 from paxoskv.server.monitoring.health import assess
+from paxoskv.tools.local import proxy
 from paxoskv.tools.local.launcher import LocalCluster, free_base_port, prepare
-from paxoskv.tools.verify import proxy
 from paxoskv.wire.net import collector
 
 FAULTS: Final = ("SIGKILL", "SIGSTOP", "hung disk", "partition")

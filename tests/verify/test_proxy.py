@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
 
-from paxoskv.tools.verify.proxy import LinkProxy
+from paxoskv.tools.local.proxy import LinkProxy
 
 Connect = Callable[[LinkProxy], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
 
@@ -123,6 +123,34 @@ async def test_a_delay_keeps_the_order(link: LinkProxy, connect: Connect) -> Non
     assert await reader.readexactly(40) == b"".join(b"%02d" % number for number in range(20))
     # Both ways are delayed; sooner would mean that it was not.
     assert loop.time() - began >= 0.039
+
+
+async def test_data_sent_before_a_close_arrives_after_a_stall(link: LinkProxy, echo: Echo, connect: Connect) -> None:
+    link.stall()
+    _, writer = await connect(link)
+    writer.write(b"last words")
+    writer.close()
+    await writer.wait_closed()
+    for _ in range(50):
+        await asyncio.sleep(0)
+    assert echo.heard == b""
+    link.resume()
+    async with asyncio.timeout(20):
+        while echo.heard != b"last words":  # noqa: ASYNC110
+            await asyncio.sleep(0)
+
+
+async def test_a_stall_applies_backpressure_until_it_ends(link: LinkProxy, connect: Connect) -> None:
+    link.stall()
+    reader, writer = await connect(link)
+    sent = 0
+    while writer.transport.get_write_buffer_size() < 2 << 20:
+        assert sent < 200 << 20, "the proxy buffers without limit"
+        writer.write(bytes(65_536))
+        sent += 65_536
+        await asyncio.sleep(0)
+    link.resume()
+    assert await reader.readexactly(sent) == bytes(sent)
 
 
 async def test_a_lossy_link_breaks_its_connection(link: LinkProxy, connect: Connect) -> None:

@@ -12,8 +12,8 @@ from typing import Final
 from paxoskv.client.connection import Connection
 from paxoskv.core.errors import ConfigurationError, NotReached, PaxosKVError, ProtocolError
 from paxoskv.tools.local.launcher import LocalCluster
+from paxoskv.tools.local.proxy import Links
 from paxoskv.tools.verify.membership import MembershipChanges
-from paxoskv.tools.verify.proxy import Links
 
 KILL: Final = "kill"
 PAUSE: Final = "pause"

@@ -16,9 +16,9 @@ from paxoskv import __version__, check
 from paxoskv.check.formats import jsonl
 from paxoskv.check.history import Fault, History
 from paxoskv.core.errors import ConfigurationError
-from paxoskv.tools.local import launcher
+from paxoskv.tools.local import launcher, proxy
 from paxoskv.tools.local.launcher import LocalCluster
-from paxoskv.tools.verify import nemesis, proxy
+from paxoskv.tools.verify import nemesis
 from paxoskv.tools.verify.availability import Availability, availability
 from paxoskv.tools.verify.clients import CallRecorder, Clients
 from paxoskv.tools.verify.nemesis import Incident, Nemesis
