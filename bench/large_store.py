@@ -5,7 +5,6 @@ It takes about 20 minutes and 4 GB of disk.
 
 import contextlib
 import re
-import signal
 import statistics
 import sys
 import tempfile
@@ -20,7 +19,7 @@ from bench.measuring import Figures, command, interleave, show
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.modes import Leaderless
-from paxoskv.tools.compare.system import Layout
+from paxoskv.tools.compare.system import Layout, node_folders
 
 _MB: Final = 1e6
 
@@ -29,8 +28,8 @@ _MB: Final = 1e6
 def _running(cluster: Leaderless, activity: str) -> Iterator[None]:
     """Keep the cluster paused outside this block, so that its background work does not slow the other."""
     print(f"{cluster.folder(1).parent.name} keys: {activity}", file=sys.stderr)
-    for node in cluster.nodes.values():
-        node.send_signal(signal.SIGCONT)
+    for number in cluster.numbers():
+        cluster.resume(number)
     for number in cluster.numbers():
         cluster.wait_ready(number)
     yield
@@ -51,7 +50,7 @@ def _sample(cluster: Leaderless, load: Load) -> dict[str, float]:
 
 
 def _footprint(cluster: Leaderless) -> dict[str, float]:
-    statuses = "".join(Path(f"/proc/{node.pid}/status").read_text() for node in cluster.nodes.values())
+    statuses = "".join(Path(f"/proc/{node.process.pid}/status").read_text() for node in cluster.nodes.values())
     return {
         "peak memory per node, MB": max(map(int, re.findall(r"VmHWM:\s*(\d+)", statuses))) * 1024 / _MB,
         "disk per node, MB": sum(path.stat().st_size for path in cluster.folder(1).rglob("*")) / _MB,
@@ -76,16 +75,15 @@ def _restart_s(cluster: Leaderless) -> float:
 
 
 def measure(quick: bool) -> Figures:
-    """Fill both stores, load them in turns, then back up and restart each."""
+    """Fill both stores, load them alternately, then back up and restart each."""
     sizes, seconds, rounds = ((500, 5000), 0.2, 1) if quick else ((500_000, 5_000_000), 5.0, 3)
     figures: Figures = {}
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         clusters = {f"{keys:,}": (Leaderless(), Load(256, seconds, keys=keys)) for keys in sizes}
         for name, (cluster, load) in clusters.items():
-            (folder / name).mkdir()
             stack.callback(cluster.stop)
-            cluster.start(Layout([folder / name / f"node-{number}" for number in (1, 2, 3)]))
+            cluster.start(Layout(node_folders(folder / name, 3)))
             with _running(cluster, "filling"):
                 cluster.drive(replace(load, fill=True, timeout_s=30.0))
         samples = interleave({name: partial(_sample, *each) for name, each in clusters.items()}, rounds)

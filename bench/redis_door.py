@@ -12,13 +12,11 @@ for SET, linearizable gets for GET. That takes what `make compare` installs.
 import contextlib
 import csv
 import json
-import os
 import shutil
 import socket
 import statistics
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,17 +30,15 @@ from rich.table import Table
 from comparison.install import BUILD
 from comparison.systems.etcd import Etcd
 from comparison.systems.paxoskv import CompiledLeaderless, CompiledRaft
+from comparison.systems.redis import Redis
 from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.modes import Leaderless, Raft
-from paxoskv.tools.compare.processes import Missing
-from paxoskv.tools.compare.system import Layout, System
+from paxoskv.tools.compare.processes import Missing, usage
+from paxoskv.tools.compare.system import Layout, System, node_folders
 
-_TICKS: Final = os.sysconf("SC_CLK_TCK")
-_READY_S_MAX: Final = 10.0
 _ATTEMPTS_MAX: Final = 5
 _KEYS: Final = 10_000
 _VALUE_BYTES: Final = 64
-_APPEND_ALWAYS: Final = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,15 +53,14 @@ class Target:
 
 
 @contextlib.contextmanager
-def _running(system: System, folder: Path) -> Iterator[None]:
-    """Three nodes of it."""
-    folders = [folder / system.name / f"node-{number}" for number in (1, 2, 3)]
-    for each in (BUILD, *folders):
-        each.mkdir(parents=True, exist_ok=True)
+def _running(system: System, folder: Path, install: bool = True) -> Iterator[list[int]]:
+    """Run three nodes, or as many as the system supports, and yield their process ids."""
+    BUILD.mkdir(parents=True, exist_ok=True)
     try:
-        system.install()
-        system.start(Layout(folders))
-        yield
+        if install:
+            system.install()
+        system.start(Layout(node_folders(folder / system.name, min(3, system.nodes_max))))
+        yield [node.process.pid for node in system.nodes.values()]
     except (Missing, LoadFailed) as error:
         raise click.ClickException(str(error)) from None
     finally:
@@ -74,9 +69,8 @@ def _running(system: System, folder: Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _ours(system: Leaderless | Raft, name: str, folder: Path, own_keys: bool) -> Iterator[list[Target]]:
-    with _running(system, folder):
+    with _running(system, folder) as pids:
         ports = [int(address.rpartition(":")[2]) for address in system.endpoints(system.numbers()).split(",")]
-        pids = [node.pid for node in system.nodes.values()]
         targets = [Target(f"{name}, one node of three", ports[:1], pids), Target(f"{name}, three at once", ports, pids)]
         if own_keys:
             targets.append(Target(f"{name}, three, keys of their own", ports, pids, own_keys))
@@ -85,28 +79,11 @@ def _ours(system: Leaderless | Raft, name: str, folder: Path, own_keys: bool) ->
 
 @contextlib.contextmanager
 def _real_redis(folder: Path) -> Iterator[Target]:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = int(probe.getsockname()[1])
-    folder.mkdir()
-    process = subprocess.Popen(
-        [_needed("redis-server"), "--bind", "127.0.0.1", "--port", str(port), "--dir", str(folder), *_APPEND_ALWAYS],
-        stdout=subprocess.DEVNULL,
-    )
-    try:
-        ends = time.monotonic() + _READY_S_MAX
-        while True:
-            try:
-                socket.create_connection(("127.0.0.1", port)).close()
-                break
-            except ConnectionRefusedError:
-                if time.monotonic() > ends:
-                    raise click.ClickException("redis-server does not listen; start it by hand to see why") from None
-                time.sleep(0.05)
-        yield Target("redis, one node, one disk", [port], [process.pid])
-    finally:
-        process.terminate()
-        process.wait()
+    _needed("redis-server")
+    system = Redis()
+    # Installing would also build the Go load generator, which this benchmark does not use.
+    with _running(system, folder, install=False) as pids:
+        yield Target("redis, one node, one disk", [system.port], pids)
 
 
 @contextlib.contextmanager
@@ -126,12 +103,8 @@ def _needed(program: str) -> str:
 
 
 def _cpu_s(pids: Sequence[int]) -> float:
-    """Seconds of CPU that these processes have had."""
-    ticks = 0
-    for pid in pids:
-        fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
-        ticks += int(fields[11]) + int(fields[12])
-    return ticks / _TICKS
+    """Return the CPU seconds that these processes have used."""
+    return sum(usage(pid).cpu_s for pid in pids)
 
 
 def _errors(ports: Sequence[int]) -> int:
@@ -271,7 +244,7 @@ def main(
         if compiled:
             system = CompiledRaft() if mode == "raft" else CompiledLeaderless()
             targets += stack.enter_context(_ours(system, "compiled", folder, own_keys))
-        targets.append(stack.enter_context(_real_redis(folder / "redis")))
+        targets.append(stack.enter_context(_real_redis(folder)))
         rival = stack.enter_context(_etcd(folder, clients)) if etcd else None
         figures: dict[str, Any] = run(targets, clients, requests, rounds, rival)
     show(figures)

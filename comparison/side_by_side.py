@@ -25,7 +25,7 @@ from comparison.systems import ALL as SYSTEMS
 from paxoskv.tools.compare.load import Load, LoadFailed
 from paxoskv.tools.compare.modes import Leaderless, Raft
 from paxoskv.tools.compare.processes import Missing
-from paxoskv.tools.compare.system import Layout, System
+from paxoskv.tools.compare.system import Layout, System, node_folders
 
 _FRESH_KEYS: Final = 1_000_000
 
@@ -145,11 +145,8 @@ def main(only: str, ask: tuple[str, ...], rounds: int, seconds: float, builds: t
             for name in names:
                 system = systems[name] = known[name]()
                 system.install()
-                folders = [folder / name / f"node-{number}" for number in (1, 2, 3)]
-                for each in folders:
-                    each.mkdir(parents=True)
                 stack.callback(system.stop)
-                system.start(Layout(folders))
+                system.start(Layout(node_folders(folder / name, 3)))
                 system.drive(Load(seconds=system.warmup_s, fill=True))
             found = measure(systems, ask, seconds, rounds, lambda text: print(text, file=sys.stderr, flush=True))
         except (Missing, LoadFailed) as error:

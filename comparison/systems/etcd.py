@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from comparison.install import apt, go_driver, go_load_command
-from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import output
 from paxoskv.tools.compare.system import Layout, System
+from paxoskv.tools.local.launcher import free_ports
 
 _FLAGS: Final = ("--quota-backend-bytes=8589934592", "--log-level=error", "--logger=zap")
 _LEADER_S_MAX: Final = 10.0
@@ -50,7 +50,7 @@ class Etcd(System):
 
     def prepare(self, layout: Layout) -> None:
         count = len(layout.folders)
-        ports = processes.free_ports(2 * count)
+        ports = free_ports(2 * count)
         self._clients, self._peers = ports[:count], ports[count:]
         self._announced = [
             port if layout.links is None else layout.links.before(index + 1, port)

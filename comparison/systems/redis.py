@@ -9,6 +9,7 @@ from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import output
 from paxoskv.tools.compare.system import Layout, System
+from paxoskv.tools.local.launcher import free_ports
 
 _OPTIONS: Final = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
 
@@ -46,13 +47,13 @@ class Redis(System):
         return {"options": list(_OPTIONS)}
 
     def prepare(self, layout: Layout) -> None:
-        [self._port] = processes.free_ports(1)
+        [self.port] = free_ports(1)
 
     def command(self, number: int) -> tuple[list[str], dict[str, str]]:
-        return server_command(self._port, self.folder(number)), {}
+        return server_command(self.port, self.folder(number)), {}
 
     def is_serving(self, number: int) -> bool:
-        return serves(self._port)
+        return serves(self.port)
 
     def load_command(self, load: Load, numbers: Sequence[int]) -> list[str]:
-        return go_load_command("redis", load, [f"127.0.0.1:{self._port}"])
+        return go_load_command("redis", load, [f"127.0.0.1:{self.port}"])

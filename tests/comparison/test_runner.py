@@ -55,7 +55,7 @@ class Probe(Scenario):
 
     def run(self, trial):
         trial.start_warm(Load())
-        self.pids.append(trial.system.nodes[1].pid)
+        self.pids.append(trial.system.nodes[1].process.pid)
         trial.sample({}, Load())
         if self.error and isinstance(trial.system, Other):
             raise self.error

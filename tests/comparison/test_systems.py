@@ -12,20 +12,17 @@ from comparison.systems import ALL
 from paxoskv import sync
 from paxoskv.server import config
 from paxoskv.storage.durable import ThreadedFile
-from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.processes import Missing
-from paxoskv.tools.compare.system import Layout, System
+from paxoskv.tools.compare.system import Layout, System, node_folders
+from paxoskv.tools.local import launcher
 
 LOAD = Load(7, 1.5, 0.25, "rmw", "zipf", keys=123, value_size=9, timeout_s=2.0, prefix="p/", route="any")
 
 
 @pytest.fixture
 def folders(tmp_path: Path) -> list[Path]:
-    found = [tmp_path / f"node-{number}" for number in (1, 2, 3)]
-    for folder in found:
-        folder.mkdir()
-    return found
+    return node_folders(tmp_path, 3)
 
 
 def prepared(name: str, folders: list[Path], **more: Any) -> System:
@@ -165,24 +162,22 @@ def test_every_system_says_what_its_answers_are_worth() -> None:
     assert "not replicated" in ALL["redis"].durability
 
 
-def test_ports_that_are_taken_are_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.socket() as taken:
-        taken.bind(("127.0.0.1", 0))
-        taken.listen()
-        port = taken.getsockname()[1]
-        monkeypatch.setattr(processes, "_PORTS", range(port, port + 1))
-        with pytest.raises(Missing, match=f"ports {port} to {port} are free"):
-            processes.free_ports(1)
+def test_ports_in_use_are_never_chosen(monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        base = taken.getsockname()[1] - 1
+        monkeypatch.setattr(launcher, "FREE_BASE_PORTS", range(base, base + 1))
+        with pytest.raises(OSError, match=f"no base port from {base} to {base} is free"):
+            launcher.free_ports(1)
 
 
 @pytest.mark.extended
-def test_a_node_that_ends_is_told_with_what_it_said(tmp_path: Path) -> None:
-    log = tmp_path / "log"
-    process = processes.spawn(["sh", "-c", "echo the disk is full; exit 7"], log)
-    with pytest.raises(Missing, match="node 1 ended with exit code 7; last in its log: the disk is full"):
-        processes.wait_until(
-            lambda: False,
-            "node 1",
-            process,
-            log,
-        )
+def test_a_node_that_exits_is_reported_with_its_last_log_line(folders: list[Path]) -> None:
+    class Failing(ALL["redis"]):
+        def command(self, number):
+            return ["sh", "-c", "echo the disk is full; exit 7"], {}
+
+        def is_serving(self, number):
+            return False
+
+    with pytest.raises(Missing, match=r"node 1 ended with exit code 7 before it was ready; .*: the disk is full"):
+        Failing().start(Layout(folders[:1]))

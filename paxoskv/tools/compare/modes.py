@@ -11,7 +11,7 @@ from paxoskv.server import config
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.system import Layout, System
-from paxoskv.tools.local.launcher import own_python
+from paxoskv.tools.local.launcher import free_ports, own_python
 
 
 class Mode(System):
@@ -31,7 +31,7 @@ class Mode(System):
 
     def prepare(self, layout: Layout) -> None:
         count = len(layout.folders)
-        ports = processes.free_ports(2 * count)
+        ports = free_ports(2 * count)
         self._clients, self._peers = ports[:count], ports[count:]
         self._config = layout.folders[0].parent / f"{self.name}.toml"
         nodes = [

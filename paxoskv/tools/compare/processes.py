@@ -1,21 +1,16 @@
-"""Starts, probes and measures child processes."""
+"""The environment of a benchmark's processes, and the means to probe and measure them."""
 
 import contextlib
 import functools
 import os
 import socket
 import subprocess
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from paxoskv.tools.local.launcher import describe_exit, last_line
-
 _SETPRIV: Final = ("setpriv", "--pdeathsig", "KILL")
-_READY_S_MAX: Final = 60.0
-_PORTS: Final = range(21_000, 31_000)
 _TICKS: Final = os.sysconf("SC_CLK_TCK")
 
 
@@ -85,48 +80,6 @@ def output(command: Sequence[str]) -> str:
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
     except (OSError, subprocess.CalledProcessError) as error:
         raise Missing(f"{command[0]}: {error}") from None
-
-
-def spawn(command: Sequence[str], log: Path, variables: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
-    """Start a process in its own session, with its output in `log`."""
-    with log.open("ab") as file:
-        return subprocess.Popen(
-            tied_to_parent(command),
-            stdin=subprocess.DEVNULL,
-            stdout=file,
-            stderr=file,
-            env={**environment(), **(variables or {})},
-            start_new_session=True,
-        )
-
-
-def wait_until(is_ready: Callable[[], bool], name: str, process: subprocess.Popen[bytes], log: Path) -> None:
-    """Poll until a process is ready. Raises Missing if it exits or takes too long."""
-    deadline = time.monotonic() + _READY_S_MAX
-    while not is_ready():
-        if (code := process.poll()) is not None or time.monotonic() > deadline:
-            state = "did not become ready" if code is None else describe_exit(code)
-            raise Missing(f"{name} {state}; last in its log: {last_line(log)[-300:]}")
-        time.sleep(0.02)
-
-
-def free_ports(count: int) -> list[int]:
-    """Return unused ports. Raises Missing."""
-    found: list[int] = []
-    # Concurrent runs start at different ports.
-    begin = os.getpid() * 64 % len(_PORTS)
-    for offset in range(len(_PORTS)):
-        port = _PORTS[(begin + offset) % len(_PORTS)]
-        with socket.socket() as probe:
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        found.append(port)
-        if len(found) == count:
-            return found
-    raise Missing(f"fewer than {count} of the ports {_PORTS.start} to {_PORTS.stop - 1} are free")
 
 
 def ask(port: int, request: bytes, end: bytes = b"") -> bytes:

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Final, TypeVar
 from paxoskv.tools.compare.links import Delays, Links
 from paxoskv.tools.compare.load import Load
 from paxoskv.tools.compare.results import Point, Results
-from paxoskv.tools.compare.system import Layout, System
+from paxoskv.tools.compare.system import Layout, System, node_folders
 from paxoskv.tools.compare.tables import Table
 
 T = TypeVar("T")
@@ -61,11 +61,7 @@ class Trial:
 
     def folders(self, count: int = 3, parent: Path | None = None) -> list[Path]:
         """Create directories for `count` nodes, or for as many as the system supports."""
-        place = Path(tempfile.mkdtemp(dir=parent or self.folder))
-        found = [place / f"node-{number}" for number in range(1, min(count, self.system.nodes_max) + 1)]
-        for folder in found:
-            folder.mkdir()
-        return found
+        return node_folders(Path(tempfile.mkdtemp(dir=parent or self.folder)), min(count, self.system.nodes_max))
 
     def start(self, layout: Layout | None = None) -> None:
         """Replace the cluster with a new one, by default of three nodes."""

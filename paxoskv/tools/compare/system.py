@@ -1,18 +1,20 @@
 """The interface of a benchmarked system, and the process handling that all of them share."""
 
 import signal
-import subprocess
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
 
 from paxoskv.tools.compare import processes
 from paxoskv.tools.compare.links import Links
 from paxoskv.tools.compare.load import Load, LoadFailed, LoadProcess, Measurement
 from paxoskv.tools.compare.processes import Missing, Usage
+from paxoskv.tools.local.child import Child
+
+_READY_S_MAX: Final = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,9 +26,17 @@ class Layout:
     wrappers: Mapping[int, Sequence[str]] = field(default_factory=dict)
     """Command prefixes, such as strace, by node."""
     links: Links | None = None
-    """Relays that delay peer traffic."""
+    """Proxies that delay peer traffic."""
     round_trip_s: float = 0.0
     """The longest round trip, for systems whose timeouts must be set to match."""
+
+
+def node_folders(parent: Path, count: int) -> list[Path]:
+    """Create an empty directory for each of `count` nodes."""
+    folders = [parent / f"node-{number}" for number in range(1, count + 1)]
+    for folder in folders:
+        folder.mkdir(parents=True)
+    return folders
 
 
 class System(ABC):
@@ -54,7 +64,7 @@ class System(ABC):
     """Unsupported loads: open-loop, client-each, insert, scan, rmw (conditional) or incr (atomic)."""
 
     def __init__(self) -> None:
-        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.nodes: dict[int, Child] = {}
         self.layout = Layout([])
 
     @abstractmethod
@@ -128,23 +138,27 @@ class System(ABC):
         """Start or restart a node without waiting for it."""
         command, environment = self.command(number)
         wrapper = self.layout.wrappers.get(number, ())
-        self.nodes[number] = processes.spawn([*wrapper, *command], self.log(number), environment)
+        command = processes.tied_to_parent([*wrapper, *command])
+        self.nodes[number] = Child(command, self.log(number), processes.environment() | environment)
         if self.layout.links is not None:
-            self.layout.links.register(self.nodes[number].pid, number)
+            self.layout.links.register(self.nodes[number].process.pid, number)
 
     def wait_ready(self, number: int) -> None:
         """Wait until a node serves."""
-        name = f"{self.name}: node {number}"
-        processes.wait_until(lambda: self.is_serving(number), name, self.nodes[number], self.log(number))
+        if failure := self.nodes[number].wait_until(lambda: self.is_serving(number), _READY_S_MAX):
+            raise Missing(f"{self.name}: node {number} {failure}")
 
     def kill(self, number: int) -> None:
         """Send SIGKILL to a node and wait for it to exit."""
         self.nodes[number].kill()
-        self.nodes[number].wait()
 
     def pause(self, number: int) -> None:
         """Send SIGSTOP to a node. Its connections stay open."""
-        self.nodes[number].send_signal(signal.SIGSTOP)
+        self.nodes[number].process.send_signal(signal.SIGSTOP)
+
+    def resume(self, number: int) -> None:
+        """Undo `pause`."""
+        self.nodes[number].process.send_signal(signal.SIGCONT)
 
     def stop(self) -> None:
         """Kill all nodes. Their data is not needed again."""
@@ -154,7 +168,7 @@ class System(ABC):
 
     def usage(self) -> list[Usage]:
         """Return each node's resource use so far."""
-        return [processes.usage(process.pid) for process in self.nodes.values()]
+        return [processes.usage(node.process.pid) for node in self.nodes.values()]
 
     def start_load(self, load: Load, numbers: Sequence[int] = ()) -> LoadProcess:
         """Start a load through these nodes, or through all."""
@@ -169,8 +183,8 @@ class System(ABC):
             found = running.result()
         finally:
             running.stop()
-        for number, process in self.nodes.items():
-            if (code := process.poll()) is not None:
+        for number, node in self.nodes.items():
+            if (code := node.process.poll()) is not None:
                 raise LoadFailed(f"{self.name}: node {number} ended under load with exit code {code}")
         pairs = list(zip(before, self.usage(), strict=True))
         cpu_s = [end.cpu_s - start.cpu_s for start, end in pairs]

@@ -1,1 +1,1 @@
-"""Clusters of local processes: the launcher and the demo."""
+"""Clusters of local processes: the launcher, the proxy between nodes, and the demo."""

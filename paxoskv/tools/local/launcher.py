@@ -3,6 +3,7 @@
 import contextlib
 import dataclasses
 import errno
+import itertools
 import os
 import random
 import re
@@ -14,7 +15,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +25,9 @@ from paxoskv.server import config
 from paxoskv.server.config import ClusterConfig, NodeConfig
 from paxoskv.server.lifecycle import node_files
 from paxoskv.storage import datafile
+from paxoskv.tools.local.child import Child
+from paxoskv.tools.local.child import describe_exit as describe_exit
+from paxoskv.tools.local.child import last_line as last_line
 from paxoskv.wire import client, framing
 from paxoskv.wire.security import tls
 
@@ -272,18 +275,21 @@ def _without_data(configuration: ClusterConfig) -> list[int]:
 
 
 def free_base_port(nodes: int) -> int:
-    """Return a base port whose client, peer and HTTP ports are all currently free."""
-    rng = random.Random()
-    while True:
-        base = rng.choice(FREE_BASE_PORTS)
-        offsets = range(1, nodes + 1)
-        try:
-            for port in [base + kind + i for kind in (0, PEER_PORT_OFFSET, HTTP_PORT_OFFSET) for i in offsets]:
+    """Return a base port whose client, peer and HTTP ports are all currently free. Raises OSError if there is none."""
+    first = random.Random().randrange(len(FREE_BASE_PORTS))
+    for base in itertools.chain(FREE_BASE_PORTS[first:], FREE_BASE_PORTS[:first]):
+        with contextlib.suppress(OSError):
+            for offset, number in itertools.product((0, PEER_PORT_OFFSET, HTTP_PORT_OFFSET), range(1, nodes + 1)):
                 with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port))
-        except OSError:
-            continue
-        return base
+                    probe.bind(("127.0.0.1", base + offset + number))
+            return base
+    raise OSError(errno.EADDRINUSE, f"no base port from {FREE_BASE_PORTS[0]} to {FREE_BASE_PORTS[-1]} is free")
+
+
+def free_ports(count: int) -> list[int]:
+    """Return consecutive ports that are currently free. Raises OSError."""
+    base = free_base_port(count)
+    return list(range(base + 1, base + 1 + count))
 
 
 def http_address(node: NodeConfig) -> Address:
@@ -300,20 +306,13 @@ def own_python() -> list[str]:
     return [sys.executable] if here else [sys.executable, "-P"]
 
 
-@dataclass(slots=True)
-class NodeProcess:
+class NodeProcess(Child):
     """A node's current or most recent process."""
 
-    config: NodeConfig
-    process: subprocess.Popen[bytes]
-    log_path: Path
-    log_begin: int
-    """The offset in the log file at which this process's output starts."""
-
-    @property
-    def log_tail(self) -> str:
-        """The last line that it logged."""
-        return last_line(self.log_path, self.log_begin)
+    def __init__(self, node: NodeConfig, command: Sequence[str], log_path: Path) -> None:
+        self.config = node
+        environment = {name: value for name, value in os.environ.items() if name not in _ONE_NODE_VARIABLES}
+        super().__init__(command, log_path, environment)
 
 
 class LocalCluster:
@@ -401,17 +400,9 @@ class LocalCluster:
         """Start one node without waiting for it. `arguments` replace those that identify it."""
         from_file = ["--config", str(self.config.path), "--node", str(number)]
         node, identity = self._joined.get(number) or (self.config.node(number), from_file)
-        log_path = _log_path(self.config, number)
         command = [*own_python(), "-m", "paxoskv", "serve", *(arguments or identity), "--stop-with-stdin"]
         command += self.options_for(number, node)
-        environment = {name: value for name, value in os.environ.items() if name not in _ONE_NODE_VARIABLES}
-        log_path.touch(mode=0o600)
-        with log_path.open("ab") as log:
-            begin = log.tell()
-            process = subprocess.Popen(
-                command, stdin=subprocess.PIPE, stdout=log, stderr=log, start_new_session=True, env=environment
-            )
-        self.nodes[number] = NodeProcess(node, process, log_path, begin)
+        self.nodes[number] = NodeProcess(node, command, _log_path(self.config, number))
         return self.nodes[number]
 
     def wait_ready(
@@ -424,16 +415,12 @@ class LocalCluster:
         """
         node = self.nodes[number]
         began = time.monotonic()
-        while not answers(node.config, self.config.cluster):
-            if given_up() and not _without_data(self.config):
-                break
-            if (code := node.process.poll()) is not None:
-                raise ConfigurationError(
-                    f"node {number} {describe_exit(code)} before it was ready; last in {node.log_path}: {node.log_tail}"
-                )
-            if time.monotonic() - began > timeout_s:
-                raise ConfigurationError(f"node {number} is not ready after {timeout_s:.0f} s; see {node.log_path}")
-            time.sleep(0.01)
+
+        def is_ready() -> bool:
+            return answers(node.config, self.config.cluster) or (given_up() and not _without_data(self.config))
+
+        if failure := node.wait_until(is_ready, timeout_s):
+            raise ConfigurationError(f"node {number} {failure}")
         with contextlib.suppress(OSError):  # A full disk is no reason not to serve.
             self.config.path.with_name(BEGUN_NAME).touch(mode=0o600)
         return time.monotonic() - began
@@ -456,18 +443,12 @@ class LocalCluster:
 
     def kill(self, number: int) -> None:
         """SIGKILL one node and wait until it is gone."""
-        process = self.nodes[number].process
-        process.kill()
-        process.wait()
-        _close_pipe(process)
+        self.nodes[number].kill()
 
     def stop(self, number: int) -> int:
         """SIGTERM one node and return its exit code. Raises TimeoutExpired if it does not exit."""
-        process = self.nodes[number].process
-        process.terminate()
-        code = process.wait(STOP_S_MAX)
-        _close_pipe(process)
-        return code
+        self.nodes[number].process.terminate()
+        return self.nodes[number].wait(STOP_S_MAX)
 
     def stop_all(self) -> None:
         """SIGTERM all nodes, and SIGKILL any that are still running after STOP_S_MAX."""
@@ -478,11 +459,9 @@ class LocalCluster:
         end = time.monotonic() + STOP_S_MAX
         for node in self.nodes.values():
             try:
-                node.process.wait(max(0.1, end - time.monotonic()))
+                node.wait(max(0.1, end - time.monotonic()))
             except subprocess.TimeoutExpired:
-                node.process.kill()
-                node.process.wait()
-            _close_pipe(node.process)
+                node.kill()
 
 
 def _connect(node: NodeConfig) -> socket.socket:
@@ -504,25 +483,3 @@ def answers(node: NodeConfig, cluster: str) -> bool:
     except (OSError, ProtocolError):
         return False
     return False
-
-
-def describe_exit(code: int) -> str:
-    """Describe a process's return code."""
-    if code >= 0:
-        return f"ended with exit code {code}"
-    # Real-time signals have no names.
-    return "was killed by " + {each.value: each.name for each in signal.Signals}.get(-code, f"signal {-code}")
-
-
-def last_line(path: Path, begin: int = 0) -> str:
-    """Return the last line of a log after offset `begin`."""
-    with path.open("rb") as log:
-        log.seek(max(begin, os.path.getsize(path) - 4096))
-        lines = log.read().decode(errors="replace").strip().splitlines()
-    return lines[-1] if lines else "it logged nothing"
-
-
-def _close_pipe(process: subprocess.Popen[bytes]) -> None:
-    if process.stdin is not None:
-        with contextlib.suppress(OSError):
-            process.stdin.close()

@@ -12,7 +12,8 @@ from typing import Final
 import paxoskv
 from paxoskv.client import members
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
-from paxoskv.tools.local.launcher import LocalCluster, describe_exit
+from paxoskv.tools.local.child import describe_exit
+from paxoskv.tools.local.launcher import LocalCluster
 from paxoskv.wire.members import Abort, Change, MemberList, Remove, SetReplicas
 
 _CHANGE_S_MAX: Final = 180.0
