@@ -295,7 +295,7 @@ def memory(quick: bool) -> Figures:
                 samples.append(overhead_per_key(begin + batch))
         for node in cluster.nodes.values():
             engine = node.engine
-            engine.begin_checkpoint(engine.acceptor.durable)
+            engine.begin_checkpoint(engine.acceptor.store.durable)
             while records := engine.checkpoint_slice(256):
                 engine.flushed([record[0] for record in records])
         after_checkpoint = overhead_per_key(2 * keys)

@@ -1,21 +1,19 @@
 """The acceptor's voting rules. Its records and floor are the only Paxos state that must survive a crash.
 
+`prepare` and `accept` are those of the reference's acceptor, applied to a batch of keys. This module adds the floor,
+which stands in for the records of collected tombstones, and the rules by which records are dropped and copied.
+`vote_store` does the bookkeeping for every change.
+
 The rules are deterministic and idempotent, so recovery can replay the journal over records from a later checkpoint.
 """
 
-from collections import deque
 from collections.abc import Sequence
-from typing import Any, Final
 
-from paxoskv.core.probes import Probe
-from paxoskv.core.records.cache import DIRTY
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.messages import Refusal
 from paxoskv.paxos.records import Record, Records
-from paxoskv.paxos.register import EMPTY, EXPIRING, KIND_MASK, PRESENT, descends, highest_timestamp, is_tombstone
-
-_KEEPS_TOMBSTONE: Final = Probe("checkpoint keeps a dropped tombstone", "paxos")
-_TRIMS_UNREPORTED_DROP: Final = Probe("checkpoint trims an unreported drop", "paxos")
+from paxoskv.paxos.register import descends, highest_timestamp, is_tombstone
+from paxoskv.paxos.vote_store import VoteStore
 
 
 class Acceptor:
@@ -25,33 +23,17 @@ class Acceptor:
         (A2) ballot(accepted) <= promised.
         (A3) A version never carries two registers.
 
-    All keys passed in must be resident. `sequence` numbers the journal row that receives current changes, and `durable`
-    the last committed row. A vote may be revealed only after the row it returns is committed (D1). Refusals may be sent
-    immediately.
+    All keys passed in must be resident. A promise or vote may be revealed only after the journal row that the method
+    returns is committed (D1). Refusals may be sent immediately.
     """
 
     def __init__(self, records: Records) -> None:
         self.records = records
-        self.sequence = 1
-        self.durable = 0
+        self.store = VoteStore(records)
         self.floor = 0
         """Garbage collection watermark: the highest version of any dropped tombstone."""
         self.time_floor = 0
         """The highest timestamp of a retryable write in any dropped tombstone (R10)."""
-        self.expiry_seen = False
-        """A value with an expiry has been accepted or replayed since startup."""
-        self.tombstones = 0
-        """Tombstones accepted or replayed since the last checkpoint began."""
-        self.deleted_or_expiring: list[Record] = []
-        """Records that were deleted or given an expiry in this iteration."""
-        self.dropped = 0
-        """Tombstones that the next checkpoint has to remove from storage."""
-        self._changed: list[Record] = []
-        self._changes: deque[tuple[int, list[Record]]] = deque()
-        self._floors: deque[tuple[int, int]] = deque()
-        """(sequence number, floor) for the last durable floor and all later ones."""
-        self._dropped: dict[bytes, tuple[int, bytes]] = {}
-        """Uncommitted drops, by key: (sequence number, the encoded tombstone record)."""
 
     def prepare(
         self, keys: Sequence[bytes], prepared: Sequence[int], known: Sequence[int]
@@ -81,13 +63,7 @@ class Acceptor:
                 continue
             accepted.append(record.accepted)
             registers.append(record.register if record.accepted != known[index] else None)
-            wait = self.sequence
-            if record.prior is None and record.state == DIRTY:
-                record.sequence = wait  # A promise does not change what reads see.
-            elif record.sequence != wait or record.state != DIRTY:
-                self._touch(record)
-            record.promised = ballot
-            record.held = False
+            wait = self.store.promise(record, ballot)
             assert record.accepted >> ballots.STEP_BITS <= ballot, "(A2)"
         return accepted, registers, refusals, wait
 
@@ -99,13 +75,9 @@ class Acceptor:
         With `begin`, the proposer claims that the keys were never written. If that is false its disk has lost data,
         which a refusal at its own ballot tells it.
         """
-        records = self.records
-        sequence = self.sequence
+        resident, store = self.records.resident, self.store
         refusals: list[Refusal] = []
         wait = 0
-        size = 0
-        resident = records.resident
-        changed = self._changed
         for index, key in enumerate(keys):
             record, version, register = resident[key], versions[index], registers[index]
             ballot = version >> ballots.STEP_BITS
@@ -129,28 +101,7 @@ class Acceptor:
             if not record.promised and version <= self.floor:
                 refusals.append(Refusal(record.key, ballots.ballot_of(self.floor), True))
                 continue
-            if record.prior is None and record.state == DIRTY:
-                # `_touch`, inlined because this runs for nearly every write.
-                record.prior = (0, record.accepted, record.register, None)
-                record.sequence = sequence
-                changed.append(record)
-            elif record.sequence != sequence or record.state != DIRTY:
-                self._touch(record)
-            wait = sequence
-            if record.promised != ballot:
-                record.promised = ballot
-                record.held = False
-            size += len(register) - len(record.register)
-            record.accepted = version
-            record.register = register
-            kind = register[0] & KIND_MASK
-            if kind != PRESENT:
-                self.deleted_or_expiring.append(record)
-                if kind == EXPIRING:
-                    self.expiry_seen = True
-                else:
-                    self.tombstones += 1
-        records.bytes += size
+            wait = store.vote(record, ballot, version, register)
         return refusals, wait
 
     def adopt(
@@ -163,16 +114,10 @@ class Acceptor:
         resident = self.records.resident
         for key, ballot, version, register in zip(keys, promised, versions, registers, strict=True):
             record = resident[key]
-            if version > record.accepted or ballot > record.promised:
-                self._touch(record)
-                record.held = False
-                record.promised = max(record.promised, ballot)
             if version > record.accepted:
-                self.records.bytes += len(register) - len(record.register)
-                record.accepted = version
-                record.register = register
-                self.expiry_seen = self.expiry_seen or register[0] & KIND_MASK == EXPIRING
-                self.tombstones += is_tombstone(register)
+                self.store.copy(record, max(record.promised, ballot), version, register)
+            elif ballot > record.promised:
+                self.store.copy(record, ballot, record.accepted, record.register)
 
     def lacking(self, keys: Sequence[bytes], versions: Sequence[int]) -> list[int]:
         """Return the indexes of the tombstones that this replica cannot confirm.
@@ -184,8 +129,12 @@ class Acceptor:
         for index, (key, version) in enumerate(zip(keys, versions, strict=True)):
             record = resident[key]
             if self._is_collectable(record, version):
-                record.held = False
-            elif record.promised or record.sequence > self.durable or self.floor_at(self.durable) < version:
+                record.disown()
+            elif (
+                record.promised
+                or record.sequence > self.store.durable
+                or self.store.floor_at(self.store.durable) < version
+            ):
                 # No record and a floor at or above the version is equivalent to a dropped tombstone.
                 found.append(index)
         return found
@@ -195,7 +144,7 @@ class Acceptor:
         return (
             record.accepted == version
             and record.promised == version >> ballots.STEP_BITS
-            and record.sequence <= self.durable
+            and record.sequence <= self.store.durable
             and not record.busy
             and is_tombstone(record.register)
         )
@@ -210,9 +159,8 @@ class Acceptor:
         ]
         for index in dropped:
             record = resident[keys[index]]
-            self._dropped[record.key] = (self.sequence, record.to_blob())
             self.raise_time_floor(highest_timestamp(record.register))
-            self._drop(record)
+            self.store.drop_tombstone(record)
         if dropped:
             self.raise_floor(max([versions[index] for index in dropped]))
         return dropped
@@ -227,29 +175,21 @@ class Acceptor:
             record = self.records.resident[key]
             promised = record.promised
             if record.accepted <= version:
-                self._drop(record)
+                self.store.erase(record)
                 if promised > ballots.ballot_of(version):
-                    record.promised = promised
+                    self.store.promise(record, promised)
         self.raise_floor(max(versions))
 
     def purge(self, keys: Sequence[bytes]) -> None:
         """Delete the records of keys whose slots have moved away. The floor stays."""
         for key in keys:
-            self._drop(self.records.resident[key])
-        self.dropped += len(keys)
-
-    def _drop(self, record: Record) -> None:
-        self._touch(record)
-        self.records.bytes -= len(record.register)
-        record.promised = record.accepted = 0
-        record.register = EMPTY
-        record.held = False
+            self.store.purge(self.records.resident[key])
 
     def raise_floor(self, version: int) -> None:
         """Refuse versions up to this one for keys without a record."""
         if version > self.floor:
             self.floor = version
-            self._floors.append((self.sequence, version))
+            self.store.record_floor(self.store.sequence, version)
 
     def raise_time_floor(self, timestamp: int) -> None:
         """Make registers that start from absent refuse timestamps up to this one. A higher value is always safe."""
@@ -258,129 +198,4 @@ class Acceptor:
     def restore_floor(self, floor: int) -> None:
         """Install the floor that a checkpoint saved."""
         self.floor = floor
-        self._floors.append((0, floor))
-
-    def floor_at(self, sequence: int) -> int:
-        """Return the floor as of a committed journal row."""
-        found = 0
-        for row, floor in self._floors:
-            if row > sequence:
-                break
-            found = floor
-        return found
-
-    def tombstone_to_keep(self, key: bytes, row: int) -> bytes | None:
-        """Return the dropped tombstone, if any, that a checkpoint of the rows up to `row` must write for the key (C2).
-
-        A tombstone stays in storage until its drop is committed, or a crash could leave neither tombstone nor floor.
-        A drop up to `row` is committed, even if `committed` has not reported it yet. The checkpoint trims it together
-        with the votes that follow it, so it must write those.
-        """
-        dropped = self._dropped.get(key)
-        if dropped is None:
-            return None
-        if dropped[0] <= row:
-            _TRIMS_UNREPORTED_DROP.hit()
-            return None
-        _KEEPS_TOMBSTONE.hit()
-        return dropped[1]
-
-    def is_dropping(self) -> bool:
-        """Whether any drop is uncommitted."""
-        return bool(self._dropped)
-
-    def _touch(self, record: Record) -> None:
-        """Mark a record dirty and keep its previous state for reads.
-
-        Called once per iteration, and again if a checkpoint slice intervenes.
-        """
-        older = record.prior
-        record.prior = (0 if older is None else record.sequence, record.accepted, record.register, older)
-        record.sequence = self.sequence
-        self._changed.append(record)
-        if record.state != DIRTY:
-            self.records.mark_dirty(record)
-
-    def read(self, keys: Sequence[bytes], use: bool = True) -> tuple[list[int], list[bytes]]:
-        """Return the durable versions and registers, which may be revealed immediately (D1).
-
-        With `use` false, the read does not count as a cache hit.
-        """
-        resident = self.records.resident
-        durable = self.durable
-        versions: list[int] = []
-        registers: list[bytes] = []
-        for key in keys:
-            record = resident.get(key)
-            if record is None:
-                assert self.records.complete
-                versions.append(0)
-                registers.append(EMPTY)
-                continue
-            record.used = record.used or use
-            state = record.prior
-            if state is None:
-                versions.append(record.accepted)
-                registers.append(record.register)
-                continue
-            while state is not None and state[0] > durable:
-                state = state[3]
-            assert state is not None, "an uncommitted record keeps its durable state"
-            versions.append(state[1])
-            registers.append(state[2])
-        return versions, registers
-
-    def changed_keys(self, sequence: int) -> list[bytes]:
-        """Return the keys changed by the uncommitted rows up to `sequence`."""
-        return [record.key for row, records in self._changes if row <= sequence for record in records]
-
-    def committed(self, sequence: int) -> None:
-        """Mark rows up to `sequence` as durable and discard the states that they replace."""
-        self.durable = sequence
-        while len(self._floors) > 1 and self._floors[1][0] <= sequence:
-            self._floors.popleft()
-        if self._dropped:
-            self._end_drops()
-        rows = self._changes
-        changed_since: dict[Record, None] = {}
-        while rows and rows[0][0] <= sequence:
-            for record in rows.popleft()[1]:
-                if record.sequence <= sequence:
-                    record.prior = None
-                else:
-                    changed_since[record] = None
-        for record in changed_since:
-            # Without trimming, a key that changes during every commit would keep its whole history.
-            record.prior = _cut(record.prior, sequence)
-
-    def _end_drops(self) -> None:
-        """Discard the records whose drop is committed."""
-        records = self.records
-        for key in [key for key, (row, _) in self._dropped.items() if row <= self.durable]:
-            del self._dropped[key]
-            self.dropped += not records.discard(records.resident[key])
-
-    def end_iteration(self) -> None:
-        """Close the current journal row and start the next."""
-        self._changes.append((self.sequence, self._changed))
-        self._changed = []
-        if self.deleted_or_expiring:
-            self.deleted_or_expiring = []
-        self.sequence += 1
-
-
-def _cut(prior: Any, durable: int) -> Any:
-    """Trim a PriorState after its newest durable state.
-
-    It is typed Any because mypyc fixes the nesting depth of a tuple that grows in a loop.
-    """
-    newer: list[Any] = []
-    while prior is not None and prior[0] > durable:
-        newer.append(prior)
-        prior = prior[3]
-    if prior is not None:
-        prior = (prior[0], prior[1], prior[2], None)
-    while newer:
-        state = newer.pop()
-        prior = (state[0], state[1], state[2], prior)
-    return prior
+        self.store.record_floor(0, floor)

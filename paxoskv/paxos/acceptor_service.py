@@ -100,7 +100,7 @@ class AcceptorService:
             if accept_wait > wait:
                 wait = accept_wait
             refusals += refused
-        if wait == acceptor.sequence:
+        if wait == acceptor.store.sequence:
             self._durability.journal(message)
         is_sent = self._durability.reply_when_durable(wait, sender, answers)
         if not is_sent and refusals:
@@ -125,7 +125,7 @@ class AcceptorService:
                 for fetch in here
                 if self._pending_loads.has(sender, Fetches((fetch,), message.epoch), (fetch.key,))
             ]
-        versions, registers = self._acceptor.read([fetch.key for fetch in here])
+        versions, registers = self._acceptor.store.read([fetch.key for fetch in here])
         items: list[Fetched] = []
         size = 0
         for fetch, version, register in zip(here, versions, registers, strict=True):
@@ -168,7 +168,7 @@ class AcceptorService:
             GcRequest(message.number, True, tuple(keys), tuple(versions), message.epoch, acceptor.time_floor)
         )
         self.counters["forgotten_tombstones"] += len(keys)
-        self._durability.reply_when_durable(acceptor.sequence, sender, [answer])
+        self._durability.reply_when_durable(acceptor.store.sequence, sender, [answer])
 
     def _too_recent(self, keys: Sequence[bytes]) -> tuple[int, ...]:
         """Return the indexes of the tombstones that a forwarded write (M10) or a client's resend (R15) may need."""

@@ -11,6 +11,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum, majority
 from paxoskv.core.context import QUORUM_GRACE_S, EngineContext
 from paxoskv.core.limits import Capacity
+from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.messages import Message
@@ -45,7 +46,7 @@ class Timing:
     """How much longer it waits while storage is loading other records."""
     backoff_s_min: float = 0.001
     backoff_s_max: float = 0.500
-    hint_s: float = 0.200
+    keep_forwarding_s: float = 0.200
     """How long a key keeps being forwarded after a successful reply."""
     ping_after_s: float = 0.005
     """Silence after which an awaited peer is pinged."""
@@ -121,7 +122,7 @@ class Context(EngineContext[Message]):
         self.epoch = placement.map.epoch
         self.is_partial = not all([self.node in group.nodes for group in placement.groups])
         """Some keys have no replica on this node."""
-        self.round_floor = ballots.round_of(ballots.ballot_of(placement.map.version_floor))
+        self.round_min = ballots.round_of(ballots.ballot_of(placement.map.version_floor))
         """New ballots must have a higher round."""
         self.unreachable: dict[ReplicaSet, float] = {}
         """The replica sets without a reachable quorum, and since when."""
@@ -180,9 +181,14 @@ class Context(EngineContext[Message]):
         return self._batch_number
 
     def next_operation(self) -> int:
-        """Number an operation that is about to be sent. Numbers increase across incarnations."""
+        """Return a new operation number. Numbers increase across incarnations."""
         self._operation_number += 1
         return self._operation_number
+
+    def expose(self, operation: Operation, ballot: int) -> None:
+        """Number an operation that is about to be sent at `ballot`. From now on it may take effect."""
+        operation.number = self.next_operation()
+        operation.exposed = ballot
 
     @property
     def incarnations_used(self) -> float:

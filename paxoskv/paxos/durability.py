@@ -8,21 +8,22 @@ from collections.abc import Callable
 from math import inf
 
 from paxoskv.core.engine import Effects
-from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.pending_loads import changes_bytes
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import (
     JournalEntry,
     Message,
 )
+from paxoskv.paxos.vote_store import VoteStore
 
 
-class Durability:
+class Durability(Component):
     """Tracks journal entries until they are committed, and the replies that depend on them."""
 
-    def __init__(self, context: Context, acceptor: Acceptor, deliver_locally: Callable[[Message], None]) -> None:
+    def __init__(self, context: Context, store: VoteStore, deliver_locally: Callable[[Message], None]) -> None:
         self._context = context
-        self._acceptor = acceptor
+        self._store = store
         self._deliver_locally = deliver_locally
         self.entries: list[Message] = []
         """Journal entries of the current iteration."""
@@ -52,7 +53,7 @@ class Durability:
 
     def reply_when_durable(self, sequence: int, peer: int, messages: list[Message]) -> bool:
         """Send replies once row `sequence` is committed. Returns whether they were sent immediately."""
-        if sequence <= self._acceptor.durable:
+        if sequence <= self._store.durable:
             self.reply_now(peer, messages)
             return True
         self._held.append((sequence, peer, messages))
@@ -69,15 +70,15 @@ class Durability:
     def seal_row(self, effects: Effects[Message]) -> None:
         """Hand this iteration's entries to the driver as one row, and advance the sequence number."""
         effects.journal, self.entries = self.entries, []
-        effects.sequence = self._acceptor.sequence
+        effects.sequence = self._store.sequence
         self._backlog.append((effects.sequence, self._iteration_bytes, self._context.now))
         self._backlog_bytes += self._iteration_bytes
         self._iteration_bytes = 0
-        self._acceptor.end_iteration()
+        self._store.end_iteration()
 
     def committed(self, sequence: int) -> None:
         """Release the replies that waited for rows up to `sequence`, which are now on disk."""
-        self._acceptor.committed(sequence)
+        self._store.committed(sequence)
         backlog = self._backlog
         while backlog and backlog[0][0] <= sequence:
             self._backlog_bytes -= backlog.popleft()[1]

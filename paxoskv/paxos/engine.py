@@ -21,6 +21,7 @@ from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.acceptor_service import AcceptorService
 from paxoskv.paxos.admission.intake import Intake
 from paxoskv.paxos.admission.pending_loads import PendingLoads
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context, Timing
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.failure_detector import FailureDetector
@@ -71,7 +72,6 @@ from paxoskv.paxos.move.source import PageSource
 from paxoskv.paxos.move.store import MapStore
 from paxoskv.paxos.move.sync import Sync
 from paxoskv.paxos.propose.proposer import Proposer
-from paxoskv.paxos.propose.votes import VoteCounter
 from paxoskv.paxos.read.reader import Reader
 from paxoskv.paxos.read.scanner import Scanner
 from paxoskv.paxos.read.write_back import WriteBack
@@ -79,7 +79,6 @@ from paxoskv.paxos.records import Records
 from paxoskv.paxos.recovery import FLOOR_KEY, Recovery
 
 _NEVER: Final = float("inf")
-_RENEWAL_S_MAX: Final = 10.0
 _PREEMPTED: Final = Result(errors.Unavailable.status, b"the identity write was preempted", 0)
 
 
@@ -117,7 +116,7 @@ class PaxosEngine:
         self.detector = FailureDetector(self.context)
         self.records = Records(cache_bytes, stored)
         self.acceptor = Acceptor(self.records)
-        self.durability = Durability(self.context, self.acceptor, self._deliver_locally)
+        self.durability = Durability(self.context, self.acceptor.store, self._deliver_locally)
         self.maps = MapStore(self.context, self.acceptor, self.durability)
         self.recovery = Recovery(self.context, self.acceptor, self.maps, stored)
         self.pending_loads = PendingLoads(self.acceptor, capacity, self._load)
@@ -126,8 +125,9 @@ class PaxosEngine:
             self.context, self.detector, self.acceptor, self.write_back, self._propose_read, self._load
         )
         self.handoff = HintedHandoff(self.context, self.acceptor, self.write_back, self._load, self._renew)
-        self.proposer = Proposer(self.context, self.detector, self.records, self._vote, self._read, self.handoff.add)
-        self.votes = VoteCounter(self.context, self.records, self.proposer)
+        self.proposer = Proposer(
+            self.context, self.detector, self.acceptor, self.durability, self._vote, self._read, self.handoff.add
+        )
         self.pages = LocalPages(self.records, self._ask, capacity)
         self.scanner = Scanner(self.context, self.acceptor, self.pages, self._get)
         self.tombstone_gc = TombstoneCollector(self.context, self.acceptor, self._deliver_locally, self._renew)
@@ -177,6 +177,27 @@ class PaxosEngine:
         self.fence = Fence(self.context, self.mover.exchange_maps)
         self.publisher = Publisher(self.context)
         self.subscriber = Subscriber(self.context, self.detector)
+        # Components that only hold messages come first. They must drop stale ones before the others send new ones.
+        self._components: list[Component] = [
+            self.durability,
+            self.fence,
+            self.pending_loads,
+            self.owner_service,
+            self.publisher,
+            self.write_back,
+            self.proposer,
+            self.intake,
+            self.reader,
+            self.handoff,
+            self.tombstone_gc,
+            self.bootstrap,
+            self.scanner,
+            self.sync,
+            self.purge,
+            self.mover,
+            self.subscriber,
+            *[each for each in (self.gc_scheduler, self.trimmer, self.anti_entropy) if each is not None],
+        ]
         self._effects: Effects[Message] = Effects()
         self._tick_at = _NEVER
         """Cached result of `_next_tick`."""
@@ -186,7 +207,7 @@ class PaxosEngine:
             Proposals: self.service.on_proposals,
             Accepted: self._on_accepted,
             Promised: self._on_promised,
-            Refused: self.votes.on_refused,
+            Refused: self.proposer.rounds.on_refused,
             Reads: self.service.on_reads,
             Versions: self._on_versions,
             Fetches: self.service.on_fetches,
@@ -288,30 +309,12 @@ class PaxosEngine:
             self._get(operation)
 
     def _renew(self, key: bytes, version: int, above: int = 0) -> None:
-        """Propose the key's value again at a new ballot, for replicas that refuse its current version.
-
-        The ballot exceeds `above`, or a quorum could choose it before the lagging replica refuses again.
-        """
-        record = self.records.resident.get(key) if self.context.is_local(key) else None
-        # A key state created before the record was loaded has not marked it busy.
-        if record is None or record.accepted != version or record.busy or key in self.proposer.states:
-            return
-        record.held = False  # Another step of this ballot would be refused as well.
-        self.context.begin_internal_read()
-        self.context.background += 1
-        self.proposer.open(key, record).round_seen = ballots.round_of(above)
-        deadline = self.context.now + _RENEWAL_S_MAX
-        self.proposer.submit(
-            Operation(operations.GET, key, deadline=deadline, reply=InternalReply(self._renewed)), record
-        )
+        self.proposer.renew(key, version, above)
 
     def _take_promised(self, key: bytes) -> None:
         # Without the local vote the promise would remain, and every sweep would find it again.
         if not self.durability.is_stalled:
             self._renew(key, 0)
-
-    def _renewed(self, operation: Operation, result: Result) -> None:
-        self.context.background -= 1
 
     def _ask(self, scan: Scan) -> None:
         self._effects.scans.append(scan)
@@ -362,21 +365,9 @@ class PaxosEngine:
         # Ownership of idle keys otherwise survives, which saves a Prepare for each.
         if raises_versions or self.maps.holds_stale_slots(self.maps.latest):
             for record in self.records.resident.values():
-                record.held = False
-        self.fence.release()
-        self.pending_loads.clear()
-        self.write_back.clear()
-        self.handoff.clear()
-        self.tombstone_gc.clear()
-        self.reader.restart()
-        self.proposer.restart()
-        self.intake.restart()
-        self.scanner.restart()
-        self.sync.restart()
-        self.purge.restart()
-        self.subscriber.restart()
-        if self.anti_entropy is not None:
-            self.anti_entropy.restart()
+                record.disown()
+        for component in self._components:
+            component.map_changed()
 
     def _refresh_map(self) -> None:
         """Look for a map that a failed node may have got chosen, if this node has voted for one."""
@@ -414,12 +405,12 @@ class PaxosEngine:
         self._dispatch(self.node, message)
 
     def _on_accepted(self, sender: int, message: Accepted) -> None:
-        if not self.votes.on_accepted(sender, message):
+        if not self.proposer.rounds.on_accepted(sender, message):
             self.write_back.on_accepted(sender, message)
             self.mover.abort.on_accepted(sender, message)
 
     def _on_promised(self, sender: int, message: Promised) -> None:
-        self.votes.on_promised(sender, message)
+        self.proposer.rounds.on_promised(sender, message)
         self.mover.abort.on_promised(sender, message)
 
     def _on_versions(self, sender: int, message: Versions) -> None:
@@ -476,33 +467,20 @@ class PaxosEngine:
         if self._incarnations.get(peer) != incarnation:
             # The new incarnation would mistake replies to its predecessor for replies to its own requests (B9).
             self._incarnations[peer] = incarnation
-            self.durability.peer_restarted(peer)
-            self.pending_loads.peer_restarted(peer)
-            self.fence.peer_restarted(peer)
-            self.owner_service.peer_restarted(peer)
             self.context.sends.pop(peer, None)
-            self.proposer.peer_restarted(peer)
-            self.scanner.peer_restarted(peer)
-            self.publisher.peer_restarted(peer)
-            self.subscriber.end_session(peer)
+            for component in self._components:
+                component.peer_restarted(peer)
         self.context.peer_up(peer)
-        self.mover.peer_up(peer)
-        self._refresh_map()
         self.detector.last_heard[peer] = now
-        if self.anti_entropy is not None:
-            self.anti_entropy.peer_up()
-        self.bootstrap.tick()
-        self.proposer.peer_returned(peer)
-        self.reader.peer_returned(peer)
+        for component in self._components:
+            component.peer_up(peer)
+        self._refresh_map()
 
     def peer_lost(self, peer: int, now: float) -> None:
         self.context.advance(now)
         self.context.peer_lost(peer)
-        self.tombstone_gc.peer_lost()
-        self.proposer.peer_lost(peer)
-        self.write_back.peer_lost(peer)
-        self.handoff.peer_lost(peer)
-        self.subscriber.end_session(peer)
+        for component in self._components:
+            component.peer_lost(peer)
         self._refresh_map()
 
     # Storage.
@@ -517,7 +495,7 @@ class PaxosEngine:
     def committed(self, sequence: int, now: float) -> None:
         self.context.advance(now)
         if self.publisher.subscriptions or not self.context.interests.is_empty:
-            self.publisher.publish(self.acceptor.changed_keys(sequence))
+            self.publisher.publish(self.acceptor.store.changed_keys(sequence))
         self.durability.committed(sequence)
         if self.maps.committed(sequence) and self.context.serving:
             for sender, request in self.fence.release():
@@ -526,7 +504,7 @@ class PaxosEngine:
 
     def recover(self, journal: Sequence[Message]) -> list[bytes]:
         missing = self.recovery.replay(journal)
-        self.sync.restart()
+        self.sync.map_changed()
         return missing
 
     def begin_checkpoint(self, sequence: int) -> int:
@@ -561,26 +539,8 @@ class PaxosEngine:
     def tick(self, now: float) -> None:
         self.context.advance(now)
         self._tick_at = self.context.wake_at = _NEVER
-        self._update_disk_state()
-        self.intake.tick()
-        self.proposer.tick()
-        self.reader.tick()
-        self.handoff.tick()
-        self.write_back.tick()
-        self.tombstone_gc.tick()
-        self.bootstrap.tick()
-        self.scanner.tick()
-        self.pages.tick(now)
-        self.sync.tick()
-        self.purge.tick()
-        self.mover.tick()
-        self.subscriber.tick()
-        if self.gc_scheduler is not None:
-            self.gc_scheduler.tick()
-        if self.trimmer is not None:
-            self.trimmer.tick()
-        if self.anti_entropy is not None:
-            self.anti_entropy.tick()
+        for component in self._components:
+            component.tick()
 
     def retire(self, now: float) -> None:
         """Do nothing: there is no leadership to transfer."""
@@ -610,25 +570,11 @@ class PaxosEngine:
 
     def _next_tick(self) -> float:
         """Return when timeouts must next be checked."""
-        soonest = max(self.gc_scheduler.deadline(), self.context.now) if self.gc_scheduler is not None else _NEVER
-        if self.anti_entropy is not None:
-            soonest = min(soonest, self.anti_entropy.deadline())
-        if self.trimmer is not None:
-            soonest = min(soonest, max(self.trimmer.deadline(), self.context.now))
-        soonest = min(soonest, self.subscriber.deadline())
-        moves = min(self.sync.deadline(), self.purge.deadline(), self.mover.deadline())
-        soonest = min(soonest, max(moves, self.context.now))
-        if (
-            self.proposer.waiting
-            or self.intake.waiting
-            or self.reader.waiting
-            or self.handoff.waiting
-            or self.write_back.waiting
-            or self.scanner.waiting
-            or self.tombstone_gc.waiting
-        ):
-            soonest = min(soonest, self.context.now + self.context.timing.tick_s)
-        return soonest
+        now = self.context.now
+        soonest = min([component.deadline() for component in self._components])
+        if any([component.waiting for component in self._components]):
+            soonest = min(soonest, now + self.context.timing.tick_s)
+        return max(soonest, now)
 
     def take_effects(self) -> Effects[Message]:
         context = self.context
@@ -638,13 +584,9 @@ class PaxosEngine:
             intake.advance()
         # Most iterations have no deferred work, and their cost determines single-client latency.
         if (
-            proposer.scheduled
-            or proposer.fast_path.arrived
-            or proposer.fast_path.promised
-            or proposer.rounds.outboxes
+            proposer.busy
             or context.iteration_bytes
-            or self.reader.pending
-            or self.reader.fetch_items
+            or self.reader.busy
             or self.write_back.queues
             or context.internal_reads
             or self.pages.ready
@@ -660,8 +602,8 @@ class PaxosEngine:
         self._effects = Effects()
         context.end_iteration(effects)
         if self.durability.entries:
-            if self.acceptor.deleted_or_expiring and self.gc_scheduler is not None:
-                self.gc_scheduler.accepted(self.acceptor.deleted_or_expiring)
+            if self.acceptor.store.deleted_or_expiring and self.gc_scheduler is not None:
+                self.gc_scheduler.accepted(self.acceptor.store.deleted_or_expiring)
             self.durability.seal_row(effects)
         if (
             self.records.bytes > self.records.cache_bytes
@@ -672,17 +614,9 @@ class PaxosEngine:
             self.durability.is_cache_full = self.records.exceeds(context.capacity.excess_bytes)
         return effects
 
-    def _update_disk_state(self) -> None:
-        """Tell the proposer how far behind the local disk is."""
-        self.proposer.rounds.voting = not self.durability.is_stalled
-        initial = self.proposer.initial
-        initial.journaling_since = self.durability.uncommitted_since
-        initial.floor = self.acceptor.floor or self.context.floor_ballot
-
     def _flush_components(self) -> None:
         """Run the work that components deferred to the end of the iteration."""
         context = self.context
-        self._update_disk_state()
         if self.pages.ready:
             self.pages.advance()
             if self.pages.ready:
@@ -711,25 +645,17 @@ class PaxosEngine:
 
     def status(self) -> dict[str, Any]:
         health = self.health()
+        engine: dict[str, Any] = {
+            **self.counters,
+            "overloaded": self.context.overloaded,
+            "refused_values": self.context.refused_values,
+            "disk_hangs": health.disk_hangs,
+            "disk_behind": health.disk_behind,
+        }
+        for component in self._components:
+            engine.update(component.status())
         return {
-            "engine": {
-                **self.counters,
-                **self.pending_loads.counters,
-                "overloaded": self.context.overloaded,
-                "refused_values": self.context.refused_values,
-                **self.proposer.status(),
-                **self.reader.status(),
-                **self.handoff.status(),
-                **self.scanner.status(),
-                **self.bootstrap.counters,
-                **self.sync.counters,
-                "purged_keys": self.purge.purged_keys,
-                "fenced_requests": self.fence.rejected,
-                **(self.gc_scheduler.status() if self.gc_scheduler is not None else {}),
-                **(self.anti_entropy.counters if self.anti_entropy is not None else {}),
-                "disk_hangs": health.disk_hangs,
-                "disk_behind": health.disk_behind,
-            },
+            "engine": engine,
             "operations_in_flight": self.context.in_flight,
             "own_records": int(self.recovery.has_own_record),
             "cached_keys": len(self.records.resident) - self.records.negative_entries,

@@ -9,6 +9,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.probes import Probe
 from paxoskv.core.records.cache import CLEAN, NEGATIVE, RecordCache
 from paxoskv.paxos import register
+from paxoskv.paxos.ballot import STEP_BITS
 
 _BLOB_HEAD: Final = Struct(">QQ")
 
@@ -71,6 +72,23 @@ class Record:
     def cached_bytes(self) -> int:
         """Approximate memory use."""
         return RECORD_BYTES + len(self.key) + len(self.register)
+
+    def promise(self, ballot: int) -> None:
+        """Raise the promise, which ends any ownership at a lower ballot."""
+        self.promised = ballot
+        self.held = False
+
+    def disown(self) -> None:
+        """Stop continuing from this record: the next write needs phase 1, or the proposer's own state."""
+        self.held = False
+
+    def release(self, version: int) -> None:
+        """End the proposer's use of the record. `version` is its last step if it still owns the key, or else 0.
+
+        Ownership passes to the record only if the local acceptor voted for that step and has promised nothing since.
+        """
+        self.busy = False
+        self.held = version != 0 and self.accepted == version and self.promised == version >> STEP_BITS
 
     def to_blob(self) -> bytes:
         """Encode the record for storage."""

@@ -119,8 +119,8 @@ class Recovery:
             acceptor.prepare(message.prepare_keys, message.prepare_ballots, message.prepare_known)
             acceptor.accept(message.accept_keys, message.accept_versions, message.accept_registers, message.begins)
         # A replayed entry is already durable.
-        acceptor.end_iteration()
-        acceptor.committed(acceptor.sequence - 1)
+        acceptor.store.end_iteration()
+        acceptor.store.committed(acceptor.store.sequence - 1)
 
     def _is_checkpointed(self, entry: JournalEntry) -> bool:
         """Whether the entry precedes the stored map state, as after a crash just before the journal is trimmed.
@@ -134,11 +134,11 @@ class Recovery:
 
     def begin_checkpoint(self, sequence: int) -> None:
         """Fix the floor and metadata that this checkpoint will save."""
-        if sequence > self._acceptor.durable:
+        if sequence > self._acceptor.store.durable:
             _AHEAD_OF_ENGINE.hit()
         # Use the floor as of the oldest retained row. With a later one, replay would refuse acknowledged votes (B12).
-        row = self._row = max(sequence, self._acceptor.durable)
-        self._due = self._acceptor.floor_at(row).to_bytes(_FLOOR_BYTES, "big")
+        row = self._row = max(sequence, self._acceptor.store.durable)
+        self._due = self._acceptor.store.floor_at(row).to_bytes(_FLOOR_BYTES, "big")
         map_state = self._maps.at(row)
         metadata = Metadata(map_state if map_state.epoch else None, self._acceptor.time_floor)
         if metadata != Metadata():
@@ -151,9 +151,9 @@ class Recovery:
             # The floor goes last, after every record that replay would otherwise refuse.
             self._saved = self._due
             return [(FLOOR_KEY, self._due)]
-        if self._acceptor.is_dropping():
+        if self._acceptor.store.is_dropping():
             for index, (key, _) in enumerate(blobs):
-                tombstone = self._acceptor.tombstone_to_keep(key, self._row)
+                tombstone = self._acceptor.store.tombstone_to_keep(key, self._row)
                 if tombstone is not None:
                     blobs[index] = (key, tombstone)
                     self._records.stored.saving((key,), 0)

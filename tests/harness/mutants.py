@@ -87,7 +87,8 @@ _SENDER = "paxoskv.paxos.forward.sender:ForwardSender."
 _INITIAL = "paxoskv.paxos.propose.initial_ballots:InitialBallots."
 _READER = "paxoskv.paxos.read.reader:Reader."
 _EVALUATE = "paxoskv.paxos.propose.evaluate:"
-_VOTES = "paxoskv.paxos.propose.votes:VoteCounter."
+_ROUNDS = "paxoskv.paxos.propose.rounds:Rounds."
+_STORE = "paxoskv.paxos.vote_store:VoteStore."
 _FAST_PATH = "paxoskv.paxos.propose.fast_path:FastPath."
 _COLLECTOR = "paxoskv.paxos.maintain.tombstone_gc:TombstoneCollector."
 _SCANNER = "paxoskv.paxos.read.scanner:Scanner."
@@ -144,22 +145,22 @@ PAXOS = (
         "acceptance acknowledged before its commit",
         "D1",
         _DURABILITY + "reply_when_durable",
-        "if sequence <= self._acceptor.durable:",
-        "if sequence <= self._acceptor.durable or [type(each).__name__ for each in messages] == ['Accepted']:",
+        "if sequence <= self._store.durable:",
+        "if sequence <= self._store.durable or [type(each).__name__ for each in messages] == ['Accepted']:",
     ),
     Mutant(
         "everything revealed before its commit",
         "D1",
         _DURABILITY + "reply_when_durable",
-        "if sequence <= self._acceptor.durable:",
+        "if sequence <= self._store.durable:",
         "if True:",
     ),
     Mutant(
         "own vote counted before its commit",
         "B10",
         _DURABILITY + "reply_when_durable",
-        "if sequence <= self._acceptor.durable:",
-        "if sequence <= self._acceptor.durable or peer == self._context.node:",
+        "if sequence <= self._store.durable:",
+        "if sequence <= self._store.durable or peer == self._context.node:",
     ),
     Mutant(
         "duplicate acknowledged before the commit of the first",
@@ -168,7 +169,7 @@ PAXOS = (
         "if record.sequence > wait:",
         "if False:",
     ),
-    Mutant("reads see uncommitted votes", "D1", _ACCEPTOR + "read", "if state is None:", "if True:"),
+    Mutant("reads see uncommitted votes", "D1", _STORE + "read", "if state is None:", "if True:"),
     Mutant("promise check skipped on accept", "A1", _ACCEPTOR + "accept", "if ballot < record.promised:", "if False:"),
     Mutant(
         "equal ballot promised",
@@ -212,9 +213,9 @@ PAXOS = (
     Mutant(
         "fast path keeps ownership after preemption",
         "section 3",
-        _FAST_PATH + "chosen",
-        "record.held = record.accepted == version and record.promised == version >> ballots.STEP_BITS",
-        "record.held = True",
+        _FAST_PATH + "on_chosen",
+        "record.release(version)",
+        "record.busy, record.held = False, True",
     ),
     Mutant(
         "journal replay that skips the last frame",
@@ -233,38 +234,34 @@ PAXOS = (
     Mutant(
         "failed condition leaves no trace",
         "B2",
-        _EVALUATE + "apply_operation",
+        _EVALUATE + "Draft.apply",
         "return _execute(tail, operation, version, value_bytes_max)",
         "result = _execute(tail, operation, version, value_bytes_max)\n"
         "        if tail.modified != version:\n"
         "            del tail.lineage[origin]\n"
         "            tail.lineage.update({origin: last} if last else {})\n"
         "        return result",
-        also=("paxoskv.paxos.propose.fast_path",),
     ),
     Mutant(
         "no lineage",
         "section 5",
-        _EVALUATE + "apply_operation",
+        _EVALUATE + "Draft.apply",
         "if last is not None and number <= last[0]:",
         "if False:",
-        also=("paxoskv.paxos.propose.fast_path",),
     ),
     Mutant(
         "no lineage for forwarded operations",
         "section 5",
-        _EVALUATE + "apply_operation",
+        _EVALUATE + "Draft.apply",
         "if last is not None and number <= last[0]:",
-        "if last is not None and number <= last[0] and origin == ballots.node_of(state.ballot):",
-        also=("paxoskv.paxos.propose.fast_path",),
+        "if last is not None and number <= last[0] and origin == ballots.node_of(self.ballot):",
     ),
     Mutant(
         "no lineage in a takeover",
         "section 5",
-        _EVALUATE + "apply_operation",
+        _EVALUATE + "Draft.apply",
         "if last is not None and number <= last[0]:",
-        "if last is not None and number <= last[0] and origin != ballots.node_of(state.ballot):",
-        also=("paxoskv.paxos.propose.fast_path",),
+        "if last is not None and number <= last[0] and origin != ballots.node_of(self.ballot):",
     ),
     Mutant(
         "only the last operation is forwarded",
@@ -277,9 +274,9 @@ PAXOS = (
         "in-doubt operations resolved from promises",
         "B3",
         _PROPOSER + "_propose_queued",
-        "answers, gets = apply_queued(self._context, state, tail, jobs)",
-        "last = tail.lineage.get(self._context.node, (0, 0))[0]\n"
-        "    answers, gets = apply_queued(self._context, state, tail, jobs)\n"
+        "answers, gets = apply_queued(self._context, draft, jobs, in_doubt, new)",
+        "last = draft.register.lineage.get(self._context.node, (0, 0))[0]\n"
+        "    answers, gets = apply_queued(self._context, draft, jobs, in_doubt, new)\n"
         "    self.finish([answer for answer in answers if 0 < answer[0].number <= last], [])",
     ),
     Mutant(
@@ -312,7 +309,7 @@ PAXOS = (
         "known = operation.evaluations.get(ballot)\n"
         "    if result.status == UNKNOWN and operation.evaluations:\n"
         "        result = operation.evaluations[max(operation.evaluations)]",
-        also=("paxoskv.paxos.propose.proposer", "paxoskv.paxos.forward.sender", "paxoskv.paxos.forward.result_cache"),
+        also=("paxoskv.paxos.propose.key_state", "paxoskv.paxos.forward.sender", "paxoskv.paxos.forward.result_cache"),
     ),
     Mutant(
         "late forward results credited to a later ballot",
@@ -334,23 +331,23 @@ PAXOS = (
         "combined operations share a version",
         "B7",
         _EVALUATE + "apply_queued",
-        "operation.exposed = ballot",
-        "operation.exposed = ballot\n"
-        "        if answers and answers[-1][1].version == state.ballot << ballots.STEP_BITS | state.step:\n"
-        "            state.step -= 1",
+        "context.expose(operation, draft.ballot)",
+        "context.expose(operation, draft.ballot)\n"
+        "        if answers and answers[-1][1].version == draft.version:\n"
+        "            draft.step -= 1",
         also=("paxoskv.paxos.propose.proposer",),
     ),
     Mutant(
         "acknowledgement counted twice from one node",
         "section 3",
-        _VOTES + "on_accepted",
+        _ROUNDS + "on_accepted",
         "if batch.acks.has_vote(sender):",
         "batch.acks.voters &= ~(1 << sender)\n    if False:",
     ),
     Mutant(
         "exceptions of a batch ignored",
         "section 3",
-        _VOTES + "on_accepted",
+        _ROUNDS + "on_accepted",
         "self._refused(batch, refusal)",
         "pass",
     ),
@@ -365,13 +362,13 @@ PAXOS = (
         "key not scheduled after phase 1",
         "liveness",
         _PROPOSER + "on_prepared",
-        "if not state.scheduled:",
-        "if False:",
+        "self.schedule(state)",
+        "pass",
     ),
     Mutant(
         "first Accept sent before the local commit",
         "B16",
-        "paxoskv.paxos.propose.rounds:Rounds.flush",
+        _ROUNDS + "flush",
         "local_first = outbox.kind == LOCAL_FIRST",
         "local_first = False",
     ),
@@ -522,7 +519,7 @@ PAXOS_JOINING = (
         "section 7",
         _ACCEPTOR + "adopt",
         "if version > record.accepted:",
-        "if version > record.accepted and ballots.ballot_of(version) >= record.promised:",
+        "if version > record.accepted and ballots.ballot_of(version) >= max(record.promised, ballot):",
     ),
     Mutant(
         "initial ballots used after a membership change",
@@ -534,8 +531,8 @@ PAXOS_JOINING = (
 )
 
 # No simulation uses up a ballot's million steps. LEAP skips to the last few, which is harmless by itself.
-_HAS_STEPS = "if state.step + wanted > ballots.STEP_MAX:"
-_LEAP = "if 0 < state.step < 1000:\n        state.step = ballots.STEP_MAX - 63\n    "
+_HAS_STEPS = "if draft.step + wanted > ballots.STEP_MAX:"
+_LEAP = "if 0 < draft.step < 1000:\n        draft.step = ballots.STEP_MAX - 63\n    "
 LEAP = Mutant("steps are left out", "none", _PROPOSER + "_ensure_capacity", _HAS_STEPS, _LEAP + _HAS_STEPS)
 # Not run against transcripts, where skipping steps alone would change the output.
 PAXOS_STEPS = (
@@ -544,7 +541,7 @@ PAXOS_STEPS = (
         "A3",
         _PROPOSER + "_ensure_capacity",
         _HAS_STEPS,
-        _LEAP + "if state.step + 1 > ballots.STEP_MAX:",
+        _LEAP + "if draft.step + 1 > ballots.STEP_MAX:",
     ),
 )
 
@@ -575,12 +572,12 @@ PAXOS_MEMORY = (
 )
 
 
-def _tombstone_of_any_row(acceptor: Any, key: bytes, row: int) -> bytes | None:
-    return acceptor._dropped[key][1] if key in acceptor._dropped else None
+def _tombstone_of_any_row(store: Any, key: bytes, row: int) -> bytes | None:
+    return store._dropped[key][1] if key in store._dropped else None
 
 
 KEEPS_DROPPED_TOMBSTONE = MethodMutant(
-    "checkpoint writes a tombstone whose drop it trims", "C2", _ACCEPTOR + "tombstone_to_keep", _tombstone_of_any_row
+    "checkpoint writes a tombstone whose drop it trims", "C2", _STORE + "tombstone_to_keep", _tombstone_of_any_row
 )
 EVICTS_UNCOMMITTED = MethodMutant(
     "record evicted before its vote is committed",

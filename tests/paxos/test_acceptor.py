@@ -54,7 +54,7 @@ def test_an_accept_below_the_promise_is_refused_and_one_at_it_is_not() -> None:
 def test_an_earlier_step_of_the_same_ballot_changes_nothing_and_waits_for_the_later_ones_commit() -> None:
     voter = acceptor()
     _, first = voter.accept([KEY], [version(1, 1, 2)], [value(b"second")])
-    voter.end_iteration()
+    voter.store.end_iteration()
     refusals, wait = voter.accept([KEY], [version(1, 1, 1)], [value(b"first")])
     assert refusals == []
     assert wait == first, "what stands here may still be on its way to the disk (B10)"
@@ -67,7 +67,7 @@ def test_only_steps_accepted_before_a_higher_promise_are_still_acknowledged() ->
     voter.accept([KEY], [version(2, 1, 2)], [value(b"second")])
     voter.prepare([KEY], [ballots.make_ballot(3, 2)], [0])
     for step, text in ((1, b"first"), (2, b"second")):
-        assert voter.accept([KEY], [version(2, 1, step)], [value(text)]) == ([], voter.sequence)
+        assert voter.accept([KEY], [version(2, 1, step)], [value(text)]) == ([], voter.store.sequence)
     assert voter.accept([KEY], [version(2, 1, 3)], [value(b"third")])[0]
     assert voter.accept([KEY], [version(1, 3, 1)], [value(b"older")])[0]
     assert voter.accept([KEY], [version(2, 1, 1)], [value(b"anew")], begin=True)[0], "its owner has forgotten it"
@@ -79,7 +79,7 @@ def test_a_repeated_prepare_is_answered_once_the_promise_is_durable() -> None:
     voter = acceptor()
     ballot = ballots.make_ballot(3, 1)
     _, _, _, first = voter.prepare([KEY], [ballot], [0])
-    voter.end_iteration()
+    voter.store.end_iteration()
     _, _, [refusal], wait = voter.prepare([KEY], [ballot], [0])
     assert (refusal.promised, wait) == (ballot, first)
     assert voter.prepare([KEY], [ballots.make_ballot(2, 1)], [0])[3] == 0, "nobody waits to hear of a lower one"
@@ -97,10 +97,10 @@ def test_reads_return_durable_state() -> None:
     seen = []
     for step in (1, 2, 3):
         voter.accept([KEY], [version(1, 1, step)], [value(b"%d" % step)])
-        voter.end_iteration()
+        voter.store.end_iteration()
     for durable in (0, 1, 2, 3):
-        voter.committed(durable)
-        [found], _ = voter.read([KEY])
+        voter.store.committed(durable)
+        [found], _ = voter.store.read([KEY])
         seen.append(found)
     assert seen == [0, version(1, 1, 1), version(1, 1, 2), version(1, 1, 3)]
 
@@ -117,15 +117,15 @@ def test_a_hot_key_keeps_history_only_back_to_its_durable_state() -> None:
     voter = acceptor()
     for step in range(1, 101):
         voter.accept([KEY], [version(1, 1, step)], [value(b"%d" % step)])
-        voter.end_iteration()
+        voter.store.end_iteration()
         if step > 3:
-            voter.committed(voter.sequence - 4)
-            assert voter.read([KEY]) == ([version(1, 1, step - 3)], [value(b"%d" % (step - 3))])
+            voter.store.committed(voter.store.sequence - 4)
+            assert voter.store.read([KEY]) == ([version(1, 1, step - 3)], [value(b"%d" % (step - 3))])
     depth, state = 0, voter.records.resident[KEY].prior
     while state is not None:
         depth, state = depth + 1, state[3]
     assert depth == 3
-    voter.committed(voter.sequence - 1)
+    voter.store.committed(voter.store.sequence - 1)
     assert voter.records.resident[KEY].prior is None
 
 
@@ -163,7 +163,7 @@ def test_promises_never_decrease_and_replay_gives_the_same_record(
         assert ballots.ballot_of(record.accepted) <= record.promised
         promised = record.promised
         if ends:
-            voter.end_iteration()
+            voter.store.end_iteration()
     record = voter.records.resident[KEY]
     final = (record.promised, record.accepted, record.register)
     replayed = acceptor()
@@ -184,7 +184,7 @@ def test_reads_and_repeated_prepares_respect_durability_in_any_interleaving() ->
         promised = accepted = promised_in = 0
         for step, event in enumerate(course, 1):
             if event == "promise":
-                promised, promised_in = promised + 1, voter.sequence
+                promised, promised_in = promised + 1, voter.store.sequence
                 voter.prepare([b"k"], [promised], [0])
             elif event == "accept":
                 promised = promised or 1
@@ -192,11 +192,11 @@ def test_reads_and_repeated_prepares_respect_durability_in_any_interleaving() ->
                 voter.accept([b"k"], [accepted], [bytes(26)])
             elif event == "turn":
                 accepted_after.append(accepted)
-                voter.end_iteration()
+                voter.store.end_iteration()
             elif event == "commit":
-                voter.committed(min(voter.durable + 1, voter.sequence - 1))
+                voter.store.committed(min(voter.store.durable + 1, voter.store.sequence - 1))
             else:
                 records.begin_checkpoint()
                 records.checkpoint_slice(1)
-            assert voter.read([b"k"])[0] == [accepted_after[voter.durable]], course
+            assert voter.store.read([b"k"])[0] == [accepted_after[voter.store.durable]], course
             assert voter.prepare([b"k"], [promised], [0])[3] >= promised_in, course

@@ -183,8 +183,8 @@ def test_copied_keys_are_swept_before_any_checkpoint(newcomer: Newcomer) -> None
     expiring.value, expiring.expires_at = b"v", 1
     rows = [(b"a", version(5, 1), registers.encode(expiring)), (b"b", version(5, 2), register(None))]
     newcomer.copy(copied(b"", [(key, ballots.ballot_of(at), at, encoded) for key, at, encoded in rows]))
-    assert newcomer.engine.acceptor.expiry_seen
-    assert newcomer.engine.acceptor.tombstones == 1
+    assert newcomer.engine.acceptor.store.expiry_seen
+    assert newcomer.engine.acceptor.store.tombstones == 1
 
 
 def test_a_joining_node_serves_clients_through_its_peers(newcomer: Newcomer) -> None:

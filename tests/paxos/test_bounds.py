@@ -148,7 +148,7 @@ def test_retransmissions_to_the_local_acceptor_are_bounded() -> None:
     for key in keys:
         cluster.run(1, Operation(operations.PUT, key, b"v" * (MEGABYTE - 10)))
     engine = cluster.engine(1)
-    engine.proposer.rounds.voting = False
+    engine.durability.is_cache_full = True
     puts = [Operation(operations.PUT, key, b"w" * (MEGABYTE - 10)) for key in keys]
     for put in puts:
         engine.submit([put], cluster.now)

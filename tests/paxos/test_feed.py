@@ -114,7 +114,7 @@ def test_a_replica_that_votes_after_a_read_and_then_dies_hides_nothing():
     assert watcher.run((1, 2), 2.0) == [b"old", b"new"]
 
 
-@catches("W3", "paxos.engine:PaxosEngine._install_map", "self.subscriber.restart()", "pass")
+@catches("W3", SUBSCRIBER + "map_changed", "self._context.report_lost_changes()", "pass")
 def test_a_write_on_replicas_that_the_node_did_not_know_arrives():
     cluster, watcher = watching()
     cluster.begin_move((2, 3), (4, 5, 6))

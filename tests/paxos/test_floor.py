@@ -11,7 +11,6 @@ from harness.cluster import Cluster
 from paxoskv.core import errors, operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
-from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
@@ -33,8 +32,7 @@ from paxoskv.paxos.messages import (
     Refused,
     Versions,
 )
-from paxoskv.paxos.propose.evaluate import apply_expiry, apply_operation
-from paxoskv.paxos.propose.key_state import KeyState
+from paxoskv.paxos.propose.evaluate import Draft
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import Register
 
@@ -91,7 +89,7 @@ def test_a_key_without_a_record_is_promised_to_ballots_above_the_floors(
 ) -> None:
     _, _, refusals, wait = acceptor.prepare([KEY], [ballot], [0])
     assert refusals == ([Refusal(KEY, FLOOR_BALLOT, True)] if is_refused else [])
-    assert wait == (0 if is_refused else acceptor.sequence), "a refusal need not wait for the disk"
+    assert wait == (0 if is_refused else acceptor.store.sequence), "a refusal need not wait for the disk"
     assert acceptor.records.resident[KEY].promised == (0 if is_refused else ballot)
 
 
@@ -104,7 +102,7 @@ def test_a_key_without_a_record_accepts_versions_above_the_floor(
 ) -> None:
     refusals, wait = acceptor.accept([KEY], [wanted], [made(b"v")])
     assert refusals == ([Refusal(KEY, FLOOR_BALLOT, True)] if is_refused else [])
-    assert wait == (0 if is_refused else acceptor.sequence)
+    assert wait == (0 if is_refused else acceptor.store.sequence)
     assert acceptor.records.resident[KEY].accepted == (0 if is_refused else wanted)
 
 
@@ -137,7 +135,7 @@ def said(engine: PaxosEngine, peer: int = 2) -> list[Message]:
     messages: list[Message] = []
     for _ in range(3):
         messages += engine.take_effects().sends.get(peer, [])
-        engine.committed(engine.acceptor.sequence - 1, engine.context.now)
+        engine.committed(engine.acceptor.store.sequence - 1, engine.context.now)
     return messages
 
 
@@ -294,10 +292,10 @@ def test_promises_of_another_ballot_say_nothing_of_the_horizon(engine: PaxosEngi
 # Steps.
 
 
-def chain_at(ballot: int, tail: Register) -> KeyState:
-    state = KeyState(KEY, ReplicaSet((1, 2, 3)), None)
-    state.ballot, state.tail = ballot, tail
-    return state
+def draft_at(ballot: int, tail: Register) -> Draft:
+    draft = Draft(ballot << ballots.STEP_BITS, registers.EMPTY)
+    draft.register = tail
+    return draft
 
 
 def exposed(ballot: int, number: int = 5, kind: int = operations.PUT) -> Operation:
@@ -329,34 +327,33 @@ def test_an_unrecorded_operation_sent_below_the_horizon_has_an_unknown_outcome(
 ) -> None:
     """Its entry may have been collected with a tombstone, so applying it could apply it twice (B6)."""
     tail = below()
-    state = chain_at(ballots.make_ballot(7, 1), tail)
+    draft = draft_at(ballots.make_ballot(7, 1), tail)
     before = registers.encode(tail)
-    result = apply_operation(state, origin, exposed(ballot, number=10), 1000, wall_ms=0)
+    result = draft.apply(origin, exposed(ballot, number=10), 1000, wall_ms=0)
     if is_known:
         assert result == Result(operations.OK, None, version(7, 1, 1))
         assert (tail.value, tail.lineage[origin]) == (b"new", (10, version(7, 1, 1)))
     else:
         assert result == Result(UNKNOWN, None, 0)
-        assert (state.step, registers.encode(tail)) == (0, before), "nothing is recorded"
+        assert (draft.step, registers.encode(tail)) == (0, before), "nothing is recorded"
 
 
 def test_a_deduplication_entry_takes_precedence_over_the_horizon() -> None:
     tail = below()
-    state = chain_at(ballots.make_ballot(7, 1), tail)
-    result = apply_operation(state, 3, exposed(FLOOR_BALLOT, number=9), 1000, wall_ms=0)
+    draft = draft_at(ballots.make_ballot(7, 1), tail)
+    result = draft.apply(3, exposed(FLOOR_BALLOT, number=9), 1000, wall_ms=0)
     assert result == Result(operations.OK, None, version(6, 3, 1))
 
 
 def test_every_step_inherits_the_horizon() -> None:
-    state = chain_at(ballots.make_ballot(7, 1), below())
-    tail = state.tail
-    assert tail is not None
-    put, delete = exposed(state.ballot, 1), exposed(state.ballot, 2, operations.DELETE)
+    draft = draft_at(ballots.make_ballot(7, 1), below())
+    tail = draft.register
+    put, delete = exposed(draft.ballot, 1), exposed(draft.ballot, 2, operations.DELETE)
     for operation in (put, delete):
-        apply_operation(state, 1, operation, 1000, wall_ms=0)
+        draft.apply(1, operation, 1000, wall_ms=0)
         assert registers.decode(registers.encode(tail)).horizon == FLOOR
     tail.value, tail.expires_at = b"v", 1
-    apply_expiry(state, wall_ms=1)
+    draft.expire(wall_ms=1)
     assert registers.decode(registers.encode(tail)).horizon == FLOOR
 
 

@@ -62,7 +62,7 @@ def test_the_next_operation_is_forwarded_to_the_same_owner(engine: PaxosEngine) 
     assert type(asked(engine, KEYS[1], 0.001)) is Proposals, "that says nothing of other keys"
 
 
-def test_a_hint_serves_once(engine: PaxosEngine) -> None:
+def test_a_keep_forwarding_serves_once(engine: PaxosEngine) -> None:
     """Otherwise an owner that stops answering would be tried repeatedly."""
     answered_relay(engine, KEY)
     engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.001)
@@ -90,16 +90,16 @@ def test_a_reply_after_the_timeout_changes_nothing(engine: PaxosEngine) -> None:
 @pytest.mark.parametrize(("after_s", "kind"), [(0.5, Forwards), (1.5, Proposals)])
 def test_a_hint_expires(engine: PaxosEngine, after_s: float, kind: type) -> None:
     answered_relay(engine, KEY)
-    now = after_s * Timing().hint_s
+    now = after_s * Timing().keep_forwarding_s
     engine.receive(2, [], now)  # The owner is responsive.
     assert type(asked(engine, KEY, now)) is kind
 
 
 def test_an_expired_hint_does_not_prevent_the_fast_path(engine: PaxosEngine) -> None:
     answered_relay(engine, KEY)
-    assert type(asked(engine, KEY, 1.5 * Timing().hint_s)) is Proposals
+    assert type(asked(engine, KEY, 1.5 * Timing().keep_forwarding_s)) is Proposals
     assert not engine.proposer.states
-    assert not engine.proposer.forwarder.hints
+    assert not engine.proposer.forwarder.forward_until
 
 
 @pytest.mark.parametrize("kind", [operations.INCR, operations.GET])
@@ -135,7 +135,7 @@ def test_a_silent_peer_is_pinged_before_it_is_suspected(engine: PaxosEngine) -> 
 def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engine: PaxosEngine) -> None:
     """Only the record identifies the owner."""
     answered_relay(engine, KEY)
-    engine.committed(engine.acceptor.sequence - 1, 0.0)
+    engine.committed(engine.acceptor.store.sequence - 1, 0.0)
     engine.begin_checkpoint(0)
     engine.flushed([key for key, _ in engine.checkpoint_slice(10)])
     engine.records.cache_bytes = 0
@@ -166,7 +166,7 @@ def test_a_hint_follows_the_latest_promise(engine: PaxosEngine, other: int, kind
 
 
 def test_hints_are_bounded_and_the_oldest_is_evicted(engine: PaxosEngine, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(relaying, "_HINTS_MAX", 3)
+    monkeypatch.setattr(relaying, "_KEYS_MAX", 3)
     answered_relay(engine, *KEYS[:5])
     kinds = [type(asked(engine, key, 0.001)) for key in KEYS[:5]]
     assert kinds == [Proposals, Proposals, Forwards, Forwards, Forwards]

@@ -67,7 +67,7 @@ def test_a_coordinator_repairs_its_own_acceptor() -> None:
             cluster.tick(0.01)
     assert cluster.engine(1).durability.is_stalled
     cluster.settle()
-    assert cluster.engine(1).acceptor.read(keys) == cluster.engine(2).acceptor.read(keys)
+    assert cluster.engine(1).acceptor.store.read(keys) == cluster.engine(2).acceptor.store.read(keys)
 
 
 def test_a_repeated_hint_is_kept() -> None:

@@ -1,7 +1,5 @@
 """A key's home node skips phase 1 for the first write."""
 
-import random
-
 import pytest
 from harness.cluster import Cluster
 
@@ -9,9 +7,8 @@ from paxoskv.core import operations
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.errors import StorageError, Unavailable
-from paxoskv.core.limits import Capacity
 from paxoskv.core.operations import Operation
-from paxoskv.paxos.context import Context, Timing
+from paxoskv.paxos.context import Timing
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.records import Record
@@ -36,10 +33,15 @@ def names(node: int) -> list[bytes]:
 
 @pytest.fixture
 def initial() -> InitialBallots:
-    context = Context(1, 1, PLACEMENT, random.Random(0), TIMING, 1000, Capacity())
-    context.up |= {2, 3}
-    context.now = 10.0
-    return InitialBallots(context)
+    engine = Cluster().engine(1)
+    engine.context.now = 10.0
+    return engine.proposer.initial
+
+
+def lag(initial: InitialBallots, seconds: float) -> None:
+    """Give the disk one uncommitted row of this age."""
+    initial._durability._backlog.clear()
+    initial._durability._backlog.append((1, 0, initial._context.now - seconds))
 
 
 def fresh(key: bytes) -> KeyState:
@@ -67,9 +69,9 @@ def test_only_unused_keys_get_an_initial_ballot() -> None:
 
 
 def test_a_disk_that_has_not_answered_for_a_while_is_not_waited_for(initial: InitialBallots) -> None:
-    initial.journaling_since = 10.0 - TIMING.local_first_lag_s / 2
+    lag(initial, TIMING.local_first_lag_s / 2)
     assert initial.can_skip_prepare(GROUP)
-    initial.journaling_since = 10.0 - 2 * TIMING.local_first_lag_s
+    lag(initial, 2 * TIMING.local_first_lag_s)
     assert not initial.can_skip_prepare(GROUP)
 
 
@@ -92,14 +94,14 @@ def test_disk_speed_is_ignored_when_the_quorum_needs_the_local_vote(initial: Ini
     initial._context.up.discard(3)
     for _ in range(10):
         initial.record_commit_latency(initial._context.now - 0.05)
-    initial.journaling_since = 10.0 - 2 * TIMING.local_first_lag_s
+    lag(initial, 2 * TIMING.local_first_lag_s)
     assert initial.can_skip_prepare(GROUP)
-    initial.journaling_since = 10.0 - 2 * TIMING.resend_s
+    lag(initial, 2 * TIMING.resend_s)
     assert not initial.can_skip_prepare(GROUP)  # It hangs.
 
 
 def test_a_floor_disables_initial_ballots(initial: InitialBallots) -> None:
-    initial.floor = 5 << 28
+    initial._acceptor.restore_floor(5 << 28)
     assert not initial.can_skip_prepare(GROUP)
 
 

@@ -117,7 +117,7 @@ def test_a_page_includes_votes_that_were_not_durable_when_the_map_arrived():
     assert registers.user_view(packet.message.registers[0])[0] == b"new"
 
 
-@catches("M3", INSTALL, "self.reader.restart()", "pass")
+@catches("M3", INSTALL, "component.map_changed()", "component is self.reader or component.map_changed()")
 def test_a_read_is_not_resent_to_the_old_replicas():
     cluster = MovingCluster()
     cluster.put(ABC, b"old")
@@ -127,7 +127,7 @@ def test_a_read_is_not_resent_to_the_old_replicas():
     assert cluster.call((1, 2), GET).status != OK
 
 
-@catches("M3", INSTALL, "self.proposer.restart()", "pass")
+@catches("M3", INSTALL, "component.map_changed()", "component is self.proposer or component.map_changed()")
 def test_a_write_in_doubt_is_resolved_once_by_an_origin_that_has_left():
     cluster = MovingCluster()
     cluster.put(ABC, b"0")
@@ -378,7 +378,7 @@ def test_a_former_owner_does_not_write_from_its_stale_record():
     assert cluster.record(1).held, "the stale record is never touched"
 
 
-@catches("M11", "paxos.propose.ballot_history:BallotHistory.last_round", ", self._context.round_floor", "")
+@catches("M11", "paxos.propose.ballot_history:BallotHistory.last_round", ", self._context.round_min", "")
 @catches("M11", INSTALL, "raises_versions or ", "")
 def test_all_versions_exceed_a_raised_floor():
     cluster = MovingCluster()

@@ -166,7 +166,7 @@ def test_checkpointed_keys_are_loaded_from_storage() -> None:
     node.receive(proposals(1, keys))
     assert not node.loads
     engine = node.engine
-    engine.begin_checkpoint(engine.acceptor.durable)
+    engine.begin_checkpoint(engine.acceptor.store.durable)
     while written := engine.checkpoint_slice(5):
         engine.flushed([key for key, _ in written])
     for _ in range(3):

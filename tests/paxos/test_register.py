@@ -4,12 +4,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from paxoskv.core import operations
-from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.operations import Operation
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register
-from paxoskv.paxos.propose.evaluate import apply_operation
-from paxoskv.paxos.propose.key_state import KeyState
+from paxoskv.paxos.propose.evaluate import Draft
 from paxoskv.paxos.register import Register
 
 ORIGIN = 2
@@ -65,8 +63,8 @@ def plain(draw: st.DrawFn) -> Register:
 def test_the_put_shortcut_matches_general_evaluation(
     before: Register, number: int, ballot: int, step: int, value: bytes, late_ms: int, expires: bool
 ) -> None:
-    state = KeyState(b"k", ReplicaSet((1, 2, 3)), None)
-    state.ballot, state.step, state.tail = ballot, step, before
+    draft = Draft(ballot << ballots.STEP_BITS | step, register.EMPTY)
+    draft.register = before
     wall_ms = min(max(before.expires_at + late_ms, 0), 2**62)
     operation = Operation(operations.PUT, b"k", value, expiry=wall_ms + 1 if expires else None)
     operation.number, operation.exposed = number, ballot
@@ -74,7 +72,7 @@ def test_the_put_shortcut_matches_general_evaluation(
         before.horizon = 0  # An owner's ballot is always above the horizon.
     encoded = register.encode(before)
     is_plain = not 0 < before.expires_at <= wall_ms
-    apply_operation(state, ORIGIN, operation, 1000, wall_ms)
+    draft.apply(ORIGIN, operation, 1000, wall_ms)
     version = ballot << ballots.STEP_BITS | step + 1
     found = register.successor(encoded, ORIGIN, number, version, value, operation.expiry or 0, wall_ms)
     assert found == (register.encode(before) if is_plain else None)

@@ -16,15 +16,14 @@ ALL = (1, 2, 3)
 NOW = 1_800_000_000_000
 COPIES = "core.retry:WriteCopies."
 TABLE = "core.result_table:ResultTable."
-APPLY = "paxos.propose.evaluate:apply_operation"
+APPLY = "paxos.propose.evaluate:Draft.apply"
 RECOVERY = "paxos.recovery:Recovery."
 MUTANTS = []
 
 
 def catches(rule, where, old, new, *arguments):
     def register(schedule):
-        also = ("paxoskv.paxos.propose.fast_path",) if where == APPLY else ()
-        mutant = Mutant(schedule.__name__, rule, f"paxoskv.{where}", old, new, also)
+        mutant = Mutant(schedule.__name__, rule, f"paxoskv.{where}", old, new)
         MUTANTS.append(pytest.param(schedule, arguments, mutant, id=f"{rule}-{mutant.name}"))
         return schedule
 
@@ -70,7 +69,7 @@ class RetryCluster(MovingCluster):
 
 
 @catches("R3", TABLE + "check", "if stored is not None:", "if False:", INCR, 1)
-@catches("R3", "paxos.propose.fast_path:_table_after", "return None", "pass", PUT, b"1")
+@catches("R3", "paxos.propose.evaluate:_table_after", "return None", "pass", PUT, b"1")
 @pytest.mark.parametrize(("kind", "argument"), [(INCR, 1), (PUT, b"1"), (SWAP, b"1"), (DELETE, None)])
 def test_a_resend_returns_the_original_result_after_a_write_without_an_id(kind, argument):
     cluster = RetryCluster()
@@ -122,7 +121,7 @@ def test_a_forwarded_refusal_survives_the_owner():
     cluster = RetryCluster()
     cluster.put((2, 1, 3), b"old")
     cluster.run_among(seconds=0.05)
-    cluster.engine(1).proposer.forwarder.hints[KEY] = cluster.now + 1
+    cluster.engine(1).proposer.forwarder.forward_until[KEY] = cluster.now + 1
     operation = cluster.start(1, cluster.new_write(NOW + 60_000)[0], PUT, b"refused")
     cluster.run_among(seconds=0.01, drop=ForwardReplies)
     cluster.put((2, 1, 3), b"new", drop=ForwardReplies)
@@ -157,9 +156,9 @@ def test_a_write_without_effect_does_not_succeed_later():
 
 @catches(
     "R6",
-    "paxos.propose.proposer:Proposer._propose",
-    "state.accepts.append(accept)",
-    "state.accepts.append(accept); self.finish([each for each in answers if each[1].version < version], [])",
+    "paxos.propose.proposer:Proposer._propose_queued",
+    "self.rounds.add_accept(",
+    "self.finish([each for each in answers if each[1].version < draft.version], []); self.rounds.add_accept(",
 )
 def test_a_resend_is_not_answered_from_an_unchosen_table():
     cluster = RetryCluster()
@@ -324,7 +323,7 @@ def test_a_key_with_one_writer_grows_by_at_most_48_bytes():
 def test_a_forwarded_write_completes_within_50_virtual_ms_of_a_fault_on_its_owner(fault):
     cluster = RetryCluster()
     cluster.put((2, 1, 3), b"0")
-    cluster.engine(1).proposer.forwarder.hints[KEY] = cluster.now + 1
+    cluster.engine(1).proposer.forwarder.forward_until[KEY] = cluster.now + 1
     began = cluster.now
     operation = cluster.start(1, cluster.new_write()[0])
     assert cluster.engine(1).proposer.counters["relays_sent"] == 1

@@ -252,7 +252,7 @@ def test_a_small_write_does_not_wait_for_an_owner_behind_a_large_frame(link: tup
     links.work({put(b"k", 1): 1})
     links.work({put(b"large", 1): link[0]})
     links.work({put(b"k", 1): node for node in (1, 2)})
-    assert links.cluster.engine(1).proposer.forwarder.hints
+    assert links.cluster.engine(1).proposer.forwarder.forward_until
     links.slow[link] = 30.0
     links.cluster.submit(link[0], put(b"large"))
     small, began = put(b"k", 1), links.cluster.now
@@ -276,7 +276,7 @@ def test_a_small_write_does_not_wait_for_an_owner_behind_many_small_frames(link:
     links.work({put(key, 1): link[0] for key in others})
     links.work({put(b"k", 1): 1})
     links.work({put(b"k", 1): node for node in (1, 2)})
-    assert cluster.engine(1).proposer.forwarder.hints
+    assert cluster.engine(1).proposer.forwarder.forward_until
     links.slow[link] = 30.0
     for key in others:
         cluster.submit(link[0], put(key, 200))
@@ -399,7 +399,7 @@ def test_a_replica_behind_a_large_frame_does_not_keep_another_from_being_repaire
     links.work({put(b"k", MEGABYTE // 8): 1})
     cluster.restart(4)
     links.work({}, 2.0)
-    assert cluster.engine(4).acceptor.read([b"k"]) == cluster.engine(1).acceptor.read([b"k"])
+    assert cluster.engine(4).acceptor.store.read([b"k"]) == cluster.engine(1).acceptor.store.read([b"k"])
     links.work({}, 30.0)
     assert not cluster.engine(1).proposer.waiting, "batches are kept for as long as the frame takes"
 

@@ -53,8 +53,8 @@ def acceptor() -> Acceptor:
 
 
 def commit(acceptor: Acceptor) -> None:
-    acceptor.end_iteration()
-    acceptor.committed(acceptor.sequence - 1)
+    acceptor.store.end_iteration()
+    acceptor.store.committed(acceptor.store.sequence - 1)
 
 
 def record_of(acceptor: Acceptor) -> Record:
@@ -100,10 +100,10 @@ def test_an_uncommitted_tombstone_is_not_confirmed() -> None:
     records.get(KEY)
     acceptor = Acceptor(records)
     acceptor.accept([KEY], [GONE], [made(None)])
-    acceptor.end_iteration()
+    acceptor.store.end_iteration()
     assert acceptor.lacking([KEY], [GONE]) == [0]
     assert acceptor.forget([KEY], [GONE]) == []
-    acceptor.committed(acceptor.sequence - 1)
+    acceptor.store.committed(acceptor.store.sequence - 1)
     assert acceptor.lacking([KEY], [GONE]) == []
 
 
@@ -121,13 +121,13 @@ def test_drop_and_floor_are_one_change(acceptor: Acceptor) -> None:
     assert not record_of(acceptor).held
     assert acceptor.records.bytes == record_of(acceptor).cached_bytes
     # Until the commit, readers still see the tombstone and the drop is not confirmed.
-    assert acceptor.read([KEY])[0] == [GONE]
+    assert acceptor.store.read([KEY])[0] == [GONE]
     assert acceptor.lacking([KEY], [GONE]) == [0]
-    assert acceptor.floor_at(acceptor.durable) == 0
+    assert acceptor.store.floor_at(acceptor.store.durable) == 0
     commit(acceptor)
-    assert acceptor.read([KEY])[0] == [0]
+    assert acceptor.store.read([KEY])[0] == [0]
     assert acceptor.lacking([KEY], [GONE]) == []
-    assert acceptor.floor_at(acceptor.durable) == GONE
+    assert acceptor.store.floor_at(acceptor.store.durable) == GONE
 
 
 def test_under_a_higher_floor_a_drop_counts_when_it_is_on_the_disk_too(acceptor: Acceptor) -> None:
@@ -164,14 +164,14 @@ def test_a_checkpoint_keeps_the_tombstone_until_its_drop_is_on_the_disk(acceptor
     """A crash loses both drop and floor. Without the tombstone, old values could then reappear."""
     tombstone = record_of(acceptor).to_blob()
     acceptor.forget([KEY], [GONE])
-    acceptor.end_iteration()
+    acceptor.store.end_iteration()
     # A later record for the key is not written either.
     acceptor.prepare([KEY], [ballots.make_ballot(9, 1)], [0])
-    acceptor.end_iteration()
-    acceptor.committed(acceptor.sequence - 3)
-    assert acceptor.tombstone_to_keep(KEY, 0) == tombstone
-    acceptor.committed(acceptor.sequence - 1)
-    assert acceptor.tombstone_to_keep(KEY, 0) is None
+    acceptor.store.end_iteration()
+    acceptor.store.committed(acceptor.store.sequence - 3)
+    assert acceptor.store.tombstone_to_keep(KEY, 0) == tombstone
+    acceptor.store.committed(acceptor.store.sequence - 1)
+    assert acceptor.store.tombstone_to_keep(KEY, 0) is None
 
 
 def test_replay_drops_a_stale_record_that_it_recreated() -> None:

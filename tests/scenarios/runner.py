@@ -166,7 +166,7 @@ class Transcript(Player):
                 if node.engine is None:
                     continue
                 record = node.engine.records.resident.get(key) or Record(key)
-                [version], [encoded] = node.engine.acceptor.read([key])
+                [version], [encoded] = node.engine.acceptor.store.read([key])
                 value, _, _ = register.user_view(encoded)
                 self.lines.append(
                     f"{number} {describe.text(key)} promised={show_ballot(record.promised)} "

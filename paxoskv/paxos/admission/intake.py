@@ -9,6 +9,7 @@ from typing import Final
 
 from paxoskv.core.operations import GET, Operation
 from paxoskv.paxos.admission.large_values import Window
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
 from paxoskv.paxos.propose.proposer import Proposer
 from paxoskv.paxos.read.reader import Reader
@@ -27,7 +28,7 @@ class _Parked:
         self.since = since
 
 
-class Intake:
+class Intake(Component):
     """Starts each operation once its resources are available. `load` requests records from storage."""
 
     def __init__(
@@ -93,7 +94,7 @@ class Intake:
                 self._write(operation)
         return local
 
-    def restart(self) -> None:
+    def map_changed(self) -> None:
         """Stop waiting for records that a new map has taken from this node, so that later writes cannot overtake."""
         for key in [key for key in self.parked if not self._context.is_local(key)]:
             self._skip_load(key)

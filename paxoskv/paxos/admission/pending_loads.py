@@ -10,6 +10,7 @@ from typing import Final
 
 from paxoskv.core.limits import Capacity
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.messages import JournalEntry, MapState, Message, Proposals, Reads, SyncPage
 
 # Memory overhead of one uncommitted change: the record and its previous state.
@@ -33,7 +34,7 @@ class Parked:
         """For `Reads`: the versions collected so far."""
 
 
-class PendingLoads:
+class PendingLoads(Component):
     """A bounded queue of messages whose records are loading."""
 
     def __init__(self, acceptor: Acceptor, capacity: Capacity, load: Callable[[Iterable[bytes]], None]) -> None:
@@ -63,9 +64,9 @@ class PendingLoads:
             if parked := self._park(sender, message, (), missing):
                 resident = self._records.resident
                 there = [key for key in keys if key in resident]
-                parked.versions.update(zip(there, self._acceptor.read(there)[0], strict=True))
+                parked.versions.update(zip(there, self._acceptor.store.read(there)[0], strict=True))
             return ()
-        return tuple(self._acceptor.read(keys)[0])
+        return tuple(self._acceptor.store.read(keys)[0])
 
     def _park(self, sender: int, message: Message, keys: Sequence[bytes], missing: Sequence[bytes]) -> Parked | None:
         capacity = self._capacity
@@ -99,7 +100,7 @@ class PendingLoads:
             for parked in self._awaited.pop(key, ()):
                 parked.missing -= 1
                 if isinstance(parked.message, Reads):
-                    parked.versions[key] = self._acceptor.read((key,))[0][0]
+                    parked.versions[key] = self._acceptor.store.read((key,))[0][0]
                 # The message is gone if its sender has restarted.
                 if not parked.missing and parked in self._parked:
                     ready.append(parked)
@@ -107,12 +108,16 @@ class PendingLoads:
             self._leave(parked)
         return ready
 
+    def status(self) -> dict[str, int]:
+        """Counters."""
+        return self.counters
+
     def peer_restarted(self, peer: int) -> None:
         """Drop the requests of the peer's previous incarnation (B9)."""
         for parked in [parked for parked in self._parked if parked.sender == peer]:
             self._leave(parked)
 
-    def clear(self) -> None:
+    def map_changed(self) -> None:
         """Drop all waiting messages."""
         for parked in list(self._parked):
             self._leave(parked)

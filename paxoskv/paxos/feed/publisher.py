@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from paxoskv.core.interests import Interest, Interests
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import split_by_size
 from paxoskv.paxos.messages import Hints, Subscribe
@@ -22,7 +23,7 @@ class _Subscription:
         self.heard_at = 0.0
 
 
-class Publisher:
+class Publisher(Component):
     """Serves one subscription for each peer."""
 
     def __init__(self, context: Context) -> None:

@@ -4,6 +4,7 @@ from math import inf
 from typing import Final
 
 from paxoskv.core.interests import Interest
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.outbox import split_by_size
@@ -24,7 +25,7 @@ class _Session:
         self.began_at = self.acknowledged_at = now
 
 
-class Subscriber:
+class Subscriber(Component):
     """Runs while the node has watches."""
 
     def __init__(self, context: Context, detector: FailureDetector) -> None:
@@ -62,6 +63,14 @@ class Subscriber:
             session.acknowledged, session.acknowledged_at = message.acknowledged, context.now
         context.hints += message.hints
 
+    def peer_restarted(self, peer: int) -> None:
+        """End the session, which the new incarnation does not know."""
+        self.end_session(peer)
+
+    def peer_lost(self, peer: int) -> None:
+        """End the session, since hints may have been lost."""
+        self.end_session(peer)
+
     def end_session(self, peer: int) -> None:
         """Give up on a peer's hints. If it may have answered a read, it may also have voted since (W3)."""
         session = self._sessions.get(peer)
@@ -74,7 +83,7 @@ class Subscriber:
         session = self._sessions[peer] = _Session(self._context.next_batch(), self._context.now)
         self._send(peer, session, [])
 
-    def restart(self) -> None:
+    def map_changed(self) -> None:
         """Follow a new map, whose new members may have voted already (W3)."""
         self._context.report_lost_changes()
         self._maintain()

@@ -2,12 +2,9 @@
 
 from typing import Final
 
-from paxoskv.core import operations
-from paxoskv.core.operations import Operation
-from paxoskv.core.results import Result
-from paxoskv.core.scan import InternalReply
 from paxoskv.paxos.admission.large_values import small_bytes
 from paxoskv.paxos.admission.pending_loads import PendingLoads
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.recent_lookups import RecentLookups
 from paxoskv.paxos.messages import FindOwners, Owners
@@ -21,7 +18,7 @@ _TIMEOUT_S: Final = 1.0
 _WAITING_MAX: Final = 256
 
 
-class OwnerService:
+class OwnerService(Component):
     """Acquires the requested keys if necessary, and reports their ballots."""
 
     def __init__(self, context: Context, records: Records, pending_loads: PendingLoads, proposer: Proposer) -> None:
@@ -40,18 +37,12 @@ class OwnerService:
             return
         self.requests.append((sender, request))
         self.recent.add(request.keys)
-        reply = InternalReply(self._on_result, needs_accept=True)
         for key in request.keys:
             record = self._records.resident[key]
             if len(record.register) > small_bytes(context):
                 continue  # The sender runs phase 1 itself, once its window has room.
             if not record.held and record.fast_write is None and key not in proposer.states:
-                context.begin_internal_read()
-                context.background += 1
-                proposer.submit(Operation(operations.GET, key, deadline=context.now + _TIMEOUT_S, reply=reply), record)
-
-    def _on_result(self, operation: Operation, result: Result) -> None:
-        self._context.background -= 1
+                proposer.write_identity(record, context.now + _TIMEOUT_S, True)
 
     def flush(self) -> None:
         """Send the replies that are ready."""

@@ -75,7 +75,7 @@ class OwnerLookup:
             if size <= small_bytes(self._context):
                 self._proceed(state, ballot)
             else:
-                state.wake = float("inf")
+                state.set_timer(float("inf"))
                 self._large.append((state, ballot, size))
         self._advance_large()
 
@@ -94,7 +94,7 @@ class OwnerLookup:
             state.stop_locating()
             self._forwarder.forward(state, ballot)
         else:
-            state.wake = self._context.now
+            state.set_timer(self._context.now)
 
     def tick(self) -> None:
         """Ask elsewhere if a replica is unresponsive, and forget obsolete requests."""

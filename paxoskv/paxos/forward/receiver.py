@@ -12,7 +12,8 @@ from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import ForwardOutbox
 from paxoskv.paxos.messages import ForwardItem, Forwards
-from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState, Phase
+from paxoskv.paxos.propose.evaluate import ForwardedRequest
+from paxoskv.paxos.propose.key_state import KeyState, Phase
 from paxoskv.paxos.records import Record, Records
 
 
@@ -61,9 +62,8 @@ class ForwardReceiver:
             self._refuse(job.origin, job.number, state.key, max(ballot, state.ballot))
         elif not state.has_request(job.origin, job.number):
             self._host.counters["relays_taken"] += 1
-            state.forwarded.append(job)
-            if not state.scheduled:
-                self._host.schedule(state)
+            state.enqueue_forwarded(job)
+            self._host.schedule(state)
 
     def _refuse(self, origin: int, number: int, key: bytes, ballot: int) -> None:
         """Reply NotHolder.
@@ -77,20 +77,13 @@ class ForwardReceiver:
 
     def reject_pending(self, state: KeyState, promised: int) -> None:
         """Reject all requests of a lost ballot, passing on any tentative results."""
-        jobs = state.forwarded
-        state.forwarded = []
-        for accept in state.accepts:
-            jobs = jobs + accept.jobs
-            accept.jobs = []
-        for job in jobs:
+        for job in state.take_forwarded():
             self._outbox.answer(job.origin, job.number, promised, job.results)
 
     def peer_restarted(self, peer: int) -> None:
         """Drop the requests of the peer's previous incarnation."""
         for state in self._host.states.values():
-            state.forwarded = [job for job in state.forwarded if job.origin != peer]
-            for accept in state.accepts:
-                accept.jobs = [job for job in accept.jobs if job.origin != peer]
+            state.drop_requests_of(peer)
 
 
 def _operations_of(item: ForwardItem) -> list[Operation]:

@@ -15,9 +15,9 @@ from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.forward.outbox import split_by_size
 from paxoskv.paxos.messages import Evaluated, Evaluations
-from paxoskv.paxos.propose.evaluate import is_plain_put
+from paxoskv.paxos.propose.evaluate import ForwardedRequest, is_plain_put
 from paxoskv.paxos.propose.evaluations import remember
-from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
+from paxoskv.paxos.propose.key_state import KeyState
 
 VALUE_BYTES_MAX: Final = 64 * 1024
 """Limit on the result values that are broadcast for one request."""

@@ -18,10 +18,11 @@ from paxoskv.paxos.forward import outbox as sizing
 from paxoskv.paxos.forward.outbox import ForwardOutbox
 from paxoskv.paxos.messages import ForwardReplies, ForwardReply
 from paxoskv.paxos.propose.batch import LARGE_BYTES
+from paxoskv.paxos.propose.evaluate import ForwardedRequest
 from paxoskv.paxos.propose.evaluations import remember
-from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
+from paxoskv.paxos.propose.key_state import KeyState
 
-_HINTS_MAX: Final = 10_000
+_KEYS_MAX: Final = 10_000
 # Between similar nodes a forwarded request takes two or three round trips.
 _SLOW_ROUNDS: Final = 8
 # Factor by which a duel's backoff shrinks each time it was long enough.
@@ -75,7 +76,7 @@ class ForwardSender:
         self._pending: dict[int, KeyState] = {}
         self._given_up: dict[int, tuple[int, list[Operation]]] = {}
         """Ballot and operations of each abandoned request whose late reply could still be useful."""
-        self.hints: dict[bytes, float] = {}
+        self.forward_until: dict[bytes, float] = {}
         """Keys that were recently forwarded successfully, and until when to keep forwarding them."""
         self._duels: dict[bytes, _Duel] = {}
 
@@ -84,12 +85,12 @@ class ForwardSender:
         """The numbers of all requests whose replies still matter."""
         return [*self._pending, *self._given_up]
 
-    def hinted_ballot(self, state: KeyState) -> int:
-        """Consume the key's hint and return the ballot to forward to, or 0."""
-        hint = self.hints.pop(state.key, 0.0) if self.hints else 0.0
+    def take_recent_owner(self, state: KeyState) -> int:
+        """Return the ballot to forward to, if forwarding the key worked recently, or 0. Each success counts once."""
+        until = self.forward_until.pop(state.key, 0.0) if self.forward_until else 0.0
         record = state.record
         context = self._context
-        if hint <= context.now or record is None or record.promised < state.ballot:
+        if until <= context.now or record is None or record.promised < state.ballot:
             return 0
         return 0 if self._is_unresponsive(ballots.node_of(record.promised), state, state.waiting) else record.promised
 
@@ -97,34 +98,24 @@ class ForwardSender:
         """Send the key's unanswered writes, in order (B1), to the owner of `ballot`."""
         context = self._context
         peer = ballots.node_of(ballot)
-        pending = []
-        for operation in state.waiting:
-            if operation.kind == operations.GET and not operation.done:
-                self._read(operation)
-            elif not operation.done:
-                pending.append(operation)
-        state.waiting = []
-        state.in_doubt = [operation for operation in state.in_doubt if not operation.done]
-        if not pending and not state.in_doubt:
+        for operation in state.take_gets():
+            self._read(operation)
+        state.drop_answered()
+        if not state.waiting and not state.in_doubt:
             self._host.close(state)
             return
         if sizing.exceeds_frame(state.in_doubt, context.value_bytes_max) or self._is_unresponsive(
-            peer, state, state.in_doubt + pending
+            peer, state, state.in_doubt + state.waiting
         ):
-            state.waiting = pending
             self._yield_to_rival(state, ballot)
             return
         # All in-doubt operations must go. New ones that do not fit wait for the next request.
-        taken = sizing.count_fitting(state.in_doubt, pending, context.capacity.message_bytes)
-        for operation in pending[:taken]:
-            operation.number = context.next_operation()
-            operation.exposed = ballot
-            state.in_doubt.append(operation)
-        state.waiting = pending[taken:]
-        number = context.next_batch()
-        state.start_forwarding(ballot, number, context.now)
-        state.forward_resend_at = context.now + context.timeout(context.timing.resend_s)
-        state.wake = context.now + context.timeout(context.timing.ping_after_s)
+        count = sizing.count_fitting(state.in_doubt, state.waiting, context.capacity.message_bytes)
+        for operation in state.waiting[:count]:
+            context.expose(operation, ballot)
+        number, now = context.next_batch(), context.now
+        state.start_forwarding(ballot, number, count, now, now + context.timeout(context.timing.resend_s))
+        state.set_timer(now + context.timeout(context.timing.ping_after_s))
         self._pending[number] = state
         self._host.counters["relays_sent"] += 1
         self._outbox.forward(peer, number, state.key, ballot, state.in_doubt)
@@ -144,7 +135,7 @@ class ForwardSender:
         ceiling = min(ceiling, timing.backoff_s_max)
         state.start_backoff(context.now + context.rng.uniform(ceiling / 2, ceiling))
         context.wake_by(state.wake)
-        if len(self._duels) >= _HINTS_MAX:
+        if len(self._duels) >= _KEYS_MAX:
             self._duels.pop(next(iter(self._duels)))
         self._duels[state.key] = _Duel(ballot, ceiling, state.wake + timing.timeout_s_max)
 
@@ -177,14 +168,15 @@ class ForwardSender:
             # More parts follow. A malformed reply is treated as no reply.
             return
         del self._pending[state.forward_number]
-        # Empty, unless a frame with an earlier part was lost.
-        state.in_doubt = [operation for operation in state.in_doubt if not operation.done]
-        state.stop_forwarding()
-        state.attempt = 0
+        state.stop_forwarding(False)
+        # Nothing stays in doubt, unless a frame with an earlier part was lost.
+        state.drop_answered()
         if not self._was_slow(state):
-            if len(self.hints) >= _HINTS_MAX:
-                self.hints.pop(next(iter(self.hints)))
-            self.hints[state.key] = self._context.now + self._context.timeout(self._context.timing.hint_s)
+            if len(self.forward_until) >= _KEYS_MAX:
+                self.forward_until.pop(next(iter(self.forward_until)))
+            self.forward_until[state.key] = self._context.now + self._context.timeout(
+                self._context.timing.keep_forwarding_s
+            )
         self._host.schedule_or_close(state)
 
     def _was_slow(self, state: KeyState) -> bool:
@@ -198,13 +190,12 @@ class ForwardSender:
             context.timing.ping_timeout_s, _SLOW_ROUNDS * context.round_trip_s
         )
 
-    def _refused(self, state: KeyState, promised: int) -> None:
+    def _refused(self, state: KeyState, promised: int, is_contended: bool = True) -> None:
         """Handle NotHolder or a timeout. Neither is definite, so the operations stay in doubt."""
         self._pending.pop(state.forward_number, None)
         self._given_up[state.forward_number] = (state.forward_ballot, state.in_doubt[:])
-        state.round_seen = max(state.round_seen, ballots.round_of(max(promised, state.forward_ballot)))
-        state.stop_forwarding()
-        state.attempt += 1
+        state.note_ballot(max(promised, state.forward_ballot))
+        state.stop_forwarding(is_contended)
         owner = ballots.node_of(promised)
         if promised > state.forward_ballot and owner != self._context.node:
             self.forward(state, promised)
@@ -245,9 +236,9 @@ class ForwardSender:
             return
         if state.forward_resend_at <= context.now:
             # The owner recognizes duplicates by request number.
-            state.forward_resend_at = context.now + waited_s
-            if not self._detector.is_in_transit(owner, state.forward_sent_at):
-                state.forward_sent_at = context.now
+            is_in_transit = self._detector.is_in_transit(owner, state.forward_sent_at)
+            state.plan_forward_resend(state.forward_sent_at if is_in_transit else context.now, context.now + waited_s)
+            if not is_in_transit:
                 self._host.counters["resends"] += 1
                 self._outbox.forward(owner, state.forward_number, state.key, state.forward_ballot, state.in_doubt)
             elif not is_large:
@@ -268,9 +259,8 @@ class ForwardSender:
         )
 
     def _take_over(self, state: KeyState) -> None:
-        """Abandon the request and run phase 1."""
-        state.attempt = -1  # There is no live rival, so skip the backoff.
-        self._refused(state, 0)
+        """Abandon the request and run phase 1, without a backoff because there is no live rival."""
+        self._refused(state, 0, False)
 
     def peer_lost(self, peer: int) -> None:
         """Abandon the requests sent to the peer."""

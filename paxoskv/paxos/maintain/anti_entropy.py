@@ -8,6 +8,7 @@ differences.
 from collections.abc import Callable
 from typing import Final
 
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.maintain.hinted_handoff import HintedHandoff
 from paxoskv.paxos.messages import Page, Pages
@@ -35,7 +36,7 @@ Found = Callable[[dict[bytes, int], dict[bytes, bytes], bytes | None], None]
 """Callback for a page: (versions, registers, next key)."""
 
 
-class AntiEntropy:
+class AntiEntropy(Component):
     """Runs comparison passes, one page at a time."""
 
     def __init__(
@@ -71,16 +72,19 @@ class AntiEntropy:
         self._compared_at = 0.0
         self._wake = 0.0
 
-    def peer_up(self) -> None:
+    def peer_up(self, peer: int) -> None:
         """Trigger a pass, since the peer may have missed writes."""
+        self._trigger_pass()
+
+    def _trigger_pass(self) -> None:
         if self._start is None and self._due_at:
             self._wake = self._context.now + _CALM_S * self._pace
         self._due_at = 0.0
 
-    def restart(self) -> None:
+    def map_changed(self) -> None:
         """Start a new pass after a change of map. It fills in replicas that missed the move."""
         self._start, self._number, self._due_at = None, 0, _NEVER
-        self.peer_up()
+        self._trigger_pass()
 
     def _peers(self) -> list[int]:
         """Return the reachable nodes that share slots with this one. None during a move, which copies the same keys."""
@@ -165,6 +169,10 @@ class AntiEntropy:
             return False
         # A peer may already have collected the tombstone, but the key's home must be the last to drop it.
         return key not in self._deleted or self._context.placement.home(key) == peer
+
+    def status(self) -> dict[str, int]:
+        """Counters."""
+        return self.counters
 
     def deadline(self) -> float:
         """Return when the next tick is needed."""

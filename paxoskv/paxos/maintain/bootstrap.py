@@ -23,6 +23,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import SyncPage, SyncRequest
 from paxoskv.paxos.move.merge import merge_pages
@@ -42,7 +43,7 @@ class _Request:
         self.retry_at: float = now + _RETRY_S * 2.0 ** min(attempt, 6)
 
 
-class Bootstrap:
+class Bootstrap(Component):
     """SyncRequest pages while this node joins."""
 
     def __init__(
@@ -78,7 +79,9 @@ class Bootstrap:
     @property
     def caught_up(self) -> bool:
         """Every page is on disk and every disputed key is resolved."""
-        return self._cursor is None and not self._has_unfinished_page() and self._sequence <= self._acceptor.durable
+        return (
+            self._cursor is None and not self._has_unfinished_page() and self._sequence <= self._acceptor.store.durable
+        )
 
     def has_promises_for(self, keys: Sequence[bytes]) -> bool:
         """Whether a joining node may accept these keys (N5).
@@ -89,6 +92,14 @@ class Bootstrap:
 
     def _has_unfinished_page(self) -> bool:
         return self._merged is not None or bool(self._disputed) or self._proposals_in_flight > 0
+
+    def peer_up(self, peer: int) -> None:
+        """Start copying without waiting for a tick."""
+        self.tick()
+
+    def status(self) -> dict[str, int]:
+        """Counters."""
+        return self.counters
 
     def tick(self) -> None:
         """Start copying, or retry the step that has timed out."""
@@ -138,7 +149,7 @@ class Bootstrap:
         self._acceptor.raise_floor(page.floor)
         self._acceptor.raise_time_floor(page.time_floor)
         self._journal(page)
-        self._sequence = self._acceptor.sequence
+        self._sequence = self._acceptor.store.sequence
         self._cursor, self._merged = page.following, None
         self.counters["copied_keys"] += len(page.keys)
         self.counters["disputed_keys"] += len(self._disputed)

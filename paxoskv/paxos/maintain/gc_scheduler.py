@@ -14,6 +14,7 @@ from paxoskv.core.records.timer_wheel import TimerWheel
 from paxoskv.core.scan import LocalPages
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.maintain.orphan_promises import OrphanPromises
 from paxoskv.paxos.maintain.tombstone_gc import TombstoneCollector
@@ -32,7 +33,7 @@ _SLOT_S: Final = 0.1
 _TOMBSTONES_AT_ONCE: Final = 1024
 
 
-class GcScheduler:
+class GcScheduler(Component):
     """Schedules expiry and tombstone collection."""
 
     def __init__(
@@ -143,7 +144,7 @@ class GcScheduler:
             records = [record for key in keys if (record := self._resident.get(key)) is not None]
             self._offer({record.key: record.accepted for record in records if is_tombstone(record.register)})
         self._promises.tick()
-        self._sweep.tick(now, self._acceptor.expiry_seen, self._expiry.is_behind or self._tombstone_gc.is_behind)
+        self._sweep.tick(now, self._acceptor.store.expiry_seen, self._expiry.is_behind or self._tombstone_gc.is_behind)
 
     def deadline(self) -> float:
         """Return when the next tick is needed."""

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from paxoskv.core.probes import Probe
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Refusal
 from paxoskv.paxos.propose.key_state import PendingAccept
@@ -19,7 +20,7 @@ _REFUSED_S: Final = 10.0
 _RESENDS_STEP: Final = Probe("non-replica resends a missed write", "paxos")
 
 
-class HintedHandoff:
+class HintedHandoff(Component):
     """A bounded set of keys that each peer lacks. Anti-entropy and read repair cover dropped hints."""
 
     def __init__(
@@ -127,7 +128,7 @@ class HintedHandoff:
         """Queue the peer's in-flight repairs again."""
         self.add(peer, self._sent.pop(peer, ()))
 
-    def clear(self) -> None:
+    def map_changed(self) -> None:
         """Drop all hints after a change of map. The anti-entropy pass that follows replaces them."""
         self._behind, self._sent, self._refused, self._later = {}, {}, {}, deque()
         self._steps, self._steps_bytes = {}, 0
@@ -183,7 +184,7 @@ class HintedHandoff:
                     continue
                 del behind[key]
                 # Send only durable state (D1).
-                [version], [register] = self._acceptor.read([key])
+                [version], [register] = self._acceptor.store.read([key])
                 size += len(register)
                 refused = self._refused.pop((peer, key), None)
                 if refused is not None and refused[0] == version:

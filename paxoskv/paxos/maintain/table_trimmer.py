@@ -8,6 +8,7 @@ from typing import Final
 
 from paxoskv.core.result_table import ResultTable
 from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.records import Records
 from paxoskv.paxos.register import is_tombstone, table_of
@@ -15,7 +16,7 @@ from paxoskv.paxos.register import is_tombstone, table_of
 _KEYS_PER_TICK: Final = 128
 
 
-class TableTrimmer:
+class TableTrimmer(Component):
     """Works through `Context.large_tables`. `renew` proposes the identity on a key that still has the given version."""
 
     def __init__(self, context: Context, records: Records, renew: Callable[[bytes, int], None]) -> None:

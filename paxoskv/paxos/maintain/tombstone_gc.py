@@ -14,6 +14,7 @@ from typing import Final
 from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import GcReply, GcRequest, Versions
 
@@ -55,7 +56,7 @@ class _Round:
         return tuple([asked.keys[index] for index in left]), tuple([asked.versions[index] for index in left])
 
 
-class TombstoneCollector:
+class TombstoneCollector(Component):
     """Runs collection rounds, one at a time."""
 
     def __init__(
@@ -178,8 +179,8 @@ class TombstoneCollector:
     def _check_checkpoint_due(self) -> None:
         """Request a checkpoint if tombstones need one to enter or leave storage. An idle node takes none itself."""
         acceptor = self._acceptor
-        if acceptor.dropped or acceptor.tombstones >= self._offers_min:
-            waits = min(1 + max(len(acceptor.records.dirty) - acceptor.dropped, 0) // _OTHERS, _WAITS_MAX)
+        if acceptor.store.dropped or acceptor.store.tombstones >= self._offers_min:
+            waits = min(1 + max(len(acceptor.records.dirty) - acceptor.store.dropped, 0) // _OTHERS, _WAITS_MAX)
             due = self._checkpoint_at + waits * self._context.timing.checkpoint_s
             self._checkpoint_due = due <= self._context.now
             if not self._checkpoint_due:
@@ -187,7 +188,7 @@ class TombstoneCollector:
 
     def checkpoint_begins(self) -> None:
         """Reset the counts that this checkpoint covers."""
-        self._acceptor.dropped = self._acceptor.tombstones = 0
+        self._acceptor.store.checkpoint_begins()
         self._checkpoint_at = self._context.now
         self._checkpoint_due = False
 
@@ -196,11 +197,11 @@ class TombstoneCollector:
         """Whether collection needs a checkpoint."""
         return self._checkpoint_due
 
-    def peer_lost(self) -> None:
+    def peer_lost(self, peer: int) -> None:
         """Cancel all rounds. The next sweep finds the remaining tombstones."""
         self._round, self._agreed = None, []
 
-    def clear(self) -> None:
+    def map_changed(self) -> None:
         """Cancel all rounds and candidates after a change of map (M3)."""
         self._round, self._agreed, self._offers = None, [], {}
 

@@ -67,7 +67,7 @@ class Abort:
 
     def _prepare(self) -> None:
         context = self._context
-        self._round = max(self._round, context.round_floor) + 1
+        self._round = max(self._round, context.round_min) + 1
         self._prepared_at = context.now
         if self._round <= ballots.ROUND_MAX:
             ballot = ballots.make_ballot(self._round, context.node)

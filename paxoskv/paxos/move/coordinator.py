@@ -15,6 +15,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.core.system_keys import MAP_KEY
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import MapStatus, Proposals
 from paxoskv.paxos.move.abort import Abort
@@ -26,7 +27,7 @@ _TIMEOUT_S: Final = 5.0
 _REACHABLE_FACTOR: Final = 6
 
 
-class MoveCoordinator:
+class MoveCoordinator(Component):
     """`submit` starts an internal operation. `install` switches the engine to a newer map. See `Abort` for `vote`."""
 
     def __init__(

@@ -6,6 +6,7 @@ Replies need no fence: a node forgets its outstanding requests when it installs 
 from collections.abc import Callable
 from typing import Any, Final
 
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.messages import Message, Reads
 
@@ -13,7 +14,7 @@ from paxoskv.paxos.messages import Message, Reads
 _HELD_MAX: Final = 128
 
 
-class Fence:
+class Fence(Component):
     """Checks the epoch of each request. `exchange_maps` is called for a sender that has another map."""
 
     def __init__(self, context: Context, exchange_maps: Callable[[int], None]) -> None:
@@ -39,6 +40,14 @@ class Fence:
         """Remove and return the held requests with their senders."""
         held, self._held = self._held, []
         return held
+
+    def map_changed(self) -> None:
+        """Drop the held requests, which belong to the previous epoch."""
+        self._held = []
+
+    def status(self) -> dict[str, int]:
+        """Counters."""
+        return {"fenced_requests": self.rejected}
 
     def peer_restarted(self, peer: int) -> None:
         """Drop the requests of the peer's previous incarnation (B9)."""

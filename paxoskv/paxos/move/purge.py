@@ -13,6 +13,7 @@ from paxoskv.core.scan import LocalPages
 from paxoskv.core.slots import key_slot
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.pending_loads import PendingLoads
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.messages import Purged
@@ -24,7 +25,7 @@ _RETRY_S: Final = 1.0
 _NEXT_PAGE: Final = Probe("purge takes several pages", "paxos")
 
 
-class Purge:
+class Purge(Component):
     """Pages through the local keys while the store lists stale slots."""
 
     def __init__(
@@ -47,7 +48,7 @@ class Purge:
         self._cursor = b""
         self._wake = 0.0
 
-    def restart(self) -> None:
+    def map_changed(self) -> None:
         """Start over, because a new map may have added stale slots."""
         self._cursor, self._wake = b"", 0.0
 
@@ -55,6 +56,10 @@ class Purge:
     def is_needed(self) -> bool:
         """Whether stale records may remain. A removed node never serves again, and keeps its records."""
         return bool(self._store.latest.stale_slots) and self._context.node in self._context.placement.map.ids
+
+    def status(self) -> dict[str, int]:
+        """Counters."""
+        return {"purged_keys": self.purged_keys}
 
     def deadline(self) -> float:
         """Return when the next page is due."""

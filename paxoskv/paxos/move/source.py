@@ -57,7 +57,9 @@ class PageSource:
         # A record that was evicted during the scan ends this page, and is loaded for the next.
         self._load(records.missing([key for key in wanted if key not in blobs]))
         # A promise may be reported before it is durable, but a vote may not (D1).
-        durable = zip(*self._acceptor.read([key for key in wanted if key in records.resident], use=False), strict=True)
+        durable = zip(
+            *self._acceptor.store.read([key for key in wanted if key in records.resident], use=False), strict=True
+        )
         rows: list[tuple[bytes, int, int, bytes]] = []
         room = self._context.capacity.page_bytes
         examined = len(keys)

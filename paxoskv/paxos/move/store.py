@@ -65,7 +65,7 @@ class MapStore:
         self._save(MapState(latest.epoch, latest.map, b"", latest.cursor))
 
     def _save(self, state: MapState) -> None:
-        self._pending.append((self._acceptor.sequence, state))
+        self._pending.append((self._acceptor.store.sequence, state))
         self._durability.journal(state)
 
     def restore(self, state: MapState) -> None:

@@ -20,6 +20,7 @@ from paxoskv.core.scan import InternalReply
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.admission.pending_loads import PendingLoads
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.messages import SyncPage, SyncRequest
@@ -35,7 +36,7 @@ _LATER_VOTE: Final = Probe("sync disputes a vote that the sources lack", "paxos"
 _SAVES_CURSOR: Final = Probe("sync saves its cursor midway", "paxos")
 
 
-class Sync:
+class Sync(Component):
     """This node's sync in the current epoch."""
 
     def __init__(
@@ -58,9 +59,9 @@ class Sync:
         self._read_own = read_own
         self._propose = propose
         self._throttle = Throttle(context)
-        self.restart()
+        self.map_changed()
 
-    def restart(self) -> None:
+    def map_changed(self) -> None:
         """Forget all work in progress, and continue from the store's cursor."""
         context = self._context
         self.pages = self.copied_keys = 0
@@ -93,6 +94,10 @@ class Sync:
     def position(self) -> tuple[bytes | None, bool]:
         """The start of the current page or None at the end, and whether that page has been requested."""
         return self._cursor, self._attempt > 0
+
+    def status(self) -> dict[str, int]:
+        """Counters."""
+        return self.counters
 
     def deadline(self) -> float:
         """Return when the next step or retry is due."""

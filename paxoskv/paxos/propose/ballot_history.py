@@ -17,7 +17,7 @@ class BallotHistory:
     def abandon(self, state: KeyState) -> None:
         """Record that the key's current ballot must not be used again."""
         round_ = ballots.round_of(state.ballot)
-        state.round_seen = max(state.round_seen, round_)
+        state.note_ballot(state.ballot)
         if state.record is None or ballots.round_of(state.record.promised) < round_:
             self._round_min = max(self._round_min, round_)
 
@@ -28,4 +28,4 @@ class BallotHistory:
             # An acceptor without a record refuses every ballot up to its floor.
             ballot = self._context.floor_ballot
         round_ = ballot >> ballots.NODE_BITS
-        return max(round_, self._round_min, self._context.round_floor)
+        return max(round_, self._round_min, self._context.round_min)

@@ -5,6 +5,7 @@ from typing import Final
 from paxoskv.core.cluster.quorum import ReplicaSet, Tally
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
+from paxoskv.paxos.ballot import NODE_MAX, STEP_BITS
 from paxoskv.paxos.messages import Evaluated, Proposals
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
 from paxoskv.paxos.records import Record
@@ -105,6 +106,18 @@ class Outbox:
         self.versions: list[int] = []
         self.registers: list[bytes] = []
         self.bytes = 0
+
+    def add_accept(self, key: bytes, version: int, register: bytes, record: Record | None, node: int) -> int:
+        """Add an Accept by proposer `node`, from either path, and return its size."""
+        ballot = version >> STEP_BITS
+        assert ballot & NODE_MAX == node, "(A3) a node proposes only at its own ballots"
+        assert record is None or (record.promised <= ballot and record.accepted < version), "(A3) the version is new"
+        self.keys.append(key)
+        self.versions.append(version)
+        self.registers.append(register)
+        size = len(key) + len(register) + ROW_BYTES
+        self.bytes += size
+        return size
 
     def seal(self, number: int, epoch: int) -> tuple[Proposals, Asked]:
         """Return the message and its general-path Prepares.

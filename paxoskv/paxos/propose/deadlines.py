@@ -6,7 +6,8 @@ from paxoskv.core import errors
 from paxoskv.core.context import NO_QUORUM
 from paxoskv.core.results import Result
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.propose.key_state import UNKNOWN, KeyState, Phase
+from paxoskv.paxos.propose.evaluate import UNKNOWN
+from paxoskv.paxos.propose.key_state import KeyState
 
 _UNAVAILABLE: Final = Result(
     errors.Unavailable.status,
@@ -32,7 +33,6 @@ def fail_overdue(context: Context, state: KeyState, counters: dict[str, int]) ->
     """
     now = context.now
     has_lost_quorum = context.has_lost_quorum
-    earliest = float("inf")
     live = False
     for accept in state.accepts:
         live = live or bool(accept.jobs)
@@ -43,7 +43,6 @@ def fail_overdue(context: Context, state: KeyState, counters: dict[str, int]) ->
             context.answer(operation, NO_QUORUM)
             continue
         if operation.deadline > now:
-            earliest = min(earliest, operation.deadline)
             live = True
             continue
         counters["timeouts"] += 1
@@ -54,9 +53,6 @@ def fail_overdue(context: Context, state: KeyState, counters: dict[str, int]) ->
             )
         else:
             context.answer(operation, _NOT_BEGUN if context.joining else _UNAVAILABLE)
-    state.deadline = earliest
-    state.waiting = [operation for operation in state.waiting if not operation.done]
-    if state.phase is not Phase.FORWARDING:
-        # Forwarded results are matched by position, so the list must not change while forwarding.
-        state.in_doubt = [operation for operation in state.in_doubt if not operation.done]
+    state.drop_answered()
+    state.update_deadline()
     return live or bool(state.forwarded)

@@ -1,116 +1,181 @@
-"""Applies operations to a key's latest register, each at most once (protocol.md section 5).
+"""Computes the next register of an owned key, applying each operation at most once (protocol.md section 5).
 
-`core.operations.evaluate` defines what each operation does. This module adds versions, expiry and deduplication.
-Results are tentative until the register is chosen.
+`Draft.apply` is the reference's `apply`, and `core.operations.evaluate` defines what each operation does. This module
+adds expiry, the horizon, result tables, and one Accept for many operations. Results are tentative until the register
+is chosen.
+
+Both of the proposer's paths evaluate here: the general one with `apply_queued`, and the fast one with `apply_single`.
 """
 
-from paxoskv.core import operations
-from paxoskv.core.operations import Operation
-from paxoskv.core.result_table import ResultTable
+from typing import Final
+
+from paxoskv.core import errors, operations
+from paxoskv.core.operations import OK, PUT, Operation
+from paxoskv.core.result_table import ResultTable, SoleResult
 from paxoskv.core.results import Result
 from paxoskv.core.retry import VALUE_UNAVAILABLE
 from paxoskv.paxos import ballot as ballots
+from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
-from paxoskv.paxos.propose.key_state import UNKNOWN, ForwardedRequest, KeyState
-from paxoskv.paxos.register import Register, encode
+from paxoskv.paxos.register import Register
+
+UNKNOWN: Final = errors.OutcomeUnknown.status
+
+
+class ForwardedRequest:
+    """Operations that node `origin` has forwarded to this node as the key's owner."""
+
+    __slots__ = ("number", "operations", "origin", "results")
+
+    def __init__(self, origin: int, number: int, operations_: list[Operation]) -> None:
+        self.origin = origin
+        self.number = number
+        self.operations = operations_
+        self.results: list[Result] = []
+
+
+class Draft:
+    """The latest register of an owned key, and its version. Each step taken here is part of the next Accept."""
+
+    __slots__ = ("ballot", "register", "step")
+
+    def __init__(self, version: int, encoded: bytes) -> None:
+        self.ballot = ballots.ballot_of(version)
+        self.step = version & ballots.STEP_MAX
+        """0 until something has been applied at this ballot."""
+        self.register = registers.decode(encoded)
+
+    @property
+    def version(self) -> int:
+        """The version of the last step."""
+        return self.ballot << ballots.STEP_BITS | self.step
+
+    def take_step(self) -> int:
+        """Advance to the next version, and return it."""
+        self.step += 1
+        return self.version
+
+    def expire(self, wall_ms: int) -> None:
+        """Delete the value if it has expired, in a step of its own.
+
+        Expiry is judged only on the latest register: deleting what a reader saw could remove a later write (B8). It is
+        idempotent, so it needs no deduplication entry.
+        """
+        tail = self.register
+        if tail.expires_at and tail.expires_at <= wall_ms:
+            tail.value = None
+            tail.modified = self.take_step()
+            tail.expires_at = 0
+
+    def apply(self, origin: int, operation: Operation, value_bytes_max: int, wall_ms: int) -> Result:
+        """Apply one operation and record it in the deduplication table.
+
+        Even an operation that changes nothing takes a step. So `modified` equals the version in the table exactly when
+        that operation took effect, which `_duplicate_result` relies on.
+        """
+        tail = self.register
+        last = tail.lineage.get(origin)
+        number = operation.number
+        if last is not None and number <= last[0]:
+            return _duplicate_result(tail, operation, last, value_bytes_max)
+        if tail.horizon and operation.exposed <= ballots.ballot_of(tail.horizon):
+            # The operation may have been applied, and its entry collected along with a tombstone (B6).
+            return Result(UNKNOWN, None, 0)
+        self.expire(wall_ms)
+        version = self.take_step()
+        tail.lineage[origin] = (number, version)
+        retry = operation.retry
+        if not retry:
+            return _execute(tail, operation, version, value_bytes_max)
+        table = tail.table
+        if table is None:
+            table = tail.table = ResultTable()
+        result = table.check(retry, wall_ms)
+        if result is None:
+            result = _execute(tail, operation, version, value_bytes_max)
+            table.record(retry, result)
+        return result
+
+    def encode(self, context: Context, key: bytes) -> bytes:
+        """Encode the register for an Accept."""
+        table = self.register.table
+        return registers.encode(self.register, b"" if table is None else _encode_table(context, key, table))
 
 
 def apply_queued(
-    context: Context, state: KeyState, tail: Register, jobs: list[ForwardedRequest]
+    context: Context, draft: Draft, jobs: list[ForwardedRequest], in_doubt: list[Operation], new: list[Operation]
 ) -> tuple[list[tuple[Operation, Result]], list[Operation]]:
     """Apply forwarded, in-doubt and new operations, in that order.
 
     Returns the local operations with their results, and the gets among them. Forwarded results are stored in `jobs`.
     """
-    node = context.node
-    limit = context.value_bytes_max
-    wall_ms = context.wall_ms
-    answers: list[tuple[Operation, Result]] = []
-    gets: list[Operation] = []
+    node, limit, wall_ms = context.node, context.value_bytes_max, context.wall_ms
+    tail = draft.register
     for job in jobs:
-        job.results = [apply_operation(state, job.origin, operation, limit, wall_ms) for operation in job.operations]
-    if state.in_doubt:
-        in_doubt, state.in_doubt = state.in_doubt, []
-        for operation in in_doubt:
-            if operation.done:
-                continue
-            result = apply_operation(state, node, operation, limit, wall_ms)
-            answers.append((operation, result))
-    waiting, state.waiting = state.waiting, []
-    ballot = state.ballot
-    for operation in waiting:
+        job.results = [draft.apply(job.origin, operation, limit, wall_ms) for operation in job.operations]
+    answers = [(each, draft.apply(node, each, limit, wall_ms)) for each in in_doubt if not each.done]
+    gets: list[Operation] = []
+    for operation in new:
         if operation.done:
             continue
         if operation.kind == operations.GET:
-            if tail.expires_at:
-                apply_expiry(state, wall_ms)
+            draft.expire(wall_ms)
             gets.append(operation)
-            answers.append((operation, Result(operations.OK, tail.value, tail.version, tail.expires_at)))
+            answers.append((operation, Result(OK, tail.value, tail.version, tail.expires_at)))
             continue
-        operation.number = context.next_operation()
-        operation.exposed = ballot
-        answers.append((operation, apply_operation(state, node, operation, limit, wall_ms)))
+        context.expose(operation, draft.ballot)
+        answers.append((operation, draft.apply(node, operation, limit, wall_ms)))
     return answers, gets
 
 
-def encode_table(context: Context, key: bytes, table: ResultTable) -> bytes:
+def apply_single(
+    context: Context, operation: Operation, before: int, base: bytes, sole: SoleResult
+) -> tuple[int, bytes, Result]:
+    """Apply one new local write to the register `base` of version `before`. Returns the version, register and result.
+
+    The outcome is always that of a `Draft`. A write that leaves a live value gets there without decoding the register.
+    """
+    context.expose(operation, before >> ballots.STEP_BITS)
+    node, wall_ms = context.node, context.wall_ms
+    version = before + 1
+    value, expires_at = operation.argument, operation.expiry or 0
+    if operation.kind == PUT and operation.condition is None and expires_at >= 0:
+        result = Result(OK, None, version, expires_at)
+    else:
+        value, modified, expires_at = registers.user_view(base)
+        evaluation = operations.evaluate(operation, value, modified, expires_at, context.value_bytes_max)
+        value, expires_at = evaluation.value if evaluation.effect else None, evaluation.expires_at
+        result = Result(evaluation.status, evaluation.result, version, expires_at)
+    if type(value) is bytes and (not expires_at or expires_at > wall_ms):
+        old = registers.table_of(base)
+        table: bytes | None = old
+        if old or operation.retry:
+            table = sole.record(old, operation.retry, result) or _table_after(context, old, operation, result)
+        if table is not None:
+            register = registers.successor(base, node, operation.number, version, value, expires_at, wall_ms, table)
+            if register is not None:
+                return version, register, result
+    draft = Draft(before, base)
+    result = draft.apply(node, operation, context.value_bytes_max, wall_ms)
+    draft.expire(wall_ms)
+    return draft.version, draft.encode(context, operation.key), result
+
+
+def _table_after(context: Context, encoded: bytes, operation: Operation, result: Result) -> bytes | None:
+    """Return the result table after a write with this result, or None if the write must not execute."""
+    table = ResultTable(encoded)
+    if operation.retry:
+        if table.check(operation.retry, context.wall_ms) is not None:
+            return None
+        table.record(operation.retry, result)
+    return _encode_table(context, operation.key, table)
+
+
+def _encode_table(context: Context, key: bytes, table: ResultTable) -> bytes:
     """Trim and encode the result table of a register that is about to be proposed."""
     encoded = table.trim_and_encode(context.wall_ms, context.capacity.retention)
     context.schedule_trim(key, len(table.results))
     return encoded
-
-
-def encode_tail(context: Context, key: bytes, tail: Register) -> bytes:
-    """Encode a register that is about to be proposed."""
-    return encode(tail, b"" if tail.table is None else encode_table(context, key, tail.table))
-
-
-def apply_expiry(state: KeyState, wall_ms: int) -> None:
-    """Delete the value if it has expired, in a step of its own.
-
-    Expiry is judged only on the latest register: deleting what a reader saw could remove a later write (B8). It is
-    idempotent, so it needs no deduplication entry.
-    """
-    tail = state.tail
-    assert tail is not None
-    if tail.expires_at and tail.expires_at <= wall_ms:
-        state.step += 1
-        tail.value = None
-        tail.modified = state.ballot << ballots.STEP_BITS | state.step
-        tail.expires_at = 0
-
-
-def apply_operation(state: KeyState, origin: int, operation: Operation, value_bytes_max: int, wall_ms: int) -> Result:
-    """Apply one operation to `state.tail` and record it in the deduplication table.
-
-    Even an operation that changes nothing takes a step. So `modified` equals the version in the table exactly when that
-    operation took effect, which `_duplicate_result` relies on.
-    """
-    tail = state.tail
-    assert tail is not None
-    last = tail.lineage.get(origin)
-    number = operation.number
-    if last is not None and number <= last[0]:
-        return _duplicate_result(tail, operation, last, value_bytes_max)
-    if tail.horizon and operation.exposed <= ballots.ballot_of(tail.horizon):
-        # The operation may have been applied, and its entry collected along with a tombstone (B6).
-        return Result(UNKNOWN, None, 0)
-    if tail.expires_at:
-        apply_expiry(state, wall_ms)
-    state.step += 1
-    version = state.ballot << ballots.STEP_BITS | state.step
-    tail.lineage[origin] = (number, version)
-    retry = operation.retry
-    if not retry:
-        return _execute(tail, operation, version, value_bytes_max)
-    table = tail.table
-    if table is None:
-        table = tail.table = ResultTable()
-    result = table.check(retry, wall_ms)
-    if result is None:
-        result = _execute(tail, operation, version, value_bytes_max)
-        table.record(retry, result)
-    return result
 
 
 def _execute(tail: Register, operation: Operation, version: int, value_bytes_max: int) -> Result:

@@ -3,7 +3,7 @@
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
-from paxoskv.paxos.propose.key_state import UNKNOWN
+from paxoskv.paxos.propose.evaluate import UNKNOWN
 
 
 def remember(operation: Operation, ballot: int, result: Result) -> None:

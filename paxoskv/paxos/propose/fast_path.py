@@ -12,9 +12,7 @@ from collections.abc import Iterable
 from typing import Final, Protocol
 
 from paxoskv.core.cluster.quorum import ReplicaSet
-from paxoskv.core.operations import OK, PUT, Operation, evaluate
-from paxoskv.core.result_table import ResultTable, SoleResult
-from paxoskv.core.results import Result
+from paxoskv.core.result_table import SoleResult
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.context import Context
@@ -30,9 +28,9 @@ from paxoskv.paxos.propose.batch import (
     FastPrepares,
     Outbox,
 )
-from paxoskv.paxos.propose.evaluate import apply_expiry, apply_operation, encode_table, encode_tail
+from paxoskv.paxos.propose.evaluate import apply_single
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
-from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
+from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.propose.rounds import Rounds
 from paxoskv.paxos.records import Record
 
@@ -66,7 +64,7 @@ class FastPath:
         context: Context,
         host: FastPathHost,
         rounds: Rounds,
-        hints: dict[bytes, float],
+        forward_until: dict[bytes, float],
     ) -> None:
         self.arrived: list[Record] = []
         """Records whose `fast_write` arrived in this iteration."""
@@ -75,7 +73,7 @@ class FastPath:
         self._context = context
         self._host = host
         self._rounds = rounds
-        self._hints = hints
+        self._forward_until = forward_until
         self._open = host.open
 
     def propose(self) -> None:
@@ -96,15 +94,16 @@ class FastPath:
     def _acquire(self, records: list[Record]) -> None:
         """Acquire each key by its initial ballot or by phase 1, or demote its write."""
         host = self._host
-        initial, hints = host.initial, self._hints
+        initial, forwarded = host.initial, self._forward_until
         own: list[Record] = []
         wanted: list[Record] = []
         group: ReplicaSet | None = None
         can_skip_prepare = False
+        voting = self._rounds.voting
         for record in records:
-            if record.key in hints and hints[record.key] <= self._context.now:
-                del hints[record.key]
-            if record.held or not self._rounds.voting or record.key in hints or len(record.register) > LARGE_BYTES:
+            if record.key in forwarded and forwarded[record.key] <= self._context.now:
+                del forwarded[record.key]
+            if record.held or not voting or record.key in forwarded or len(record.register) > LARGE_BYTES:
                 self.demote((record,))
             elif initial.is_eligible(record):
                 if (replicas := self._context.placement.replicas(record.key)) is not group:
@@ -197,9 +196,9 @@ class FastPath:
         context = self._context
         host = self._host
         node = context.node
+        initial = ballots.initial_ballot(node)
         placement = context.placement
-        wall_ms = context.wall_ms
-        sole: SoleResult | None = None
+        sole = SoleResult(context.wall_ms, context.capacity.retention)
         count = 0
         batch_bytes_max, iteration_bytes_max = context.capacity.batch_bytes, context.capacity.iteration_bytes
         outbox: Outbox | None = None
@@ -215,57 +214,24 @@ class FastPath:
             if operation.done or context.iteration_bytes > iteration_bytes_max:
                 self._open(key, record)
                 continue
-            operation.number = context.next_operation()
-            operation.exposed = record.promised or ballots.initial_ballot(node)
-            if record.held:
-                before, base = record.accepted, record.register
-            else:
-                assert operation.exposed & ballots.NODE_MAX == node, "(A3)"
-                before, base = operation.exposed << ballots.STEP_BITS, record.register or absent
-                assert before > record.accepted, "(A3)"
-                if kind == PARALLEL:
-                    fast.prepared = operation.number
-            version = before + 1
-            register: bytes | None = None
-            expires_at = operation.expiry or 0
-            value = operation.argument
-            if operation.kind == PUT and operation.condition is None and expires_at >= 0:
-                result = Result(OK, None, version, expires_at)
-            else:
-                value, modified, expires_at = registers.user_view(base)
-                evaluation = evaluate(operation, value, modified, expires_at, context.value_bytes_max)
-                value, expires_at = evaluation.value if evaluation.effect else None, evaluation.expires_at
-                result = Result(evaluation.status, evaluation.result, version, expires_at)
-            if type(value) is bytes and (not expires_at or expires_at > wall_ms):
-                # A write that leaves a live value skips decoding the register.
-                old = registers.table_of(base)
-                table: bytes | None = old
-                if old or operation.retry:
-                    sole = sole or SoleResult(wall_ms, context.capacity.retention)
-                    table = sole.record(old, operation.retry, result) or _table_after(context, old, operation, result)
-                if table is not None:
-                    register = registers.successor(
-                        base, node, operation.number, version, value, expires_at, wall_ms, table
-                    )
-            if register is None:
-                version, register, result = _evaluate(KeyState(key, group, record), before, base, operation, context)
-            record.held = False
+            # An owned key continues from its last step, and a newly acquired one from step 0 of its ballot.
+            is_owned = record.held
+            before = record.accepted if is_owned else (record.promised or initial) << ballots.STEP_BITS
+            version, register, result = apply_single(context, operation, before, record.register or absent, sole)
+            if not is_owned and kind == PARALLEL:
+                fast.prepared = operation.number
+            record.disown()
             record.fast_batch = fast
             fast.rows[record] = (operation, version, register, result)
             if operation.deadline < fast.deadline:
                 fast.deadline = operation.deadline
-            outbox.keys.append(key)
-            outbox.versions.append(version)
-            outbox.registers.append(register)
-            size = len(key) + len(register) + ROW_BYTES
-            outbox.bytes += size
-            context.iteration_bytes += size
+            context.iteration_bytes += outbox.add_accept(key, version, register, record, node)
             count += 1
         host.counters["solo_operations"] += count
         host.counters["folded_operations"] += count
         return count
 
-    def chosen(self, batch: Batch) -> None:
+    def on_chosen(self, batch: Batch) -> None:
         """Answer the batch's remaining fast-path writes, which a quorum has accepted."""
         fast, batch.fast_accepts = batch.fast_accepts, None
         assert fast is not None
@@ -274,9 +240,7 @@ class FastPath:
             if record.fast_write is not operation:
                 continue
             record.fast_write = record.fast_batch = None
-            record.busy = False
-            # The local acceptor may have skipped the vote, or promised the key to another node.
-            record.held = record.accepted == version and record.promised == version >> ballots.STEP_BITS
+            record.release(version)
             context.answer(operation, result)
 
     def demote(self, records: Iterable[Record]) -> None:
@@ -304,22 +268,21 @@ class FastPath:
         fast, record.fast_batch = record.fast_batch, None
         assert operation is not None
         self._host.counters["solos_given_chains"] += 1
-        state.deadline = operation.deadline
         if fast is None:
-            state.waiting.append(operation)
-            if not state.scheduled:
-                self._host.schedule(state)
+            state.enqueue(operation)
+            self._host.schedule(state)
         elif isinstance(fast, FastAccepts):
             _hand_over_step(fast, record, state)
         else:
             assert isinstance(fast, FastPrepares)
-            state.waiting.append(operation)
+            state.enqueue(operation)
             self._hand_over_prepare(fast, record, state)
 
     def _hand_over_prepare(self, fast: FastPrepares, record: Record, state: KeyState) -> None:
         index, _, known_register = fast.rows[record.key]
         state.start_prepare(fast.ballots[index], known_register)
-        state.attempt, state.wake = 1, fast.wake
+        state.count_attempt()
+        state.set_timer(fast.wake)
         for node in fast.promises.nodes():
             state.add_promise(node, fast.known[index], None, fast.floor, fast.time_floor)
         fast.asked[index] = state, state.ballot
@@ -354,31 +317,7 @@ class FastPath:
 
 def _hand_over_step(fast: FastAccepts, record: Record, state: KeyState) -> None:
     operation, version, register, result = fast.rows[record]
-    state.resume_ownership(ballots.ballot_of(version), version & ballots.STEP_MAX, register)
-    state.local_first = fast.local_first
-    accept = PendingAccept(state, version, register, [(operation, result)], [])
-    state.attempt = int(operation.number <= fast.prepared)
-    state.accepts.append(accept)
-    fast.accepts.append(accept)
-
-
-def _table_after(context: Context, encoded: bytes, operation: Operation, result: Result) -> bytes | None:
-    """Return the result table after a write with this result, or None if the write must not execute."""
-    table = ResultTable(encoded)
-    if operation.retry:
-        if table.check(operation.retry, context.wall_ms) is not None:
-            return None
-        table.record(operation.retry, result)
-    return encode_table(context, operation.key, table)
-
-
-def _evaluate(
-    state: KeyState, version: int, base: bytes, operation: Operation, context: Context
-) -> tuple[int, bytes, Result]:
-    """Apply the operation to `base` in a temporary key state. Returns the new version, register and result."""
-    state.resume_ownership(operation.exposed, version & ballots.STEP_MAX, base)
-    tail = state.tail = registers.decode(base)
-    result = apply_operation(state, context.node, operation, context.value_bytes_max, context.wall_ms)
-    if tail.expires_at:
-        apply_expiry(state, context.wall_ms)
-    return state.ballot << ballots.STEP_BITS | state.step, encode_tail(context, state.key, tail), result
+    state.resume_ownership(version, register, fast.local_first)
+    fast.accepts.append(state.resume_accept(register, operation, result))
+    if operation.number <= fast.prepared:
+        state.count_attempt()

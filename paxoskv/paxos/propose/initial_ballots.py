@@ -1,7 +1,9 @@
 """Initial ballots: a key's home node may skip phase 1 for the first write (protocol.md section 3)."""
 
 from paxoskv.core.cluster.quorum import ReplicaSet, is_quorum
+from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.records import Record
 
 
@@ -13,12 +15,10 @@ class InitialBallots:
     could propose a second register under the same version (A3, B16).
     """
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, acceptor: Acceptor, durability: Durability) -> None:
         self._context = context
-        self.journaling_since = float("inf")
-        """When the oldest uncommitted journal row was written."""
-        self.floor = 0
-        """Nonzero once any floor is known. A floor rules out initial ballots."""
+        self._acceptor = acceptor
+        self._durability = durability
         self._mean_s = 0.0
         """Moving average of the commit latency of initial-ballot votes."""
         self._pause_until = 0.0
@@ -35,7 +35,9 @@ class InitialBallots:
         is a definite error.
         """
         context = self._context
-        if self.floor or not context.founding or context.joining or context.epoch:
+        if self._acceptor.floor or context.floor_ballot:
+            return False  # A key without a record may have been written and collected.
+        if not context.founding or context.joining or context.epoch:
             return False
         return is_quorum(group, context.up | {context.node}) and self._is_disk_fast(self.needs_local_vote(group))
 
@@ -46,7 +48,7 @@ class InitialBallots:
     def _is_disk_fast(self, needs_local_vote: bool) -> bool:
         """Whether the local disk beats a round trip or, if its vote is needed anyway, is not hanging."""
         context = self._context
-        lag_s = context.now - self.journaling_since
+        lag_s = context.now - self._durability.uncommitted_since
         if needs_local_vote:
             return lag_s <= context.timing.resend_s
         return self._pause_until <= context.now and lag_s <= context.timing.local_first_lag_s

@@ -1,11 +1,14 @@
 """The proposer: drives each key through the state machine in `key_state` (protocol.md sections 3 and 5).
 
-Events only schedule a key, and `advance` does the work at the end of the iteration. A key that this node does not own
-runs phase 1. An owned key combines all queued operations into one Accept, and `on_chosen` answers them. After
-`on_preempted`, unchosen operations are in doubt and are forwarded to the new owner, which avoids dueling proposers.
+It implements the reference's proposer, which runs both phases for each operation, and adds three things:
 
-`rounds` sends the messages, `votes` counts the replies and `evaluate` computes the registers. Uncontended writes take
-`fast_path`.
+- Ownership. After phase 1 a node keeps its ballot, and later writes need only an Accept.
+- Batching. Events only schedule a key, and `advance` does the work at the end of the iteration. An owned key combines
+  all queued operations into one Accept, and `on_chosen` answers them.
+- Forwarding. After `on_preempted`, unchosen operations are in doubt and go to the new owner, so proposers do not duel.
+
+A write that is the only operation on its key, as most are, takes `fast_path` and needs no `KeyState`. On both paths,
+`evaluate` computes the register and `rounds` sends it and counts the votes.
 """
 
 from collections.abc import Callable, Iterable
@@ -18,7 +21,10 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import InternalReply
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
+from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.outbox import ForwardOutbox
 from paxoskv.paxos.forward.owners import OwnerLookup
@@ -35,18 +41,19 @@ from paxoskv.paxos.propose.batch import (
     Batch,
 )
 from paxoskv.paxos.propose.deadlines import fail_overdue, unknown_outcome
-from paxoskv.paxos.propose.evaluate import apply_expiry, apply_queued, encode_tail
-from paxoskv.paxos.propose.evaluations import recall, remember
+from paxoskv.paxos.propose.evaluate import UNKNOWN, Draft, ForwardedRequest, apply_queued
+from paxoskv.paxos.propose.evaluations import recall
 from paxoskv.paxos.propose.fast_path import FastPath
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
-from paxoskv.paxos.propose.key_state import UNKNOWN, ForwardedRequest, KeyState, PendingAccept, Phase
+from paxoskv.paxos.propose.key_state import KeyState, PendingAccept, Phase
 from paxoskv.paxos.propose.rounds import Rounds
-from paxoskv.paxos.records import Record, Records
+from paxoskv.paxos.records import Record
 
 # Per key.
 _PENDING_ACCEPTS_MAX = 8
 _PENDING_ACCEPTS_WITH_LARGE_TABLE: Final = 2
 _LARGE_TABLE_RESULTS: Final = 64
+_RENEWAL_S_MAX: Final = 10.0
 _COUNTERS: Final = (
     "initial_ballots",
     "initial_ballots_given_up",
@@ -69,21 +76,22 @@ _COUNTERS: Final = (
 _POSTPONED: Final = Probe("proposal waits for the next iteration", "paxos")
 
 
-class Proposer:
+class Proposer(Component):
     """Coordinates this node's writes."""
 
     def __init__(
         self,
         context: Context,
         detector: FailureDetector,
-        records: Records,
+        acceptor: Acceptor,
+        durability: Durability,
         vote: Callable[[Proposals], None],
         read: Callable[[Operation], None],
         behind: Callable[[int, Iterable[bytes], Iterable[PendingAccept]], None],
     ) -> None:
         """`vote` and `behind` are passed to `Rounds`. `read` hands a get back to the reader."""
         self._context = context
-        self._records = records
+        records = self._records = acceptor.records
         self._read = read
         self.states: dict[bytes, KeyState] = {}
         self.scheduled: list[KeyState] = []
@@ -94,13 +102,15 @@ class Proposer:
         self.receiver = ForwardReceiver(context, records, self.forward_outbox, self)
         self.owners = OwnerLookup(context, detector, self.forwarder, self.schedule_or_close)
         self.result_cache = ResultCache(context, self.states)
-        self.initial = InitialBallots(context)
+        self.initial = InitialBallots(context, acceptor, durability)
         self._full_at = float("-inf")
         """When the budget for Prepares of large records was last found exhausted."""
         self.history = BallotHistory(context)
         self.counters = dict.fromkeys(_COUNTERS, 0)
-        self.rounds = Rounds(context, detector, self.initial, self.result_cache, self.counters, vote, behind)
-        self.fast_path = FastPath(context, self, self.rounds, self.forwarder.hints)
+        self.rounds = Rounds(
+            context, detector, records, durability, self.initial, self.result_cache, self, vote, behind
+        )
+        self.fast_path = FastPath(context, self, self.rounds, self.forwarder.forward_until)
 
     # Inputs.
 
@@ -118,13 +128,8 @@ class Proposer:
         state = self.states.get(operation.key)
         if state is None:
             state = self.open(operation.key, record)
-        state.waiting.append(operation)
-        if operation.deadline < state.deadline:
-            state.deadline = operation.deadline
-        if operation.kind == operations.GET:
-            state.identity_wanted = True
-        if not state.scheduled:
-            self.schedule(state)
+        state.enqueue(operation, operation.kind == operations.GET)
+        self.schedule(state)
 
     def piggyback_read(self, operation: Operation, record: Record | None) -> bool:
         """Attach a get to an Accept that has not been sent yet. Returns False if there is none."""
@@ -133,10 +138,32 @@ class Proposer:
             state = self.open(operation.key, record)
         if state is None or state.phase is not Phase.OWNING or not state.waiting:
             return False
-        state.waiting.append(operation)
-        if operation.deadline < state.deadline:
-            state.deadline = operation.deadline
+        state.enqueue(operation)
         return True
+
+    def renew(self, key: bytes, version: int, above: int = 0) -> None:
+        """Propose the key's value again at a new ballot, for replicas that refuse its current version.
+
+        The ballot exceeds `above`, or a quorum could choose it before the lagging replica refuses again.
+        """
+        context = self._context
+        record = self._records.resident.get(key) if context.is_local(key) else None
+        # A key state created before the record was loaded has not marked it busy.
+        if record is None or record.accepted != version or record.busy or key in self.states:
+            return
+        record.disown()  # Another step of this ballot would be refused as well.
+        self.open(key, record).note_ballot(above)
+        self.write_identity(record, context.now + _RENEWAL_S_MAX, False)
+
+    def write_identity(self, record: Record, deadline: float, needs_accept: bool) -> None:
+        """Propose the key's register unchanged, as background work. See `InternalReply` for `needs_accept`."""
+        self._context.begin_internal_read()
+        self._context.background += 1
+        reply = InternalReply(self._on_identity_written, needs_accept=needs_accept)
+        self.submit(Operation(operations.GET, record.key, deadline=deadline, reply=reply), record)
+
+    def _on_identity_written(self, operation: Operation, result: Result) -> None:
+        self._context.background -= 1
 
     def peer_restarted(self, peer: int) -> None:
         """Drop requests from the peer's previous incarnation, and give up on those sent to it."""
@@ -148,15 +175,15 @@ class Proposer:
         """Stop waiting for requests forwarded to the peer."""
         self.forwarder.peer_lost(peer)
 
-    def peer_returned(self, peer: int) -> None:
+    def peer_up(self, peer: int) -> None:
         """Make everything that the peer has not answered due for retransmission."""
         now = self._context.now
-        self.rounds.peer_returned(peer)
+        self.rounds.peer_up(peer)
         for state in self.states.values():
             if state.phase is Phase.PREPARING and not state.promises.has_vote(peer):
-                state.wake = now
+                state.set_timer(now)
 
-    def restart(self) -> None:
+    def map_changed(self) -> None:
         """Abandon all rounds after a change of map, and resolve their writes under the new one (M3)."""
         context = self._context
         self.rounds.clear()
@@ -180,22 +207,23 @@ class Proposer:
             record.busy = True
             if record.held:
                 # Every earlier step is chosen and the local record holds the last one.
-                record.held = False
-                state.resume_ownership(record.promised, record.accepted & ballots.STEP_MAX, record.register)
+                record.disown()
+                state.resume_ownership(record.accepted, record.register)
             if record.fast_write is not None:
                 self.fast_path.hand_over(record, state)
         return state
 
     def schedule(self, state: KeyState) -> None:
         """Process the key at the end of the iteration."""
-        state.scheduled = True
-        self.scheduled.append(state)
+        if not state.scheduled:
+            state.set_scheduled(True)
+            self.scheduled.append(state)
 
     def schedule_or_close(self, state: KeyState) -> None:
         """Schedule the key if it has more work, and close it otherwise."""
         if state.is_drained():
             self.close(state)
-        elif not state.scheduled:
+        else:
             self.schedule(state)
 
     def close(self, state: KeyState) -> None:
@@ -203,13 +231,8 @@ class Proposer:
         del self.states[state.key]
         record = state.record
         if record is not None:
-            record.busy = False
-            if (
-                state.phase is Phase.OWNING
-                and record.promised == state.ballot
-                and record.accepted == state.ballot << ballots.STEP_BITS | state.step
-            ):
-                record.held = True
+            record.release(0 if state.draft is None else state.draft.version)
+            if record.held:
                 return
         self.history.abandon(state)
 
@@ -239,7 +262,7 @@ class Proposer:
                     _POSTPONED.hit()
                     self._postponed.append(state)
                     continue
-                state.scheduled = False
+                state.set_scheduled(False)
                 if self.states.get(state.key) is not state:
                     continue
                 if state.phase is Phase.OWNING:
@@ -255,7 +278,7 @@ class Proposer:
         if state.is_drained():
             self.close(state)
             return
-        if (ballot := self.forwarder.hinted_ballot(state)) and not self._blocks_move(state):
+        if (ballot := self.forwarder.take_recent_owner(state)) and not self._blocks_move(state):
             self.forwarder.forward(state, ballot)
         elif self._can_skip_prepare(state):
             self._use_initial_ballot(state)
@@ -283,7 +306,7 @@ class Proposer:
         state.become_initial_owner(self._context.node)
         self._propose_queued(state)
 
-    def _give_up_initial(self, batch: Batch) -> None:
+    def give_up_initial(self, batch: Batch) -> None:
         """Abandon initial ballots because the local disk is slow. A normal ballot can proceed without it."""
         self.initial.record_commit_latency(batch.sent_at)
         if batch.fast_accepts is not None:
@@ -305,8 +328,7 @@ class Proposer:
             and (record := self._records.resident.get(state.key)) is not None
         ):
             # The record has been loaded since the last attempt.
-            state.record = record
-            record.busy = True
+            state.attach_record(record)
         record = state.record
         # Each acceptor must load the record and may send it back. The size of an unloaded record is an estimate.
         size = (
@@ -341,8 +363,8 @@ class Proposer:
 
     def _send_prepare(self, state: KeyState, known: int, size: int) -> None:
         context = self._context
-        state.wake = context.now + context.timeout(context.timing.resend_s, state.attempt)
-        state.attempt += 1
+        state.set_timer(context.now + context.timeout(context.timing.resend_s, state.attempt))
+        state.count_attempt()
         self.rounds.add_prepare(state, known, size)
 
     def renew_ballot(self, state: KeyState) -> None:
@@ -356,12 +378,11 @@ class Proposer:
         if not state.base_version and ballots.ballot_of(state.floor) >= state.ballot:
             # Acceptors that have a record promise regardless of their floor. The floor becomes the new register's
             # horizon, and operations first sent at or below the horizon never get a result.
-            state.round_seen = max(state.round_seen, ballots.round_of(ballots.ballot_of(state.floor)))
+            state.note_ballot(ballots.ballot_of(state.floor))
             self.renew_ballot(state)
             return
         state.become_owner()
-        if not state.scheduled:
-            self.schedule(state)
+        self.schedule(state)
 
     def _propose_queued(self, state: KeyState) -> None:
         """Apply all queued operations in order and propose the final register in one Accept."""
@@ -372,34 +393,32 @@ class Proposer:
         if record is not None and record.promised > state.ballot:
             self.on_preempted(state, record.promised, False)
             return
-        if not self._ensure_capacity(state):
+        draft = state.draft
+        assert draft is not None
+        if not self._ensure_capacity(state, draft):
             return
-        tail = state.tail
-        if tail is None:
-            tail = state.tail = registers.decode(state.base_register)
-        step = state.step
-        jobs, state.forwarded = state.forwarded, []
-        answers, gets = apply_queued(self._context, state, tail, jobs)
+        step = draft.step
+        jobs, in_doubt, new = state.take_queued()
+        answers, gets = apply_queued(self._context, draft, jobs, in_doubt, new)
         self.counters["folded_operations"] += len(answers)
         if not answers and not jobs:
             if state.is_drained():
                 self.close(state)
             return
-        if tail.expires_at:
-            # A value written with an expiry in the past is deleted immediately.
-            apply_expiry(state, self._context.wall_ms)
-        if state.step == step:
-            if self._answer_without_accept(state, answers, jobs, gets):
+        # A value written with an expiry in the past is deleted immediately.
+        draft.expire(self._context.wall_ms)
+        if draft.step == step:
+            if self._answer_without_accept(state, draft, answers, jobs, gets):
                 return
-            state.step += 1
-        self._propose(state, encode_tail(self._context, state.key, tail), answers, jobs)
+            draft.take_step()
+        self.rounds.add_accept(state, state.add_accept(draft.encode(self._context, state.key), answers, jobs))
 
-    def _ensure_capacity(self, state: KeyState) -> bool:
+    def _ensure_capacity(self, state: KeyState, draft: Draft) -> bool:
         """Return whether the ballot has room for another Accept. If not, the key is rescheduled when it has."""
         if state.local_first and state.accepts:
             # A second Accept would wait for a separate commit and could be abandoned separately.
             return False
-        table = None if state.tail is None else state.tail.table
+        table = draft.register.table
         has_large_table = table is not None and len(table.results) > _LARGE_TABLE_RESULTS
         if len(state.accepts) >= (_PENDING_ACCEPTS_WITH_LARGE_TABLE if has_large_table else _PENDING_ACCEPTS_MAX):
             # Each Accept holds the whole register, so wait until one is chosen.
@@ -408,7 +427,7 @@ class Proposer:
         wanted = 2 * (len(state.in_doubt) + len(state.waiting) + 1)
         for job in state.forwarded:
             wanted += 2 * len(job.operations)
-        if state.step + wanted > ballots.STEP_MAX:
+        if draft.step + wanted > ballots.STEP_MAX:
             # Out of steps: move to a new ballot once this one has nothing in flight.
             if not state.accepts:
                 self.renew_ballot(state)
@@ -418,6 +437,7 @@ class Proposer:
     def _answer_without_accept(
         self,
         state: KeyState,
+        draft: Draft,
         answers: list[tuple[Operation, Result]],
         jobs: list[ForwardedRequest],
         gets: list[Operation],
@@ -430,10 +450,9 @@ class Proposer:
             for operation in gets:
                 self._read(operation)
         elif state.accepts and not gets:
-            state.accepts[-1].answers.extend(answers)
-            state.accepts[-1].jobs.extend(jobs)
+            state.join_last_accept(answers, jobs)
             return True
-        elif state.step and not gets:
+        elif draft.step and not gets:
             self.finish(answers, jobs)
         else:
             return False
@@ -441,32 +460,12 @@ class Proposer:
             self.close(state)
         return True
 
-    def _propose(
-        self, state: KeyState, register: bytes, answers: list[tuple[Operation, Result]], jobs: list[ForwardedRequest]
-    ) -> None:
-        """Add the key's next Accept to this iteration's batch."""
-        state.identity_wanted = False
-        version = state.ballot << ballots.STEP_BITS | state.step
-        accept = PendingAccept(state, version, register, answers, jobs)
-        state.accepts.append(accept)
-        self.rounds.add_accept(state, accept)
-
     def on_chosen(self, state: KeyState, accept: PendingAccept) -> None:
-        """Answer a chosen Accept and all earlier ones, whose effects its register includes."""
-        accepts = state.accepts
-        while accepts:
-            first = accepts.pop(0)
-            first.state = None
-            self.finish(first.answers, first.jobs)
-            first.answers = []
-            first.jobs = []
-            if first is accept:
-                break
-        state.attempt = 0
-        if not accepts:
+        """Answer a chosen Accept and all earlier ones, and continue with the key's queued operations."""
+        answers, jobs = state.take_chosen(accept)
+        self.finish(answers, jobs)
+        if not state.accepts or state.waiting or state.forwarded:
             self.schedule_or_close(state)
-        elif (state.waiting or state.forwarded) and not state.scheduled:
-            self.schedule(state)
 
     def finish(self, answers: list[tuple[Operation, Result]], jobs: list[ForwardedRequest]) -> None:
         """Return final results to local clients and to the nodes that forwarded `jobs`."""
@@ -493,20 +492,11 @@ class Proposer:
     def _release_ballot(self, state: KeyState, promised: int, by_floor: bool) -> None:
         """Stop using the ballot, and mark its unchosen writes as in doubt."""
         self.history.abandon(state)
-        state.round_seen = max(state.round_seen, ballots.round_of(promised))
+        state.note_ballot(promised)
         # A floor identifies no owner to redirect to.
         self.receiver.reject_pending(state, state.ballot if by_floor else promised)
-        in_doubt = []
-        for accept in state.lose_ballot():
-            for operation, result in accept.answers:
-                if operation.kind == operations.GET:
-                    if not operation.done:
-                        self._read(operation)
-                    continue
-                remember(operation, state.ballot, result)
-                in_doubt.append(operation)
-        if in_doubt:
-            state.in_doubt = sorted(in_doubt + state.in_doubt, key=lambda operation: operation.number)
+        for operation in state.lose_ballot():
+            self._read(operation)
 
     def _give_up_ballot(self, state: KeyState, promised: int, by_floor: bool) -> None:
         """Release the ballot, then forward the key's writes to the new owner or retry phase 1."""
@@ -531,7 +521,7 @@ class Proposer:
         context = self._context
         timing = context.timing
         ceiling = max(timing.backoff_s_min, context.round_trip_s) * 2.0 ** min(state.attempt, 10)
-        state.attempt += 1
+        state.count_attempt()
         state.start_backoff(context.now + context.rng.uniform(0, min(ceiling, timing.backoff_s_max)))
         context.wake_by(state.wake)
 
@@ -558,7 +548,7 @@ class Proposer:
                 self._context.wake_by(state.wake)
         self.forwarder.tick()
         self.owners.tick()
-        self.rounds.resend(self._give_up_initial)
+        self.rounds.resend()
 
     def _expire(self, state: KeyState) -> None:
         """Fail overdue operations, and close the key if no client waits for it any more."""

@@ -1,30 +1,33 @@
-"""Batching and retransmission of Prepares and Accepts.
+"""Sends Prepares and Accepts, counts the replies, and retransmits. This is where a write is found to be chosen.
 
-Each iteration sends one batch per replica set. Replicas acknowledge a batch by number and name only the keys they
-refuse, so counting a vote takes constant time. A batch is kept until every replica has answered or hinted handoff takes
-over.
+It implements the reference's two broadcasts and its majority rule, and adds batching. Each iteration sends one batch
+per replica set. Replicas acknowledge a batch by number and name only the keys they refuse, so counting a vote takes
+constant time. A batch is kept until every replica has answered or hinted handoff takes over.
 """
 
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, Protocol
 
+from paxoskv.core import errors
 from paxoskv.core.cluster.quorum import ReplicaSet
 from paxoskv.core.probes import Probe
+from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos.context import Context
+from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.result_cache import ResultCache, evaluated
-from paxoskv.paxos.messages import Missed, Proposals
+from paxoskv.paxos.messages import Accepted, Missed, Promised, Proposals, Refusal, Refused
 from paxoskv.paxos.propose.batch import (
     LARGE_BYTES,
     LOCAL_FIRST,
     PARALLEL,
-    ROW_BYTES,
     UNLOADED,
     Batch,
     Outbox,
 )
 from paxoskv.paxos.propose.initial_ballots import InitialBallots
 from paxoskv.paxos.propose.key_state import KeyState, PendingAccept
+from paxoskv.paxos.records import Record, Records
 
 # Maximum time to keep a Prepare batch for latency estimates.
 _PROMISES_S_MAX = 10.0
@@ -32,6 +35,30 @@ _PROMISES_S_MAX = 10.0
 _ARRIVAL_S_MAX = 30.0
 
 _BATCH_FULL: Final = Probe("batch of proposals full", "paxos")
+
+
+class FastPathEvents(Protocol):
+    """What `Rounds` reports about the fast path's rows, a whole batch at a time. See `FastPath`."""
+
+    def on_promised(self, batch: Batch, sender: int, message: Promised) -> None: ...
+    def on_chosen(self, batch: Batch) -> None: ...
+    def give_up_prepares(self, batch: Batch) -> None: ...
+    def demote(self, records: Iterable[Record]) -> None: ...
+
+
+class RoundsHost(Protocol):
+    """What `Rounds` reports about single keys. See `Proposer`."""
+
+    counters: dict[str, int]
+
+    @property
+    def fast_path(self) -> FastPathEvents: ...
+    def on_prepared(self, state: KeyState) -> None: ...
+    def on_chosen(self, state: KeyState, accept: PendingAccept) -> None: ...
+    def on_preempted(self, state: KeyState, promised: int, by_floor: bool) -> None: ...
+    def renew_ballot(self, state: KeyState) -> None: ...
+    def give_up_initial(self, batch: Batch) -> None: ...
+    def schedule(self, state: KeyState) -> None: ...
 
 
 class Rounds:
@@ -45,25 +72,35 @@ class Rounds:
         self,
         context: Context,
         detector: FailureDetector,
+        records: Records,
+        durability: Durability,
         initial: InitialBallots,
         result_cache: ResultCache,
-        counters: dict[str, int],
+        host: RoundsHost,
         vote: Callable[[Proposals], None],
         behind: Callable[[int, Iterable[bytes], Iterable[PendingAccept]], None],
     ) -> None:
         self._context = context
         self._detector = detector
+        self._records = records
+        self._durability = durability
         self._initial = initial
         self._result_cache = result_cache
-        self.counters = counters
+        self._host = host
         self._vote = vote
         self._behind = behind
-        self.voting = True
-        """False while the local acceptor is stalled by its disk."""
-        self.outboxes: dict[tuple[ReplicaSet, int], Outbox] = {}
-        self._outbox_used: Outbox | None = None
-        """The most recently used outbox, cached to save a lookup."""
+        self.outboxes: list[Outbox] = []
+        """Proposals that wait for `flush`, oldest first."""
+        self._filling: dict[tuple[ReplicaSet, int], Outbox] = {}
+        """The newest outbox for each replica set and kind."""
         self.batches: dict[int, Batch] = {}
+
+    @property
+    def voting(self) -> bool:
+        """Whether the local acceptor votes. It does not while its disk is far behind."""
+        return not self._durability.is_stalled
+
+    # Sending.
 
     def add_prepare(self, state: KeyState, known: int, size: int) -> None:
         """Queue a Prepare at the key's ballot. `known` is the version whose register promises may omit."""
@@ -74,43 +111,28 @@ class Rounds:
 
     def add_accept(self, state: KeyState, accept: PendingAccept) -> None:
         """Queue an Accept."""
-        # Read first: fetching the outbox can flush it, and the local vote can then preempt this key.
-        version, register, jobs = accept.version, accept.register, accept.jobs
         outbox = self._outbox_of(state)
-        if jobs:
-            outbox.evaluated += evaluated(state, jobs)
+        if accept.jobs:
+            outbox.evaluated += evaluated(state, accept.jobs)
         outbox.accepts.append(accept)
-        outbox.keys.append(state.key)
-        outbox.versions.append(version)
-        outbox.registers.append(register)
-        size = len(state.key) + len(register) + ROW_BYTES
-        outbox.bytes += size
-        self._context.iteration_bytes += size
+        context = self._context
+        context.iteration_bytes += outbox.add_accept(
+            state.key, accept.version, accept.register, state.record, context.node
+        )
 
     def outbox(self, group: ReplicaSet, kind: int) -> Outbox:
-        """Return an outbox with room. Flushing a full one runs the local vote, which can re-enter the proposer."""
-        outbox = self._outbox_used
-        if outbox is None or outbox.group is not group or outbox.kind != kind:
-            outbox = self.outboxes.get((group, kind))
-        if outbox is not None and outbox.bytes > self._context.capacity.batch_bytes:
+        """Return an outbox with room. A full one waits for `flush` with the others."""
+        outbox = self._filling.get((group, kind))
+        if outbox is not None:
+            if outbox.bytes <= self._context.capacity.batch_bytes:
+                return outbox
             _BATCH_FULL.hit()
-            self.flush()
-            outbox = self.outboxes.get((group, kind))  # The local vote may have opened a new one.
-        if outbox is None:
-            outbox = self.outboxes[(group, kind)] = Outbox(group, kind)
-        self._outbox_used = outbox
+        outbox = self._filling[(group, kind)] = Outbox(group, kind)
+        self.outboxes.append(outbox)
         return outbox
 
     def _outbox_of(self, state: KeyState) -> Outbox:
         kind = LOCAL_FIRST if state.local_first else UNLOADED if state.record is None else PARALLEL
-        used = self._outbox_used
-        if (
-            used is not None
-            and used.group is state.group
-            and used.kind == kind
-            and used.bytes <= self._context.capacity.batch_bytes
-        ):
-            return used
         return self.outbox(state.group, kind)
 
     def preparing_bytes(self) -> int:
@@ -119,14 +141,10 @@ class Rounds:
         return self._context.iteration_bytes + sum(waiting)
 
     def flush(self) -> None:
-        """Send the outboxes."""
-        if not self.outboxes:
-            return
+        """Send the outboxes. Only `Proposer.advance` calls this, because the local vote can re-enter the proposer."""
         context = self._context
-        outboxes = self.outboxes
-        self.outboxes = {}
-        self._outbox_used = None
-        for outbox in outboxes.values():
+        outboxes, self.outboxes, self._filling = self.outboxes, [], {}
+        for outbox in outboxes:
             message, asked = outbox.seal(context.next_batch(), context.epoch)
             if not message.accept_keys and not message.prepare_keys:
                 continue
@@ -134,7 +152,7 @@ class Rounds:
             timing = context.timing
             wake = context.now + context.timeout(timing.local_first_s if local_first else timing.resend_s)
             batch = self.batches[message.number] = Batch(outbox, message, asked, context.now, wake)
-            self.counters["proposed_steps"] += len(message.accept_keys)
+            self._host.counters["proposed_steps"] += len(message.accept_keys)
             if local_first:
                 batch.unsent = message
                 self._vote(message)
@@ -147,20 +165,143 @@ class Rounds:
             if self.voting and context.node in outbox.group.nodes:
                 self._vote(message)
 
-    def send_deferred(self, batch: Batch, message: Proposals) -> None:
-        """Send initial-ballot Accepts to the peers, now that the local vote is durable."""
+    # Counting replies.
+
+    def on_promised(self, sender: int, message: Promised) -> None:
+        """Count a replica's promises."""
+        batch = self.batches.get(message.number)
+        if batch is None:
+            return
+        if message.floor:
+            self._context.note_floor(ballots.ballot_of(message.floor))
+        start = message.start
+        end = start + len(message.accepted)
+        refused = {refusal.key for refusal in message.exceptions} if message.exceptions else ()
+        if batch.fast_prepares is not None:
+            self._host.fast_path.on_promised(batch, sender, message)
+        for index, (state, ballot) in batch.asked_between(start, end):
+            if not state.is_preparing(ballot) or state.key in refused:
+                continue
+            accepted, register = message.accepted[index - start], message.registers[index - start]
+            if state.add_promise(sender, accepted, register, message.floor, message.time_floor):
+                self._host.on_prepared(state)
+        for refusal in message.exceptions:
+            self._refused(batch, refusal, sender)
+        if not batch.has_steps and end >= len(batch.prepare_keys):
+            # No Accepted follows a batch of Prepares only.
+            if batch.acks.add(sender):
+                self._context.record_round_trip(batch.sent_at)
+            if batch.acks.is_unanimous():
+                self._end(batch)
+
+    def on_accepted(self, sender: int, message: Accepted) -> bool:
+        """Count an acknowledgement. Returns False if the batch is unknown."""
+        batch = self.batches.get(message.number)
+        if batch is None:
+            return False
+        if batch.acks.has_vote(sender):
+            return True
+        if batch.unsent is not None and sender != self._context.node:
+            return True  # The batch has not been sent to peers.
+        for refusal in message.exceptions:
+            self._refused(batch, refusal)
+        is_chosen = batch.acks.add(sender)
+        if batch.unsent is not None and not self._release_deferred(batch, batch.unsent):
+            return True
+        if is_chosen:
+            self._context.record_round_trip(batch.sent_at)
+            if batch.fast_accepts is not None:
+                self._host.fast_path.on_chosen(batch)
+            for accept in batch.accepts:
+                if accept.state is not None:
+                    self._host.on_chosen(accept.state, accept)
+        if batch.acks.is_unanimous():
+            self._end(batch)
+        return True
+
+    def on_refused(self, sender: int, message: Refused) -> None:
+        """Handle refusals that were sent ahead of the full reply."""
+        batch = self.batches.get(message.number)
+        if batch is not None:
+            for refusal in message.exceptions:
+                self._refused(batch, refusal)
+
+    def _refused(self, batch: Batch, refusal: Refusal, durable_at: int | None = None) -> None:
+        """Handle one refusal. `durable_at` is the sender, if its promises for this batch are already on disk."""
+        record = self._records.resident.get(refusal.key)
+        if (
+            record is not None
+            and record.fast_batch is not None
+            and record.fast_batch in (batch.fast_accepts, batch.fast_prepares)
+        ):
+            self._host.fast_path.demote((record,))
+        accept = batch.accept(refusal.key)
+        if accept is not None and (holding := accept.state) is not None:
+            if refusal.promised > holding.ballot or refusal.by_floor:
+                self._host.on_preempted(holding, refusal.promised, refusal.by_floor)
+            elif refusal.promised == holding.ballot:
+                # A replica holds steps of this node's ballot that this node has no record of.
+                raise errors.StorageError(
+                    f"this node's disk has lost writes to key {holding.key[:64]!r} that other replicas have. "
+                    "Keep the node stopped and replace it (docs/guides/replace-a-node.md)."
+                )
+        elif (asked := batch.prepared(refusal.key)) is not None:
+            state, ballot = asked
+            if not state.is_preparing(ballot):
+                return
+            if refusal.promised > ballot or refusal.by_floor:
+                self._host.on_preempted(state, refusal.promised, refusal.by_floor)
+            elif durable_at is not None and not state.promises.has_vote(durable_at):
+                # The replica promised this ballot earlier, and that reply was lost.
+                self._host.renew_ballot(state)
+
+    def _end(self, batch: Batch) -> None:
+        """Retire a batch that every replica has answered. Parts of their promises may have been lost."""
+        del self.batches[batch.number]
+        if batch.fast_prepares is not None:
+            self._host.fast_path.give_up_prepares(batch)
+
+    def _release_deferred(self, batch: Batch, message: Proposals) -> bool:
+        """Send initial-ballot Accepts after the local commit. Returns False if all were preempted meanwhile."""
         context = self._context
+        batch.unsent = None
+        # Leave out keys that the local acceptor has since promised to another node.
+        if batch.fast_accepts is not None:
+            batch.fast_accepts.local_first = False
+            initial = ballots.initial_ballot(context.node)
+            self._host.fast_path.demote(
+                [record for record in batch.fast_accepts.records() if record.promised > initial]
+            )
+        for accept in batch.accepts:
+            state = accept.state
+            if state is not None and state.record is not None and state.record.promised > state.ballot:
+                self._host.on_preempted(state, state.record.promised, False)
+        states = [accept.state for accept in batch.accepts if accept.state is not None]
+        lost = len(batch.accepts) - len(states)
+        if lost == len(batch.keys):
+            del self.batches[batch.number]
+            return False
+        if lost:
+            message = batch.unchosen()
+        self._initial.record_commit_latency(batch.sent_at)
         batch.wake = context.now + context.timeout(context.timing.resend_s)
         for node in batch.group.nodes:
             if node != context.node:
                 context.send(node, message)
                 batch.sent_at = context.now
+        for state in states:
+            state.end_local_first()
+            if state.waiting or state.forwarded:
+                self._host.schedule(state)
+        return True
+
+    # Retransmission.
 
     def clear(self) -> None:
         """Forget all batches, sent or not."""
-        self.batches, self.outboxes, self._outbox_used = {}, {}, None
+        self.batches, self.outboxes, self._filling = {}, [], {}
 
-    def peer_returned(self, peer: int) -> None:
+    def peer_up(self, peer: int) -> None:
         """Make every batch that the peer has not answered due for retransmission."""
         now = self._context.now
         for batch in self.batches.values():
@@ -169,11 +310,8 @@ class Rounds:
                 if batch.fast_prepares is not None:
                     batch.fast_prepares.wake = now
 
-    def resend(self, give_up: Callable[[Batch], None]) -> None:
-        """Retransmit unchosen Accepts and retire old batches.
-
-        `give_up` receives each initial-ballot batch whose local vote is overdue.
-        """
+    def resend(self) -> None:
+        """Retransmit unchosen Accepts, retire old batches, and give up initial ballots whose local vote is overdue."""
         context = self._context
         now = context.now
         finished = []
@@ -201,7 +339,7 @@ class Rounds:
                 continue  # Retried at the next tick.
             batch.attempt += 1
             batch.wake = now + context.timeout(context.timing.resend_s, batch.attempt)
-            self.counters["resends"] += 1
+            self._host.counters["resends"] += 1
             for node in lagging:
                 if node in context.up and not self._detector.is_in_transit(node, batch.sent_to_at(node)):
                     batch.resent(node, now)
@@ -212,7 +350,7 @@ class Rounds:
         for number in finished:
             del self.batches[number]
         for batch in given_up:
-            give_up(batch)
+            self._host.give_up_initial(batch)
         for message in votes:
             # The local acceptor drops requests under backpressure, so it needs retransmissions too.
             self._vote(message)

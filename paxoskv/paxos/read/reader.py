@@ -15,6 +15,7 @@ from paxoskv.core.results import Result
 from paxoskv.paxos import ballot as ballots
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.forward.outbox import split_by_size
@@ -145,7 +146,7 @@ class KeyRead:
             self.reader.retry(self, take=refusal.by_floor)
 
 
-class Reader:
+class Reader(Component):
     """Coordinates this node's quorum reads."""
 
     def __init__(
@@ -244,7 +245,7 @@ class Reader:
         if batch.found:
             versions, batch.own = map(list, zip(*map(batch.found.__getitem__, batch.keys), strict=True))
         else:
-            versions, batch.own = self._acceptor.read(batch.keys)
+            versions, batch.own = self._acceptor.store.read(batch.keys)
         batch.floor = max(batch.floor, self._acceptor.floor)
         self._answered(batch, self._context.node, tuple(versions))
 
@@ -262,7 +263,7 @@ class Reader:
         records = self._acceptor.records
         missing = [key for key in batch.keys if key not in batch.found]
         here = missing if records.complete else [key for key in missing if key in records.resident]
-        batch.found.update(zip(here, zip(*self._acceptor.read(here), strict=True), strict=True))
+        batch.found.update(zip(here, zip(*self._acceptor.store.read(here), strict=True), strict=True))
         return len(here) == len(missing)
 
     def on_versions(self, sender: int, message: Versions) -> None:
@@ -543,7 +544,7 @@ class Reader:
             if node in context.up:
                 context.send(node, Reads(batch.number, batch.keys, context.epoch))
         if context.node in batch.answers and self._acceptor.records.has(batch.keys):
-            self._answered(batch, context.node, tuple(self._acceptor.read(batch.keys)[0]))
+            self._answered(batch, context.node, tuple(self._acceptor.store.read(batch.keys)[0]))
 
     def _forget_expired(self, before: float) -> None:
         """Drop entries of `_expired` that are older than `before`."""
@@ -553,7 +554,7 @@ class Reader:
                 return
             del self._expired[key]
 
-    def restart(self) -> None:
+    def map_changed(self) -> None:
         """Discard all replies and read repairs after a change of map, and read again under the new one (M3)."""
         unanswered = [wanted for pending in self.pending.values() for wanted in pending.wanted.values()]
         for batch in self._batches.values():
@@ -562,7 +563,7 @@ class Reader:
         for operation in [operation for wanted in unanswered for operation in wanted if not operation.done]:
             self.submit(operation, self._acceptor.records.has((operation.key,)))
 
-    def peer_returned(self, peer: int) -> None:
+    def peer_up(self, peer: int) -> None:
         """Make every read that the peer has not answered due for retransmission."""
         for batch in self._batches.values():
             if peer not in batch.answers:

@@ -17,6 +17,7 @@ from paxoskv.core.results import Result
 from paxoskv.core.scan import FEW_KEYS, LocalPages, PageBuilder, ScanOperation
 from paxoskv.paxos import register as registers
 from paxoskv.paxos.acceptor import Acceptor
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import SLOT_UNREACHABLE, Context
 from paxoskv.paxos.messages import Page, Pages
 from paxoskv.paxos.records import head, parse
@@ -42,7 +43,7 @@ class _Scan:
         self.attempt = 0
 
 
-class Scanner:
+class Scanner(Component):
     """Coordinates this node's scans and serves pages to peers."""
 
     def __init__(
@@ -92,7 +93,7 @@ class Scanner:
                 operation.key, operation.end, operation.limit, operation.keys_only, lambda *page: self._own(scan, *page)
             )
 
-    def restart(self) -> None:
+    def map_changed(self) -> None:
         """Discard all pages after a change of map, and ask again under the new one (M3)."""
         scans, self._scans = self._scans, {}
         for scan in scans.values():
@@ -120,7 +121,7 @@ class Scanner:
             own: dict[bytes, bytes] = {}
             size = 0
             page_bytes = self._context.capacity.page_bytes
-            durable = zip(*self._acceptor.read([key for key in keys if key in resident], use=False), strict=True)
+            durable = zip(*self._acceptor.store.read([key for key in keys if key in resident], use=False), strict=True)
             for key in keys:
                 if size > page_bytes:
                     following = key
@@ -228,6 +229,7 @@ class Scanner:
     def tick(self) -> None:
         """Retransmit overdue requests and fail scans that are past their deadline."""
         now = self._context.now
+        self._pages.tick(now)
         for scan in list(self._scans.values()):
             if scan.operation.deadline <= now:
                 del self._scans[scan.number]

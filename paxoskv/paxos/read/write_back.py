@@ -6,6 +6,7 @@ They duplicate what the version's owner sent, so they need no new ballot and pre
 from collections.abc import Callable
 from typing import Protocol
 
+from paxoskv.paxos.component import Component
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.failure_detector import FailureDetector
 from paxoskv.paxos.messages import Accepted, Proposals, Refusal
@@ -31,7 +32,7 @@ class _Queue:
         self.bytes = 0
 
 
-class WriteBack:
+class WriteBack(Component):
     """Batches write-backs by replica and routes the replies."""
 
     def __init__(self, context: Context, detector: FailureDetector, vote: Callable[[Proposals], None]) -> None:
@@ -97,7 +98,7 @@ class WriteBack:
         last = self._last_sent.get(node, 0)
         return last in self._sent and self._detector.is_in_transit(node, self._sent[last][1])
 
-    def clear(self) -> None:
+    def map_changed(self) -> None:
         """Forget all write-backs, sent or not."""
         self.queues, self._sent = {}, {}
 

@@ -70,16 +70,17 @@ class RecoveryCheck:
 
     def _compare(self, live: PaxosEngine, recovered: PaxosEngine) -> None:
         acceptor, crash = live.acceptor, f"a crash of node {live.node} would"
-        assert recovered.acceptor.floor >= acceptor.floor_at(acceptor.durable), f"(C1) {crash} lower its floor"
+        floor = acceptor.store.floor_at(acceptor.store.durable)
+        assert recovered.acceptor.floor >= floor, f"(C1) {crash} lower its floor"
         stale_slots = recovered.maps.stale_slots
         for key in sorted({*self._disk.records, *live.records.resident, *recovered.records.resident} - {FLOOR_KEY}):
             if stale_slots >> key_slot(key) & 1:
                 continue  # A checkpoint may be ahead of the purge.
             before, after = self._record(live, key), self._record(recovered, key)
-            vote = acceptor.read([key], use=False)[0][0] if key in live.records.resident else before.accepted
+            vote = acceptor.store.read([key], use=False)[0][0] if key in live.records.resident else before.accepted
             assert after.accepted >= vote, f"(D1) {crash} lose its vote {show_version(vote)} on {key!r}"
             assert after.accepted <= max(vote, before.accepted), f"{crash} bring back a deleted vote on {key!r}"
-            if key in live.records.resident and before.sequence <= acceptor.durable:
+            if key in live.records.resident and before.sequence <= acceptor.store.durable:
                 assert after.promised >= before.promised, f"(A1) {crash} lose its promise on {key!r}"
 
 

@@ -17,7 +17,6 @@ from msgspec.structs import astuple
 
 from paxoskv.core.cluster.map import ClusterMap
 from paxoskv.core.cluster.quorum import Tally
-from paxoskv.paxos.acceptor import Acceptor
 from paxoskv.paxos.context import Context
 from paxoskv.paxos.durability import Durability
 from paxoskv.paxos.engine import PaxosEngine
@@ -45,11 +44,13 @@ from paxoskv.paxos.messages import (
 )
 from paxoskv.paxos.move.coordinator import MoveCoordinator
 from paxoskv.paxos.propose.batch import Batch
-from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
+from paxoskv.paxos.propose.evaluate import ForwardedRequest
+from paxoskv.paxos.propose.key_state import KeyState
 from paxoskv.paxos.propose.rounds import Rounds
 from paxoskv.paxos.read.reader import KeyRead, ReadBatch, Reader
 from paxoskv.paxos.read.write_back import WriteBack
 from paxoskv.paxos.records import Record
+from paxoskv.paxos.vote_store import VoteStore
 from paxoskv.sim.explore.canonical import Naming, Walk, attribute_names, digest, history
 from paxoskv.wire import paxos, peer
 
@@ -75,7 +76,10 @@ _IGNORED: Final = frozenset(
         "_checkpoint_due",
         "_cleared",
         "_clock",
+        "_components",
         "_context",
+        "_durability",
+        "_store",
         "_counters",
         "_detector",
         "_write_back",
@@ -142,7 +146,6 @@ _IGNORED: Final = frozenset(
         "tombstones",
         "orphan_promises",
         "used",
-        "votes",
         "writing",
     )
 )
@@ -154,7 +157,7 @@ class Form:
     __slots__ = ("durable", "numbers", "own", "template")
 
     def __init__(self, number: int, engine: PaxosEngine, names: Naming) -> None:
-        self.durable = engine.acceptor.durable
+        self.durable = engine.acceptor.store.durable
         self.own = frozenset(_own_numbers(engine))
         """Numbers of this node's outstanding requests."""
         walk = _Walk(number, self.durable, names)
@@ -447,9 +450,9 @@ _SPECIAL: Final[dict[tuple[type, str], _Special]] = {
     (KeyState, "forward_number"): _batch,
     (ForwardedRequest, "number"): lambda walk, owner, value: walk.relay(owner.origin, value),
     (TombstoneCollector, "_round"): _round,
-    (Acceptor, "_floors"): lambda walk, owner, value: tuple([(walk.late(row), floor) for row, floor in value]),
-    (Acceptor, "sequence"): _late,
-    (Acceptor, "durable"): lambda walk, owner, value: 0,
+    (VoteStore, "_floors"): lambda walk, owner, value: tuple([(walk.late(row), floor) for row, floor in value]),
+    (VoteStore, "sequence"): _late,
+    (VoteStore, "durable"): lambda walk, owner, value: 0,
     (Record, "sequence"): _late,
     (Record, "prior"): lambda walk, owner, value: walk.prior(value),
     (Durability, "_held"): lambda walk, owner, value: walk.held(value),

@@ -40,7 +40,7 @@ class PaxosWorld(World):
             stored=0,
         )
         engine.counters = engine.service.counters = Ignored()
-        engine.proposer.counters = engine.proposer.rounds.counters = Ignored()
+        engine.proposer.counters = Ignored()
         engine.reader.counters = Ignored()
         engine.handoff.counters = Ignored()
         return engine
