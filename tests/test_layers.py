@@ -3,6 +3,7 @@
 import ast
 import runpy
 import sys
+from functools import cache
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -51,7 +52,7 @@ ALLOWED = {
 }
 # These packages use no clock, global randomness or I/O.
 PURE = ("core", "paxos", "raft")
-# What may be imported there of others' modules: all of it, or these names.
+# Third-party and standard modules that they may import, whole or by these names.
 HARMLESS = {
     *(
         "array",
@@ -74,7 +75,7 @@ HARMLESS = {
 }
 HARMLESS_NAMES = {"random": {"Random"}, "sys": {"maxsize"}}
 # Builtins that do I/O, run dynamic code or vary between processes.
-WORLDLY = {"open", "input", "print", "breakpoint", "exec", "eval", "compile", "__import__", "hash", "id"}
+IMPURE_BUILTINS = {"open", "input", "print", "breakpoint", "exec", "eval", "compile", "__import__", "hash", "id"}
 
 
 def layer_of(module: str) -> str:
@@ -97,6 +98,7 @@ def running(tree: ast.AST) -> list[ast.AST]:
     return [node for node in ast.walk(tree) if id(node) not in typing_only]
 
 
+@cache
 def imports(path: Path) -> set[str]:
     """Modules that a file imports at run time, by their full names."""
     found: set[str] = set()
@@ -111,11 +113,11 @@ def imports(path: Path) -> set[str]:
 
 
 def reached(source: str) -> set[str]:
-    """What a text reaches of the world, directly."""
+    """Return the clocks, global randomness and I/O that the source uses directly."""
     nodes = running(ast.parse(source))
     found: set[str] = set()
     partly: dict[str, str] = {}
-    """Modules of which some names are harmless, by what they are called here."""
+    """Modules with some harmless names, by their local alias."""
     for node in nodes:
         if isinstance(node, ast.Import):
             for alias in node.names:
@@ -133,10 +135,10 @@ def reached(source: str) -> set[str]:
     for node in nodes:
         if isinstance(node, ast.Call) and not node.args and ast.unparse(node.func).endswith("Random"):
             found.add("a generator without a seed")
-        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load) and node.id in WORLDLY:
+        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load) and node.id in IMPURE_BUILTINS:
             found.add(node.id)
         elif isinstance(node, ast.Name) and node.id in partly:
-            # Alone it is the module itself, which can be given to somebody as a generator.
+            # Without an attribute this is the module itself, which could be passed on as a generator.
             attribute = attributes.get(id(node), "")
             if attribute not in HARMLESS_NAMES[partly[node.id]]:
                 found.add(f"{partly[node.id]}.{attribute}")
@@ -223,7 +225,7 @@ def test_an_engine_uses_no_clock_global_randomness_or_io(package: str) -> None:
         "exec('import time')",
     ],
 )
-def test_what_reaches_the_world_is_noticed(source: str) -> None:
+def test_the_scan_finds_clocks_randomness_and_io(source: str) -> None:
     assert reached(source)
 
 
@@ -240,7 +242,7 @@ def test_what_reaches_the_world_is_noticed(source: str) -> None:
         "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    import asyncio",
     ],
 )
-def test_what_does_not_is_let_be(source: str) -> None:
+def test_the_scan_accepts_deterministic_code(source: str) -> None:
     assert not reached(source)
 
 
@@ -250,7 +252,7 @@ def test_nothing_imports_the_commands() -> None:
             assert not any(name.split(".")[:2] == ["paxoskv", "cli"] for name in imports(path)), path
 
 
-def test_every_package_has_its_place_in_the_order() -> None:
+def test_every_package_is_assigned_to_a_layer() -> None:
     there = {path.name for path in PACKAGE.iterdir() if path.is_dir() and (path / "__init__.py").exists()}
     assert there - {"cli", "__pycache__"} <= set(ALLOWED)
 

@@ -1,16 +1,20 @@
 """The leaderless engine: one Paxos register per key, specified in docs/internals/protocol.md.
 
-Where to look:
+Start with `reference`: the whole protocol in one module, with the argument for why it is safe. The other modules
+implement it with batching and storage. docs/internals/architecture.md follows one put through them.
 
-    engine                wiring, and the interface to the driver
-    acceptor              the voting rules
-    durability            replies wait here until their promise or vote is on disk
-    propose.proposer      phases 1 and 2, and preemption
-    propose.votes         a write is chosen
-    propose.evaluate      operations are applied, at most once
-    forward               contended writes go to the key's owner
-    read                  quorum reads and scans
-    admission, maintain   flow control and background work
+    reference                    implemented in                   which adds
+    Acceptor.prepare, accept     acceptor                         many keys per message, the floor
+    durable before replying      durability, vote_store           one journal row per iteration
+    Proposer.write               propose.proposer, key_state      queues, pipelining, backoff
+      its uncontended case       propose.fast_path                no per-key state
+    apply                        propose.evaluate                 expiry, result tables
+    Proposer._ask, is_chosen     propose.rounds                   batches, retransmission
+    results by version           propose.evaluations              results that another node computed
+    Proposer.read                read.reader, write_back          versions instead of registers, scans
+
+`engine` wires these together for the driver. The reference has no counterpart for `forward` (contended writes go to
+the key's owner), `admission` (flow control), `maintain` (repair and garbage collection), `move` and `feed` (watches).
 
 Terms:
 

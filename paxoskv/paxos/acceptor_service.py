@@ -1,4 +1,7 @@
-"""The acceptor's message handlers: load the records, apply the voting rules, journal, and reply once durable."""
+"""The acceptor's message handlers: load the records, apply the voting rules, journal, and reply once durable.
+
+This is the reference's `Acceptor.receive`, for batches and for records that may not be in memory.
+"""
 
 from collections.abc import Sequence
 from itertools import pairwise

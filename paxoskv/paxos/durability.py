@@ -1,6 +1,7 @@
 """Rule D1: no promise or vote is revealed before it is on disk, not even to the local proposer.
 
-An iteration's changes form one journal row. The driver writes it and reports the commit, which releases the replies.
+The reference assumes this rule; this module enforces it. An iteration's changes form one journal row. The driver writes
+it and reports the commit, which releases the replies.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""A key's register: the value that Paxos decides.
+"""A key's register: the value that Paxos decides. It is the reference's `Register`, plus a horizon and a result table.
 
 Acceptors store and send the bytes that the proposer encoded, and normally read only the flags. This saves decoding and
 memory, and makes (A3) a byte comparison. Empty bytes represent a key that was never written.
@@ -8,7 +8,7 @@ Layout, big-endian:
     flags       u8   0: absent, 1: present, 3: present with an expiry; plus 4 if there is a result table
     entries     u8   size of the deduplication table
     modified    u64
-    expires_at  u64  milliseconds since the epoch; 0: never
+    expires_at  u64  milliseconds since the Unix epoch; 0: never
     horizon     u64
     lineage          per entry: origin u8, number u64, version u64
     table            optional: length u16, then the results of retryable writes (`core.result_table`)

@@ -117,6 +117,7 @@ def course(seed: int, chained: bool) -> Iterator[object]:
         yield [(packet.target, packet.message) for packet in cluster.packets], [result for _, result in cluster.answers]
 
 
+@pytest.mark.extended
 def test_messages_match_the_general_path_under_faults() -> None:
     for seed in range(300):
         for without, chained in zip(course(seed, False), course(seed, True), strict=True):

@@ -231,6 +231,7 @@ def test_promises_go_though_their_records_take_long_to_read() -> None:
     assert counted(cluster, "proposed_steps")[0] >= 400
 
 
+@pytest.mark.extended
 def test_a_wave_of_orphaned_promises_waits_for_the_previous_one() -> None:
     cluster = started_with_promises(1000, (1,), tombstones=0)
     for key in cluster.nodes[1].disk.records:

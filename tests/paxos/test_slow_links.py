@@ -389,6 +389,7 @@ def test_a_replica_that_is_down_does_not_have_a_slow_one_sent_a_value_twice() ->
     assert links.sent_bytes < 4.1 * MEGABYTE, "one for each peer"
 
 
+@pytest.mark.extended
 def test_a_replica_behind_a_large_frame_does_not_keep_another_from_being_repaired() -> None:
     links = Links(0.0, nodes=5)
     cluster = links.cluster

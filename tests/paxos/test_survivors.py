@@ -115,6 +115,7 @@ def test_survivors_clients_see_no_error_and_wait_for_less_than_50_ms(fault: str,
         assert len(set(counted)) == len(counted), seed
 
 
+@pytest.mark.extended
 def test_a_slow_node_does_not_keep_keys_that_others_want() -> None:
     for seed in range(4):
         load = Load(seed, 3)

@@ -1,7 +1,7 @@
 """Anti-entropy: compares versions with the other replicas in the background (protocol.md section 9).
 
-Hints are bounded and lost on restart, so a write can stay on a bare majority until it is read. Each node therefore
-pages through its keys after a reconnect, after dropping hints, and periodically. Hinted handoff repairs the
+Handoff entries are bounded and lost on restart, so a write can stay on a bare majority until it is read. Each node
+therefore pages through its keys after a reconnect, after dropping entries, and periodically. Hinted handoff repairs the
 differences.
 """
 
@@ -67,7 +67,7 @@ class AntiEntropy(Component):
         """End keys of the pages that stop before the end of the key space."""
         self._theirs: dict[int, dict[bytes, int] | None] = {}
         """Each peer's versions; None until it replies."""
-        self._lost_hints = 0
+        self._lost_entries = 0
         self._requests = 0
         self._compared_at = 0.0
         self._wake = 0.0
@@ -99,8 +99,8 @@ class AntiEntropy(Component):
         context = self._context
         if self._wake > context.now:
             return
-        if self._handoff.lost_hints != self._lost_hints:
-            self._lost_hints = self._handoff.lost_hints
+        if self._handoff.lost_entries != self._lost_entries:
+            self._lost_entries = self._handoff.lost_entries
             self._due_at = 0.0
         if (self._start is None and self._due_at > context.now) or not (peers := self._peers()):
             return

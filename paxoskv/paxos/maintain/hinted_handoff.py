@@ -21,7 +21,7 @@ _RESENDS_STEP: Final = Probe("non-replica resends a missed write", "paxos")
 
 
 class HintedHandoff(Component):
-    """A bounded set of keys that each peer lacks. Anti-entropy and read repair cover dropped hints."""
+    """A bounded set of keys that each peer lacks. Anti-entropy and read repair cover dropped entries."""
 
     def __init__(
         self,
@@ -37,8 +37,8 @@ class HintedHandoff(Component):
         self._write_back = write_back
         self._load = load
         self._renew = renew
-        self.lost_hints = 0
-        """Number of hints for reachable peers that were dropped for lack of room."""
+        self.lost_entries = 0
+        """Number of entries for reachable peers that were dropped for lack of room."""
         self._behind: dict[int, dict[bytes, None]] = {}
         self._sent: dict[int, dict[bytes, int]] = {}
         """Keys and versions in flight, by peer."""
@@ -67,7 +67,7 @@ class HintedHandoff(Component):
                 continue
             if len(behind) >= context.capacity.repairs and key not in behind:
                 self.counters["repairs_dropped"] += 1
-                self.lost_hints += peer in context.up
+                self.lost_entries += peer in context.up
                 self._refused.pop((peer, key), None)
                 self._forget_step(peer, key)
             else:
@@ -90,7 +90,7 @@ class HintedHandoff(Component):
             self._steps_bytes -= len(kept[1])
 
     def behind(self, peer: int) -> int:
-        """Return the number of hints for the peer."""
+        """Return the number of entries for the peer."""
         return len(self._behind.get(peer, ()))
 
     def on_accepted(self, node: int, key: bytes) -> None:
@@ -109,7 +109,7 @@ class HintedHandoff(Component):
             return  # Only a replica can propose the value again.
         if len(self._refused) >= self._context.capacity.repairs:
             self.counters["repairs_dropped"] += 1
-            self.lost_hints += 1
+            self.lost_entries += 1
             return
         self._refused[node, key] = version, refusal.promised
         if refusal.by_floor:
@@ -129,7 +129,7 @@ class HintedHandoff(Component):
         self.add(peer, self._sent.pop(peer, ()))
 
     def map_changed(self) -> None:
-        """Drop all hints after a change of map. The anti-entropy pass that follows replaces them."""
+        """Drop all entries after a change of map. The anti-entropy pass that follows replaces them."""
         self._behind, self._sent, self._refused, self._later = {}, {}, {}, deque()
         self._steps, self._steps_bytes = {}, 0
 

@@ -1,4 +1,7 @@
-"""Tentative results that a coordinator keeps, by ballot, for an in-doubt operation (protocol.md section 5, B5)."""
+"""Tentative results that a coordinator keeps, by ballot, for an in-doubt operation (protocol.md section 5, B5).
+
+This is `results` in the reference's `Proposer.write`. It adds the results of owners that an operation was forwarded to.
+"""
 
 from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result

@@ -1,4 +1,7 @@
-"""The fast path for a write that is the only operation on its key.
+"""The fast path for a write that is the only operation on its key. Most writes take it.
+
+It implements the reference's `Proposer.write` for the case in which the first attempt succeeds, and adds no rule. It
+shares `evaluate`, the outbox's assertions and `rounds` with the general path.
 
 Such a write continues from the local record: immediately if this node owns the key or can use its initial ballot,
 otherwise once a quorum has promised and reported the same version. It needs no `KeyState`. It is one row of a batch,

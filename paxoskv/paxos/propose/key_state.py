@@ -1,7 +1,7 @@
 """The proposer's state machine for one key.
 
-It holds what the reference's proposer keeps in local variables: the ballot, the promises, the highest vote among them,
-and the operations in doubt. It adds ownership (many Accepts at one ballot), queues, and forwarding to another owner.
+It holds the state of the reference's `Proposer`: the round, the promises, and the tail, which is a `Draft` here. It
+adds queues of operations, several Accepts in flight, timers, and forwarding to another owner.
 
 Only `KeyState` writes its fields, and only these transitions change the phase:
 

@@ -1,8 +1,8 @@
 """The proposer: drives each key through the state machine in `key_state` (protocol.md sections 3 and 5).
 
-It implements the reference's proposer, which runs both phases for each operation, and adds three things:
+It implements the reference's `Proposer.write`, which handles one operation on one key at a time, and adds:
 
-- Ownership. After phase 1 a node keeps its ballot, and later writes need only an Accept.
+- Pipelining. An owner sends the next step without waiting for the last one to be chosen.
 - Batching. Events only schedule a key, and `advance` does the work at the end of the iteration. An owned key combines
   all queued operations into one Accept, and `on_chosen` answers them.
 - Forwarding. After `on_preempted`, unchosen operations are in doubt and go to the new owner, so proposers do not duel.

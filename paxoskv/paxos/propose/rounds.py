@@ -1,6 +1,6 @@
 """Sends Prepares and Accepts, counts the replies, and retransmits. This is where a write is found to be chosen.
 
-It implements the reference's two broadcasts and its majority rule, and adds batching. Each iteration sends one batch
+It implements the reference's `Proposer._ask` and `is_chosen`, and adds batching. Each iteration sends one batch
 per replica set. Replicas acknowledge a batch by number and name only the keys they refuse, so counting a vote takes
 constant time. A batch is kept until every replica has answered or hinted handoff takes over.
 """

@@ -1,8 +1,8 @@
 """Quorum reads: normally one round trip and no disk write (protocol.md section 4).
 
-Replicas report versions, not values. If a quorum reports the local version, the local register is the answer. Otherwise
-the reader fetches the highest version and writes it back to a quorum first. If that keeps failing, the read goes
-through the proposer.
+It implements the reference's `Proposer.read`, and adds batching and replies that carry versions, not values. If a
+quorum reports the local version, the local register is the answer. Otherwise the reader fetches the highest version and
+writes it back to a quorum first. If that keeps failing, the read goes through the proposer.
 """
 
 from collections.abc import Callable, Sequence

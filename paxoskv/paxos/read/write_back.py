@@ -1,6 +1,7 @@
 """Sends existing Accepts to individual replicas, for read repair and hinted handoff.
 
-They duplicate what the version's owner sent, so they need no new ballot and preempt no proposer.
+This is the write-back in the reference's `Proposer.read`, batched by replica. The Accepts duplicate what the version's
+owner sent, so they need no new ballot and preempt no proposer.
 """
 
 from collections.abc import Callable
