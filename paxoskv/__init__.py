@@ -51,7 +51,7 @@ if TYPE_CHECKING:
 else:
 
     def __getattr__(name: str) -> object:
-        """`sync` and `__version__`, when somebody asks: what finds the latter takes a sixth of a command's time."""
+        """Load `sync` and `__version__` lazily. Looking up the version takes a sixth of a short command's run time."""
         if name == "sync":
             return importlib.import_module("paxoskv.sync")
         if name != "__version__":

@@ -36,7 +36,7 @@ DEFECT = 70
 INTERRUPTED = 130
 _AS_JSON = "paxoskv.json"
 _JSON_VARIABLE = "PAXOSKV_JSON"
-_YES = ("1", "on", "t", "true", "y", "yes")  # The values that click reads as true.
+_TRUE_WORDS = ("1", "on", "t", "true", "y", "yes")  # The values that click reads as true.
 # Longer values are left out of error messages.
 _SHOWN_BYTES_MAX = 60
 
@@ -107,7 +107,7 @@ class _Group(click.Group):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         # Detect --json before parsing, so that usage errors are also reported as JSON.
         ctx.meta[_AS_JSON] = "--json" in itertools.takewhile(lambda arg: arg != "--", args) or (
-            os.environ.get(_JSON_VARIABLE, "").strip().lower() in _YES
+            os.environ.get(_JSON_VARIABLE, "").strip().lower() in _TRUE_WORDS
         )
         try:
             return super().parse_args(ctx, args)
@@ -133,10 +133,10 @@ class _Group(click.Group):
             raise
         except KeyboardInterrupt:
             if ctx.invoked_subcommand in _OFFLINE:
-                _end(INTERRUPTED, "interrupted", "the command did not finish", as_json, definite=True)
+                _fail(INTERRUPTED, "interrupted", "the command did not finish", as_json, definite=True)
             if ctx.invoked_subcommand in _READ_ONLY:
-                _end(INTERRUPTED, "interrupted", "no key was changed", as_json, definite=True)
-            _end(INTERRUPTED, "interrupted", "operations in flight may or may not have happened", as_json)
+                _fail(INTERRUPTED, "interrupted", "no key was changed", as_json, definite=True)
+            _fail(INTERRUPTED, "interrupted", "operations in flight may or may not have happened", as_json)
         except OSError as error:
             if as_json and not isinstance(error, BrokenPipeError):
                 _print_error("io", f"something could not be read or written: {error.strerror or error}", False)
@@ -147,10 +147,10 @@ class _Group(click.Group):
             # Python would exit with 1, which scripts read as an absent key.
             with ignore_output_errors():
                 traceback.print_exc()
-            _end(DEFECT, "defect", "this is a bug in paxoskv; please report it with the lines above", as_json)
+            _fail(DEFECT, "defect", "this is a bug in paxoskv; please report it with the lines above", as_json)
 
 
-def _end(code: int, name: str, message: str, as_json: bool, *, definite: bool = False) -> NoReturn:
+def _fail(code: int, name: str, message: str, as_json: bool, *, definite: bool = False) -> NoReturn:
     if as_json:
         _print_error(name, message, definite)
     say(f"{name}: {message}", err=True)
@@ -162,7 +162,7 @@ def _print_error(code: str, message: str, definite: bool = True) -> None:
 
 
 def json_option(help_text: str) -> Callable[[F], F]:
-    """--json, which also decides how errors are reported."""
+    """Add --json, which also decides how errors are reported."""
     return click.option("--json", "as_json", is_flag=True, envvar=_JSON_VARIABLE, help=help_text)
 
 
@@ -195,11 +195,11 @@ def make_console(*, stderr: bool = False) -> "Console":
     """Create a rich console that propagates BrokenPipeError instead of exiting with 1."""
     from rich.console import Console
 
-    class Ours(Console):
+    class PipeAwareConsole(Console):
         def on_broken_pipe(self) -> None:
             raise
 
-    return Ours(stderr=stderr)
+    return PipeAwareConsole(stderr=stderr)
 
 
 class Number(click.FloatRange):
@@ -314,7 +314,7 @@ def main() -> None:
 
     \b
     Quick start:
-        paxoskv demo                            # see a cluster survive
+        paxoskv demo                            # watch a cluster survive faults
         paxoskv cluster --nodes 3 --dir ./data  # run one on this machine
     and then, in another shell:
         paxoskv put greeting hello

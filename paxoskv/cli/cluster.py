@@ -15,7 +15,7 @@ import click
 
 from paxoskv.cli import how_to_call, json_option
 from paxoskv.cli.params import Keyword, Size, UserPath
-from paxoskv.cli.streams import do_not_wait_for_output, warn
+from paxoskv.cli.streams import discard_blocked_output, warn
 from paxoskv.core.engine import MODE_NAMES
 from paxoskv.core.errors import ConfigurationError, PaxosKVError
 from paxoskv.server import config
@@ -145,7 +145,7 @@ def cluster(
     def on_signal(number: int, frame: FrameType | None) -> None:
         nonlocal stopping
         stopping = True
-        do_not_wait_for_output()
+        discard_blocked_output()
 
     signal.signal(signal.SIGTERM, on_signal)
     signal.signal(signal.SIGINT, on_signal)
@@ -185,13 +185,13 @@ def cluster(
             asyncio.run(setup.add_admin())
         if not stopping:
             _report_all_ready(as_json, local, environment if setup else None)
-        gone: set[int] = set()
+        exited_nodes: set[int] = set()
         while not stopping:
             time.sleep(_POLL_S)
-            for number in [number for number in local.nodes if number not in gone]:
+            for number in [number for number in local.nodes if number not in exited_nodes]:
                 if (code := local.nodes[number].process.poll()) is not None and not stopping:
-                    gone.add(number)
-                    _report_ended(as_json, local, number, code, client_variables())
+                    exited_nodes.add(number)
+                    _report_exit(as_json, local, number, code, client_variables())
         _report(as_json, "stopping", event="stopping")
     finally:
         local.stop_all()
@@ -270,7 +270,7 @@ def _report_all_ready(as_json: bool, local: launcher.LocalCluster, environment: 
     )
 
 
-def _report_ended(
+def _report_exit(
     as_json: bool, local: launcher.LocalCluster, number: int, code: int, variables: Mapping[str, str]
 ) -> None:
     members = None

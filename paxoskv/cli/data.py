@@ -15,7 +15,7 @@ import click
 
 from paxoskv import sync
 from paxoskv.cli import NOT_THERE, Number, json_option, value_fields
-from paxoskv.cli.streams import answers
+from paxoskv.cli.streams import printing_result
 from paxoskv.client.arguments import TTL_S_MAX
 from paxoskv.client.blocking import BlockingClient
 from paxoskv.client.credentials import CA_VARIABLE, PASSWORD_VARIABLE, USER_VARIABLE
@@ -96,9 +96,10 @@ class _ValueCommand(click.Command):
             if argument == "-h":
                 raise click.UsageError("For help use --help. The value -h must follow all options and a --.", ctx)
             if name.startswith("--") and name not in known:
-                hint = "".join(f" Did you mean {other}?" for other in difflib.get_close_matches(name, known, 1))
+                advice = "".join(f" Did you mean {other}?" for other in difflib.get_close_matches(name, known, 1))
                 raise click.UsageError(
-                    f"No such option {name!r}.{hint} A value that begins with -- must follow all options and a --.", ctx
+                    f"No such option {name!r}.{advice} A value that begins with -- must follow all options and a --.",
+                    ctx,
                 )
         return super().parse_args(ctx, args)
 
@@ -113,7 +114,7 @@ def _arguments(*texts: str) -> list[bytes]:
     Call this before connecting, so that a slow pipe does not hold a connection open.
     """
     if texts.count(_STDIN) > 1:
-        raise click.UsageError("standard input can be only one of the arguments: give - once")
+        raise click.UsageError("only one argument can be read from standard input; give - once")
     # Python decoded the arguments reversibly with the file system encoding.
     encoding = sys.getfilesystemencoding()
     return [_read_stdin() if text == _STDIN else text.encode(encoding, "surrogateescape") for text in texts]
@@ -127,7 +128,7 @@ def _read_stdin() -> bytes:
 
 
 def _print(options: dict[str, Any], fields: dict[str, Any], text: str | None = None) -> None:
-    with answers():
+    with printing_result():
         if options["as_json"]:
             click.echo(json.dumps(fields))
         elif text is not None:
@@ -148,7 +149,7 @@ def _print_value(options: dict[str, Any], value: bytes | None, fields: dict[str,
         sys.stdout.buffer.flush()
 
 
-def _absent(name: bytes, options: dict[str, Any]) -> None:
+def _exit_absent(name: bytes, options: dict[str, Any]) -> None:
     if not options["as_json"]:
         click.echo(f"{escaped(name)} is absent", err=True)
     raise SystemExit(NOT_THERE)
@@ -184,7 +185,7 @@ _IF_VERSION = click.option(
 )
 
 
-def _lifetime_options(command: F) -> F:
+def _ttl_options(command: F) -> F:
     """Add --ttl and --keep-ttl."""
     ttl = click.option(
         "--ttl",
@@ -212,14 +213,14 @@ def get(key: str, **options: Any) -> None:
         value, version = kv.get(name)
     _print_value(options, value, {"version": version, "found": value is not None})
     if value is None:
-        _absent(name, options)
+        _exit_absent(name, options)
 
 
 @click.command(short_help="Set a key.", cls=_ValueCommand)
 @click.argument("key")
 @click.argument("value")
 @_IF_VERSION
-@_lifetime_options
+@_ttl_options
 @connection_options
 def put(key: str, value: str, if_version: int | None, ttl: float | None, keep_ttl: bool, **options: Any) -> None:
     """Set KEY to VALUE, or to standard input if VALUE is -, and print its new version.
@@ -228,8 +229,8 @@ def put(key: str, value: str, if_version: int | None, ttl: float | None, keep_tt
     Examples:
         paxoskv put greeting hello
         paxoskv put photo - < photo.jpg
-        paxoskv put lock mine --if-version 0  # only if nobody has it
-        paxoskv put session/7 ada --ttl 30m   # gone after half an hour
+        paxoskv put lock mine --if-version 0  # only if the key is absent
+        paxoskv put session/7 ada --ttl 30m   # expires after 30 minutes
         paxoskv put note -- --really--        # a value that begins with --
     """
     name, data = _arguments(key, value)
@@ -254,13 +255,13 @@ def expire(key: str, ttl: float, if_version: int | None, **options: Any) -> None
     (name,) = _arguments(key)
     with _client(options) as kv:
         version = kv.expire(name, ttl, if_version=if_version)
-    _print_lifetime_set(options, name, version)
+    _print_ttl_change(options, name, version)
 
 
-def _print_lifetime_set(options: dict[str, Any], name: bytes, version: int) -> None:
+def _print_ttl_change(options: dict[str, Any], name: bytes, version: int) -> None:
     _print(options, {"version": version, "found": version != 0}, str(version) if version else None)
     if not version:
-        _absent(name, options)
+        _exit_absent(name, options)
 
 
 @click.command(short_help="Remove a key's time to live.")
@@ -277,7 +278,7 @@ def persist(key: str, if_version: int | None, **options: Any) -> None:
     (name,) = _arguments(key)
     with _client(options) as kv:
         version = kv.persist(name, if_version=if_version)
-    _print_lifetime_set(options, name, version)
+    _print_ttl_change(options, name, version)
 
 
 @click.command(short_help="Print a key's remaining time to live.")
@@ -299,7 +300,7 @@ def ttl(key: str, **options: Any) -> None:
         return
     _print(options, {"seconds": None, "found": seconds is not None})
     if seconds is None:
-        _absent(name, options)
+        _exit_absent(name, options)
     if not options["as_json"]:
         click.echo(f"{escaped(name)} does not expire", err=True)
     raise SystemExit(NOT_THERE)
@@ -341,10 +342,10 @@ def scan(prefix: str, keys_only: bool, limit: int | None, **options: Any) -> Non
 
 def escaped(data: bytes) -> str:
     """Escape unprintable bytes and backslashes, giving one unambiguous line."""
-    return "".join(map(_shown, data.decode(errors="surrogateescape")))
+    return "".join(map(_escape_character, data.decode(errors="surrogateescape")))
 
 
-def _shown(character: str) -> str:
+def _escape_character(character: str) -> str:
     if character == "\\":
         return "\\\\"
     if character.isprintable():
@@ -369,14 +370,14 @@ def delete(key: str, if_version: int | None, **options: Any) -> None:
         found = kv.delete(name, if_version=if_version)
     _print(options, {"version": 0, "found": found})
     if not found:
-        _absent(name, options)
+        _exit_absent(name, options)
 
 
 @click.command(short_help="Compare and set a value.", cls=_ValueCommand)
 @click.argument("key")
 @click.argument("values", nargs=-1, required=True, metavar="EXPECTED VALUE")
 @click.option("--absent", is_flag=True, help="Require KEY to be absent. Omit EXPECTED.")
-@_lifetime_options
+@_ttl_options
 @connection_options
 def cas(key: str, values: tuple[str, ...], absent: bool, ttl: float | None, keep_ttl: bool, **options: Any) -> None:
     """Set KEY to VALUE if its value is EXPECTED, and print the new version. Otherwise exit with 1.
@@ -443,7 +444,7 @@ def append(key: str, suffix: str, **options: Any) -> None:
 @click.command(short_help="Set a key and print its previous value.", cls=_ValueCommand)
 @click.argument("key")
 @click.argument("value")
-@_lifetime_options
+@_ttl_options
 @connection_options
 def swap(key: str, value: str, ttl: float | None, keep_ttl: bool, **options: Any) -> None:
     """Set KEY to VALUE, or to standard input if VALUE is -, and print the raw previous value.
@@ -458,5 +459,5 @@ def swap(key: str, value: str, ttl: float | None, keep_ttl: bool, **options: Any
     name, data = _arguments(key, value)
     with _client(options) as kv:
         old, version = kv.swap(name, data, ttl=ttl, keep_ttl=keep_ttl)
-    with answers():
+    with printing_result():
         _print_value(options, old, {"version": version, "found": old is not None})

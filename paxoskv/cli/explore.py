@@ -1,4 +1,4 @@
-"""`paxoskv explore`: every interleaving of a few operations."""
+"""`paxoskv explore`: model-checks every interleaving of a few operations."""
 
 import json
 import sys
@@ -17,10 +17,10 @@ _NODES_MAX = 5
 _EXAMPLES = "1: incr a; 2: incr a"
 
 
-def _operations(
+def _parse_operations(
     context: click.Context, parameter: click.Parameter, text: str
 ) -> tuple[tuple[int, tuple[int, bytes, bytes | int | None, bytes | int | None]], ...]:
-    """`1: incr a; 2: cas a new if old` as (node, request) pairs."""
+    """Parse `1: incr a; 2: cas a new if old` into (node, request) pairs."""
     from paxoskv.check.history import KINDS
     from paxoskv.core import operations
 
@@ -57,7 +57,7 @@ def _operations(
     return tuple(found)
 
 
-def _members(context: click.Context, parameter: click.Parameter, text: str) -> tuple[int, ...]:
+def _parse_members(context: click.Context, parameter: click.Parameter, text: str) -> tuple[int, ...]:
     node_id: click.ParamType[Any] = click.IntRange(1, _NODES_MAX)
     return tuple(sorted({node_id.convert(word, parameter, context) for word in text.split(",") if word.strip()}))
 
@@ -68,7 +68,7 @@ def _members(context: click.Context, parameter: click.Parameter, text: str) -> t
     "--operations",
     default=_EXAMPLES,
     show_default=True,
-    callback=_operations,
+    callback=_parse_operations,
     help="Client operations as NODE: KIND KEY [VALUE] [if VALUE], separated by semicolons.",
 )
 @click.option("--nodes", type=click.IntRange(1, _NODES_MAX), default=3, show_default=True, help="Number of nodes.")
@@ -117,7 +117,7 @@ def _members(context: click.Context, parameter: click.Parameter, text: str) -> t
     "--move-to",
     metavar="ID,...",
     default="",
-    callback=_members,
+    callback=_parse_members,
     help="Start near the end of a move to these members, and race its finish against aborts.",
 )
 @click.option(

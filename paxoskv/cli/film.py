@@ -157,10 +157,10 @@ def _progress(as_json: bool) -> Iterator[Callable[[int], None]]:
             click.echo("\r\x1b[K", err=True, nl=False)
 
 
-def _refuse(sentence: str, as_json: bool) -> NoReturn:
+def _refuse(message: str, as_json: bool) -> NoReturn:
     if as_json:
-        click.echo(json.dumps({"error": "not-a-film", "definite": True, "message": sentence}))
-    click.echo(f"Error: {sentence}", err=True)
+        click.echo(json.dumps({"error": "not-a-film", "definite": True, "message": message}))
+    click.echo(f"Error: {message}", err=True)
     raise SystemExit(BAD_USAGE)
 
 

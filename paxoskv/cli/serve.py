@@ -221,7 +221,7 @@ def serve(
     """
     # Until the node installs its own handlers, there is nothing to clean up.
     for each in shutdown_signals():
-        signal.signal(each, _leave)
+        signal.signal(each, _exit_now)
     check_asserts()
     # This import is slow, so it follows the signal handlers.
     from paxoskv.client.members import ask_to_join
@@ -277,12 +277,12 @@ def serve(
     if warning := startup.data_setting.expand().warning:
         warn(warning)
     # Closing the loop also starts a thread, so this wraps the whole run.
-    with resources.threads_explained():
+    with resources.explain_thread_errors():
         code = loops.run(lambda: process.serve(startup, options, ask_to_join))
     raise SystemExit(code)
 
 
-def _leave(number: int, frame: FrameType | None) -> NoReturn:
+def _exit_now(number: int, frame: FrameType | None) -> NoReturn:
     # SystemExit could be swallowed during an import, for example in a weakref callback, and the node would keep
     # running.
     os._exit(0)

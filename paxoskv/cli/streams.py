@@ -25,7 +25,7 @@ def repair_standard_streams() -> None:
         try:
             os.fstat(number)
         except OSError:
-            os.open(os.devnull, flags)  # Gets the lowest number that is free, which is this one.
+            os.open(os.devnull, flags)  # open() returns the lowest free descriptor, which is `number`.
     if sys.stdin is None:
         sys.stdin = open(0, encoding="utf-8", closefd=False)  # noqa: SIM115
     if sys.stdout is None:
@@ -43,7 +43,7 @@ def _mute(stream: TextIO) -> None:
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
-def do_not_wait_for_output() -> None:
+def discard_blocked_output() -> None:
     """Discard standard output if writing to it would block. For use in signal handlers."""
     with contextlib.suppress(OSError, ValueError):
         if not select.select([], [sys.stdout], [], 0)[1]:
@@ -79,7 +79,7 @@ def output_errors() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def answers() -> Iterator[None]:
+def printing_result() -> Iterator[None]:
     """If printing a result fails, report that the operation itself succeeded."""
     try:
         yield

@@ -117,7 +117,7 @@ class Options:
     rejoin: bool = False
     """Join under a new id if the peers know this id with another data directory, and this one has never voted."""
     peer_routes: dict[str, str] = field(default_factory=dict)
-    """By peer address: a proxy to dial instead. `paxoskv verify` injects network faults there."""
+    """Maps a peer address to a proxy to dial instead. `paxoskv verify` injects network faults there."""
     base_capacity: Capacity = field(default_factory=Capacity)
     """The limits that no option sets. The simulator shrinks them."""
     script_worker: "Worker | None" = None
@@ -210,14 +210,14 @@ def _check_distinct(nodes: list[NodeConfig]) -> None:
 
 
 def _address(text: str, what: str) -> Address:
-    """Raises ConfigurationError, which names `what`."""
+    """Parse an address. Raises ConfigurationError, which names the setting `what`."""
     try:
         return Address.parse(text)
     except ValueError as error:
         raise ConfigurationError(f"{what} is {text!r}; {error}") from None
 
 
-# The options of `paxoskv serve`, by what they override.
+# Maps each address setting to the `paxoskv serve` option that overrides it.
 _OPTIONS = {
     "client": "advertise-client",
     "peer": "advertise-peer",

@@ -1,4 +1,4 @@
-"""The part of a heartbeat from which nodes work out the cluster time (`server.peers.cluster_time`). Times are in ms."""
+"""The part of a heartbeat from which nodes estimate the cluster time (`server.peers.cluster_time`). Times are in ms."""
 
 from typing import Annotated
 

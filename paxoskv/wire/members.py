@@ -81,7 +81,7 @@ class ChangeRequest(Struct, frozen=True):
 
 
 class Transfer(Struct, frozen=True):
-    """What a move means for one node, in slots."""
+    """How many slots one node has before a move, and how many it gains and loses."""
 
     node: int
     before: int

@@ -84,7 +84,7 @@ class PeerHello(Extensible, frozen=True):
     mode: _Name
     cluster: str
     epoch: int
-    """The epoch in the node's cluster.toml."""
+    """The file epoch of the node's cluster.toml."""
     node: _NodeId
     incarnation: Annotated[int, Meta(gt=0, lt=2**24)]
     process_nonce: int

@@ -58,7 +58,7 @@ class RestoreCalls:
             raise errors.BadRequest("the cluster is not empty; restore into a new cluster")
         elif progress.finished:
             raise errors.BadRequest("the cluster is not empty: this file has already been restored into it")
-        # Blocks are accepted once the claim is stored, so the floor must come first.
+        # Blocks are accepted once the claim is stored, so the version floor must come first.
         await self._raise_version_floor(request.version_floor)
         await self._store(progress, version)
         return progress.keys

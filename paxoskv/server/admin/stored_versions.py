@@ -25,7 +25,7 @@ async def read_versions(storage: Storage, start: bytes, version_floor: int) -> V
         records, last = await storage.scan(start, None, b"", heads=True)
         highest = max([highest, *[paxos_records.head(blob)[0] for _, blob in records]])
         if last is None:
-            # Read last, because the acceptor's floor takes over the versions of tombstones as they are collected.
+            # Read last, because collecting a tombstone raises the acceptor's floor to cover its version.
             floor = (await storage.load([FLOOR_KEY]))[FLOOR_KEY] or b""
             return Versions(max(highest, int.from_bytes(floor[:8], "big")), None)
         start = after(last)

@@ -34,7 +34,7 @@ class Authenticator:
         self._clock = clock
         self._thread = ThreadPoolExecutor(1, "scrypt")
         self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
-        self._forgiven_at: dict[tuple[str, str], float] = {}
+        self._failures_expire_at: dict[tuple[str, str], float] = {}
         """By address and user name: when all failures will have expired."""
         self._secret = secrets.token_bytes(32)
         self._verified: dict[PasswordHash, bytes] = {}
@@ -65,17 +65,17 @@ class Authenticator:
         if not table.users:
             raise AuthenticationFailed("the cluster has no users; connect without credentials")
         source, now = (address, name[:64]), self._clock()
-        forgiven_at = max(self._forgiven_at.get(source, now), now)
-        if forgiven_at - now > (FAILURES_MAX - 1) * _FAILURE_S:
+        expire_at = max(self._failures_expire_at.get(source, now), now)
+        if expire_at - now > (FAILURES_MAX - 1) * _FAILURE_S:
             raise Overloaded("too many failed logins for this user from this address; try again in a few seconds")
         expected = table.users[name].password if name in table.users else NO_PASSWORD
         digest = hmac.digest(self._secret, password, "sha256")
         if not hmac.compare_digest(digest, self._verified.get(expected, b"")):
             # Count the failure first: a slow reply already shows that a guess is wrong, and the client may not wait.
-            _remember(self._forgiven_at, source, forgiven_at + _FAILURE_S)
+            _remember(self._failures_expire_at, source, expire_at + _FAILURE_S)
             if not await asyncio.wrap_future(self._thread.submit(expected.matches, password)):
                 raise AuthenticationFailed("wrong user name or password")
-            _remember(self._forgiven_at, source, forgiven_at)
+            _remember(self._failures_expire_at, source, expire_at)
             _remember(self._verified, expected, digest)
         return expected
 

@@ -29,7 +29,7 @@ class AccessControl:
         """Whether the last read of the table succeeded."""
         self.refresh_wanted = asyncio.Event()
         self.next_refresh = asyncio.Event()
-        """Set when a read of the table that has not begun yet is over."""
+        """Set once the next read of the table, which has not begun yet, has finished."""
         self._sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 
     @property

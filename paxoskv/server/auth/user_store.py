@@ -166,7 +166,7 @@ class UserStore:
             if result.status == operations.OK:
                 break
         self._learn_table(changed.decode(), result.version)
-        # The other nodes need one pause and one read. This node's own read stands in for theirs.
+        # The other nodes need one poll interval and one read. This node's own read approximates the time of theirs.
         await asyncio.sleep(POLL_S)
         await self._access.refresh()
 

@@ -228,11 +228,11 @@ class ClientConnection(asyncio.Protocol):
         ]
         self._in_flight += len(operations)
         if not knows_time:
-            operations = self._refuse_lifetimes(requests, operations)
+            operations = self._refuse_ttls(requests, operations)
         self._dispatcher.submit(operations, self._session)
         self._throttle()
 
-    def _refuse_lifetimes(self, requests: list[wire.Request], operations: list[Operation]) -> list[Operation]:
+    def _refuse_ttls(self, requests: list[wire.Request], operations: list[Operation]) -> list[Operation]:
         """Refuse the operations with a TTL, which the client then sends again, and return the others."""
         others: list[Operation] = []
         for request, operation in zip(requests, operations, strict=True):
@@ -279,7 +279,7 @@ class ClientConnection(asyncio.Protocol):
         return start
 
     def finish_scan(self, identifier: int, operation: ScanOperation, start: bytes, status: int, reason: Any) -> None:
-        """Write the answer of a scan that was in flight."""
+        """Write a scan's result."""
         self._in_flight -= 1
         self._scans -= 1
         cursor = None
@@ -296,7 +296,7 @@ class ClientConnection(asyncio.Protocol):
         self._write(framing.pack((wire.PAGE, identifier, status, reason, items, cursor)))
 
     def completed(self, identifier: int, result: Result) -> bool:
-        """Queue the answer of an operation that was in flight. True when it is the first since the last flush."""
+        """Queue an operation's result. Return True if it is the first since the last flush."""
         self._in_flight -= 1
         expires_at = result.expires_at
         left_ms = max(expires_at - self._context.clocks.estimate_ms(), 0) if expires_at else 0

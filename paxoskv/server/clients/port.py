@@ -158,7 +158,7 @@ class ProtocolDetector(asyncio.Protocol):
         transport = self._transport
         if transport is None or transport.is_closing():
             return
-        reason = f"this node takes {self._dispatcher.clients_max} connections at once; {wire.FULL}"
+        reason = f"this node accepts at most {self._dispatcher.clients_max} connections; {wire.FULL}"
         transport.write(wire.TOO_MANY if is_redis else framing.pack((wire.GOODBYE, reason)))
         self._dispatcher.log_refusal(reason)
         transport.close()

@@ -15,7 +15,7 @@ SLICE_S_MAX: Final = 0.5
 """A stall ends if a checkpoint slice takes longer than this."""
 # Peers alone can keep the cache over its limit, so a stall also ends once this many records are saved per waiting
 # write.
-_SAVED_FOR_EACH: Final = 4
+_SAVED_PER_WRITE: Final = 4
 _NEVER: Final = float("inf")
 
 
@@ -56,7 +56,7 @@ class WriteStall:
         if (
             is_under_memory_pressure
             and now < self.deadline()
-            and self._saved // _SAVED_FOR_EACH < len(self.waiting) < self._capacity.operations
+            and self._saved // _SAVED_PER_WRITE < len(self.waiting) < self._capacity.operations
             and self._bytes < self._capacity.operation_bytes
         ):
             return reads

@@ -26,13 +26,13 @@ def is_hidden(config: ClusterConfig, number: int, bound: Sequence[Address]) -> b
 
 
 async def listen(address: Address, factory: Callable[[], asyncio.Protocol], what: str) -> asyncio.Server:
-    """Listen on the port that errors call `what`. Raises ConfigurationError."""
+    """Listen on an address. `what` names the port in errors. Raises ConfigurationError."""
     loop = asyncio.get_running_loop()
     try:
         if address.host == "::" and socket.has_dualstack_ipv6():
             # asyncio would listen on IPv6 only.
             both = socket.create_server(address, family=socket.AF_INET6, dualstack_ipv6=True)
-            # asyncio's own loop turns Nagle's algorithm off only where the protocol is named.
+            # asyncio's own loop turns Nagle's algorithm off only if the socket's `proto` is IPPROTO_TCP.
             both = socket.socket(proto=socket.IPPROTO_TCP, fileno=both.detach())
             return await loop.create_server(factory, sock=both, backlog=_BACKLOG)
         return await loop.create_server(factory, address.host, address.port, backlog=_BACKLOG)

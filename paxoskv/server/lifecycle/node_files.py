@@ -59,7 +59,7 @@ def write(path: Path, contents: Struct) -> None:
             partial.write_bytes(encoded)
             datafile.sync(partial)
             os.rename(partial, path)
-        # Also without a change: a killed process may have created or deleted a ticket without syncing that.
+        # Sync even if the file is unchanged: a killed process may have created or deleted a ticket without a sync.
         datafile.sync(path.parent)
     except (OSError, UnicodeError) as error:
         raise refusal_of_error(path, error) from error

@@ -30,7 +30,7 @@ def clients_max() -> int:
 def check_threads(root: Path = Path("/")) -> None:
     """Raise ConfigurationError if a control group allows too few threads, on which libuv would abort silently.
 
-    Starting trial threads would leave 64 MiB of address space behind for each.
+    It does not probe by starting threads, because each would leave 64 MiB of address space reserved.
     """
     for group in _control_groups(root, "pids"):
         limit, used = _number(group / "pids.max"), _number(group / "pids.current")
@@ -42,7 +42,7 @@ def check_threads(root: Path = Path("/")) -> None:
 
 
 @contextlib.contextmanager
-def threads_explained() -> Iterator[None]:
+def explain_thread_errors() -> Iterator[None]:
     """Turn a failure to start a thread into a ConfigurationError with a remedy."""
     try:
         yield

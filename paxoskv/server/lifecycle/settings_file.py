@@ -15,7 +15,7 @@ _INTERVAL_S: Final = 1.0
 
 
 class SettingsFile:
-    """A failure to write is only logged: a full disk is no reason not to serve."""
+    """Writes node.json. A failed write is only logged, so that a node with a full disk still serves."""
 
     def __init__(self, directory: DataDirectory, settings: node_files.SavedSettings, log: Log) -> None:
         self._directory = directory

@@ -133,7 +133,7 @@ def find_node(file: ClusterConfig, name: str) -> int:
     matches = [node.id for node in file.nodes.values() if f"{node.peer.host.lower()}.".startswith(f"{name}.")]
     if len(matches) == 1:
         return matches[0]
-    # If the file has names from the same series, this one is missing from it, and its position would be another's.
+    # If the file has host names with the same prefix, it lacks this host, and the ordinal would select another node.
     pod = re.fullmatch(r"(.+-)([0-9]{1,3})", name.partition(".")[0])
     hosts = [node.peer.host.lower() for node in file.nodes.values()]
     if pod and int(pod[2]) < len(hosts) and not any(host.startswith(pod[1]) for host in hosts):

@@ -36,7 +36,7 @@ Planner = Callable[[ClusterMap], Target | None]
 
 
 class Members:
-    """One node's view of the members, and its means of changing them."""
+    """One node's view of the members, and the operations that change them."""
 
     def __init__(
         self, context: NodeContext, storage: Storage, driver: Driver, peers: Peers, cluster: ClusterState
@@ -105,7 +105,7 @@ class Members:
         assert joint.move is not None
         move_plan.check_quorums(joint, [*self._peers.reachable_voters(), *joint.move.joining])
         # A change of placement supersedes every cluster.toml in use, which would otherwise undo it.
-        config_epoch = self._peers.newest_config_epoch if placement(joint) != placement(current) else 0
+        config_epoch = self._peers.newest_file_epoch if placement(joint) != placement(current) else 0
         return replace(
             joint,
             version_floor=max(current.version_floor, target.version_floor),
@@ -163,17 +163,17 @@ class Members:
         if current.epoch > epoch or current.move is None:
             return
         if all(each.old == each.new for each in current.ranges):
-            # `raise_version_floor` relies on this: an aborted move keeps the floor in the map without enforcing it.
+            # `raise_version_floor` relies on this: an aborted move leaves the version floor in the map, unenforced.
             raise BadRequest("this move transfers no slots and cannot be aborted; it finishes by itself")
         if not dry_run:
             await self._propose(current.abort_move())
 
-    async def raise_version_floor(self, floor: int) -> None:
-        """Return once all later writes get versions above `floor`. Raises Unavailable if a quorum is missing."""
+    async def raise_version_floor(self, version_floor: int) -> None:
+        """Return once all later writes get versions above `version_floor`. Raises Unavailable without a quorum."""
         context = self._context
-        while context.cluster_map.version_floor < floor or context.cluster_map.move is not None:
+        while context.cluster_map.version_floor < version_floor or context.cluster_map.move is not None:
             try:
-                await self.begin(lambda current: move_plan.with_version_floor(current, floor))
+                await self.begin(lambda current: move_plan.with_version_floor(current, version_floor))
             except (Busy, OutcomeUnknown) as error:
                 if not self._peers.has_quorum():
                     raise Unavailable(str(error)) from None

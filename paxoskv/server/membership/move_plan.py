@@ -60,13 +60,15 @@ def with_replicas(current: ClusterMap, replicas: int) -> Target | None:
     return None if replicas == (current.move or current).replicas else Target(list(current.members), replicas)
 
 
-def with_version_floor(current: ClusterMap, floor: int) -> Target | None:
+def with_version_floor(current: ClusterMap, version_floor: int) -> Target | None:
     """Return the target that only raises the version floor."""
-    return None if floor <= current.version_floor else Target(list(current.members), current.replicas, floor)
+    if version_floor <= current.version_floor:
+        return None
+    return Target(list(current.members), current.replicas, version_floor)
 
 
 def with_candidate(current: ClusterMap, candidate: Candidate, replaces: int) -> Target | None:
-    """Return the target that adds a node, in place of the member `replaces` unless that is 0. Raises Busy too."""
+    """Return the target that adds a node, in place of the member `replaces` unless that is 0. May raise Busy."""
     if any(member.disk == candidate.disk for member in current.members):
         return None
     replaced = find_staying(current, replaces) if replaces else None
@@ -87,7 +89,7 @@ def with_candidate(current: ClusterMap, candidate: Candidate, replaces: int) -> 
 
 
 def in_place_of_joiner(current: ClusterMap, candidate: Candidate, joiner: int, joint: ClusterMap) -> Target | None:
-    """Return the target that gives a candidate the role of a node whose move, `joint`, has ended. Raises Busy too."""
+    """Return the target that gives a candidate the role of a node whose move, `joint`, has ended. May raise Busy."""
     assert joint.move is not None
     if joiner in current.ids:
         return with_candidate(current, candidate, joiner)
@@ -111,7 +113,7 @@ def with_addresses(current: ClusterMap, own: Member) -> Target | None:
 def from_file(
     current: ClusterMap, config: ClusterConfig, disks: Mapping[int, str], listed: Collection[int]
 ) -> Target | None:
-    """Return the target of a cluster.toml with a raised epoch. Raises Busy too.
+    """Return the target of a cluster.toml with a raised file epoch. May raise Busy.
 
     `disks` has the new nodes that are running. The file may replace only members that an earlier file `listed`.
     """

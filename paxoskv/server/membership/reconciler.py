@@ -1,7 +1,7 @@
 """Compares a node's configuration with the cluster map, and acts on the differences.
 
-It begins the move for a cluster.toml with a raised epoch, publishes the node's new addresses, and stops the node once
-the cluster has removed it.
+It begins the move for a cluster.toml with a raised file epoch, publishes the node's new addresses, and stops the node
+once the cluster has removed it.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ _RETRY_S: Final = 0.5
 
 
 class Reconciler:
-    """`release_clients` sends the node's clients to other nodes."""
+    """Reconciles one node. `release_clients` sends the node's clients to other nodes."""
 
     def __init__(
         self,
@@ -54,7 +54,7 @@ class Reconciler:
         while context.id in context.cluster_map.ids:
             self._map_changed.clear()
             self._record_listed_members()
-            self._record_applied_epoch()
+            self._record_file_epoch()
             if zones := context.cluster_map.shared_zones():
                 self._warn("replicas share a zone", f"too few zones; several copies of a key are in {', '.join(zones)}")
             is_done = all([await self._apply_file(), await self._publish_addresses()])
@@ -69,7 +69,7 @@ class Reconciler:
             self._listed |= new
             context.spawn(self._storage.save_metadata({_LISTED: " ".join(map(str, sorted(self._listed)))}))
 
-    def _record_applied_epoch(self) -> None:
+    def _record_file_epoch(self) -> None:
         """Refuse older files from now on. Until an edit has started its move, the previous file still works."""
         context = self._context
         applied = min(context.config.epoch, context.cluster_map.config_epoch)

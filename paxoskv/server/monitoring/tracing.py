@@ -37,13 +37,13 @@ from paxoskv.wire import peer
 from paxoskv.wire.security.passwords import redact_hashes
 from paxoskv.wire.trace.events import BEGINNING, VERSION, Events
 
-_KEYS_REMEMBERED: Final = 100_000
+_CACHED_STATES_MAX: Final = 100_000
 _BEGINNING_BYTES: Final = 64
 _BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 
 
 @dataclass(frozen=True, slots=True)
-class _Words:
+class _Describer:
     """Functions that describe one engine's messages and state."""
 
     message: Callable[[Any], list[dict[str, Any]]]
@@ -54,9 +54,9 @@ class _Words:
     """The index and keys of each journaled log entry. The keys change only when the entry is applied."""
 
 
-_WORDS: Final[dict[type, _Words]] = {
-    PaxosEngine: _Words(paxos.message, paxos.keys, paxos.held, lambda engine: {}, lambda message: ()),
-    RaftEngine: _Words(raft.message, raft.keys, raft.record, raft.node, raft.entries),
+_DESCRIBERS: Final[dict[type, _Describer]] = {
+    PaxosEngine: _Describer(paxos.message, paxos.keys, paxos.held, lambda engine: {}, lambda message: ()),
+    RaftEngine: _Describer(raft.message, raft.keys, raft.record, raft.node, raft.entries),
 }
 
 
@@ -71,18 +71,18 @@ def _check_is_trace(path: Path) -> None:
 class TraceFile:
     """A size-limited trace file. At half the limit it is rotated to FILE.1."""
 
-    def __init__(self, path: Path, bytes_max: int, on_new: Callable[[], object]) -> None:
-        """`on_new` is called after each rotation. Raises OSError, also if the file is not a trace."""
+    def __init__(self, path: Path, bytes_max: int, on_rotate: Callable[[], object]) -> None:
+        """`on_rotate` is called after each rotation. Raises OSError, also if the file is not a trace."""
         self.path = path
         _check_is_trace(path)
-        self._half = max(1, bytes_max // 2)
-        self._on_new = on_new
-        self._cut_torn_line()
+        self._rotate_bytes = max(1, bytes_max // 2)
+        self._on_rotate = on_rotate
+        self._truncate_partial_line()
         self._file = path.open("a", encoding="utf-8")
         self._size = path.stat().st_size
 
-    def _cut_torn_line(self) -> None:
-        """A process that was killed may have left the beginning of a line."""
+    def _truncate_partial_line(self) -> None:
+        """Remove a partial last line, which a killed process may have left."""
         if not self.path.exists():
             return
         with self.path.open("r+b") as file:
@@ -106,12 +106,12 @@ class TraceFile:
     def end_iteration(self) -> None:
         """Flush, so that the lines survive a SIGKILL, and rotate if needed."""
         self._file.flush()
-        if self._size > self._half:
+        if self._size > self._rotate_bytes:
             self._file.close()
             self.path.replace(self.path.with_name(self.path.name + ".1"))
             self._file = self.path.open("a", encoding="utf-8")
             self._size = 0
-            self._on_new()
+            self._on_rotate()
 
     def close(self) -> None:
         """Close the file."""
@@ -131,25 +131,25 @@ class TraceRecorder:
         self._log = log
         self._begin = begin
         self._node: int = begin["node"]
-        self._off = False
-        self._file = TraceFile(path, bytes_max, self._head)
-        self._head()
+        self._has_failed = False
+        self._file = TraceFile(path, bytes_max, self._write_header)
+        self._write_header()
         self.events.started(self._node, begin["incarnation"])
         self.end_iteration()
 
-    def _head(self) -> None:
+    def _write_header(self) -> None:
         self.events.forget()
         self.events.event(
             "begin",
             version=VERSION,
             source="live",
-            machine=_machine(),
+            machine=_machine_id(),
             offset=round(time.time() - time.monotonic(), 6),
             **self._begin,
         )
 
     def _write(self, line: str) -> None:
-        if not self._off:
+        if not self._has_failed:
             self._attempt(lambda: self._file.write(redact_hashes(line)))
 
     def tick(self) -> None:
@@ -158,7 +158,7 @@ class TraceRecorder:
 
     def end_iteration(self) -> None:
         """Flush the trace."""
-        if not self._off:
+        if not self._has_failed:
             self._attempt(self._file.end_iteration)
 
     def close(self) -> None:
@@ -172,7 +172,7 @@ class TraceRecorder:
         try:
             action()
         except OSError as error:
-            self._off = True
+            self._has_failed = True
             self._log.error("the trace ends", path=self._file.path, reason=error.strerror or str(error))
 
 
@@ -204,7 +204,7 @@ class TracedNode(Node):
             reason = error.strerror or error
             raise ConfigurationError(f"the trace {options.trace} cannot be written: {reason}") from None
         super().__init__(config, number, options, storage, engine, codec, log)
-        self.driver.engine = cast(ClusterEngine[Any], Watched(engine, self, self.recorder))
+        self.driver.engine = cast(ClusterEngine[Any], _TracedEngine(engine, self, self.recorder))
 
     async def stop(self) -> None:
         await super().stop()
@@ -222,7 +222,7 @@ class TracedNode(Node):
         return refused
 
 
-class Watched:
+class _TracedEngine:
     """An engine proxy that records inputs and effects. Other attributes are delegated."""
 
     def __init__(self, engine: ClusterEngine[Any], node: Node, recorder: TraceRecorder) -> None:
@@ -232,7 +232,7 @@ class Watched:
         self._recorder = recorder
         self._events = recorder.events
         self._node = node.context.id
-        self._words = _WORDS[type(engine)]
+        self._describer = _DESCRIBERS[type(engine)]
         self._calls: dict[int, int] = {}
         self._numbers = itertools.count(1)
         self._clients: weakref.WeakKeyDictionary[object, int] = weakref.WeakKeyDictionary()
@@ -241,7 +241,7 @@ class Watched:
         self._unapplied: dict[int, Iterable[bytes]] = {}
         """The keys of entries that are in the log and not applied, by index."""
         self._broken: set[int] = set()
-        self._left: list[tuple[str, int, int]] = []
+        self._sent: list[tuple[str, int, int]] = []
         """The last iteration's frames: id, target, and the link's drop count before sending."""
 
     def __getattr__(self, name: str) -> Any:
@@ -251,7 +251,7 @@ class Watched:
 
     def wall(self, milliseconds: int) -> None:
         """Start an iteration."""
-        self._note_drops()
+        self._record_drops()
         self._recorder.tick()
         self._engine.wall(milliseconds)
 
@@ -259,15 +259,15 @@ class Watched:
         """Record client operations."""
         for operation in operations_:
             self._touched[operation.key] = None
-            self._called(operation, KIND_NAMES[operation.kind])
+            self._record_call(operation, KIND_NAMES[operation.kind])
         self._engine.submit(operations_, now)
 
     def scan(self, operation: ScanOperation, now: float) -> None:
         """Record a client scan."""
-        self._called(operation, "scan")
+        self._record_call(operation, "scan")
         self._engine.scan(operation, now)
 
-    def _called(self, operation: Operation, kind: str) -> None:
+    def _record_call(self, operation: Operation, kind: str) -> None:
         number = self._calls[id(operation)] = next(self._numbers)
         connection, _ = cast("tuple[object, object]", operation.reply)
         if isinstance(connection, PageReply):
@@ -292,7 +292,7 @@ class Watched:
 
     def receive(self, sender: int, messages: Sequence[Any], now: float) -> None:
         """Record a received frame."""
-        self._events.received(self._name(messages), sender, self._node)
+        self._events.received(self._frame_id(messages), sender, self._node)
         self._touch(messages)
         self._engine.receive(sender, messages, now)
 
@@ -331,34 +331,34 @@ class Watched:
             frame = frames.get(identity)
             if frame is None:
                 size = sum(len(encode(message)) for message in messages)
-                said = [one for message in messages for one in self._words.message(message)]
-                frame = frames[identity] = (self._name(messages), size, said)
+                described = [one for message in messages for one in self._describer.message(message)]
+                frame = frames[identity] = (self._frame_id(messages), size, described)
                 self._touch(messages)
-            name, size, said = frame
+            name, size, described = frame
             link = self._peers.links.get(target)
-            self._left.append((name, target, link.dropped_frames if link else 0))
-            events.frame(name, self._node, target, size, said)
+            self._sent.append((name, target, link.dropped_frames if link else 0))
+            events.frame(name, self._node, target, size, described)
         if effects.journal:
             size = sum(len(encode(message)) for message in effects.journal)
             events.journaled(self._node, effects.sequence, size)
             self._touch(effects.journal)
             for message in effects.journal:
-                self._unapplied.update(self._words.entries(message))
-        node = self._words.node(self._engine)
+                self._unapplied.update(self._describer.entries(message))
+        node = self._describer.node(self._engine)
         events.state(self._node, None, node)
         for index in [index for index in self._unapplied if index <= node["applied"]]:
             self._touched.update(dict.fromkeys(self._unapplied.pop(index)))
         for key in self._touched:
-            events.state(self._node, text(key), self._words.state(self._engine, key))
+            events.state(self._node, text(key), self._describer.state(self._engine, key))
         self._touched.clear()
         for operation, result in effects.answers:
-            self._answered(operation, result)
-        if events.remembered > _KEYS_REMEMBERED:
+            self._record_return(operation, result)
+        if events.remembered > _CACHED_STATES_MAX:
             events.forget()
         self._recorder.end_iteration()
         return effects
 
-    def _answered(self, operation: Operation, result: Result) -> None:
+    def _record_return(self, operation: Operation, result: Result) -> None:
         number = self._calls.pop(id(operation), None)
         if number is None:
             return
@@ -379,30 +379,30 @@ class Watched:
             version=version,
         )
 
-    def _note_drops(self) -> None:
-        left, self._left = self._left, []
-        for name, target, dropped in left:
+    def _record_drops(self) -> None:
+        sent, self._sent = self._sent, []
+        for name, target, dropped in sent:
             link = self._peers.links.get(target)
             if link is None or link.dropped_frames > dropped:
                 self._events.dropped(name, self._node, target, "lost" if link and link.up else "down")
 
-    def _name(self, messages: Sequence[Any]) -> str:
+    def _frame_id(self, messages: Sequence[Any]) -> str:
         checksum = 0
         for message in messages:
             checksum = zlib.crc32(self._codec.encode(message), checksum)
         return f"{checksum:08x}"
 
     def _touch(self, messages: Sequence[Any]) -> None:
-        for key in _all_keys(self._words, messages):
+        for key in _all_keys(self._describer, messages):
             self._touched[key] = None
 
 
-def _all_keys(words: _Words, messages: Sequence[Any]) -> Iterator[bytes]:
+def _all_keys(describer: _Describer, messages: Sequence[Any]) -> Iterator[bytes]:
     for message in messages:
-        yield from words.keys(message)
+        yield from describer.keys(message)
 
 
-def _machine() -> str:
+def _machine_id() -> str:
     """Return an id shared by all processes that have the same monotonic clock."""
     try:
         return _BOOT_ID.read_text(encoding="ascii").strip()

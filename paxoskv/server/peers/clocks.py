@@ -11,7 +11,7 @@ from paxoskv.server.peers.cluster_time import ROUNDING_MS, STEP_MS, TOLERANCE_MS
 from paxoskv.wire.clock import ClockReport
 from paxoskv.wire.net.machine import Machine
 
-# How long after a request for readings their arrival is worth waiting for.
+# How long to wait for readings after requesting them.
 _ANSWER_MS_MAX: Final = 2000
 _READ_MS_MAX: Final = 1.0
 _READ_ATTEMPTS: Final = 3

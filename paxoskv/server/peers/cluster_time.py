@@ -179,7 +179,7 @@ class ClusterTime:
         return ClockReport(self.request, floor(self._now), cluster_ms, echo)
 
     def _may_have_been_suspended(self, previous_own: float) -> bool:
-        """(T4)"""
+        """Whether the system clock has leapt ahead of the monotonic clock (T4)."""
         return self._own - previous_own > STEP_MS
 
     def _request_readings(self) -> None:
@@ -210,12 +210,12 @@ class ClusterTime:
             self._follow(self._offset)
 
     def _learn(self) -> None:
-        """(T2)"""
+        """Adopt the first source of time that is precise enough (T2)."""
         majority = self._majority_range(self._clocks())
         self._earliest = majority.low
         # Readings that a pause has delayed are soon followed by better ones. On a slow link they are not.
         width_max = min(STEP_MS + self._now - self._waiting_since, TOLERANCE_MS)
-        for source in (self._told_time(), majority, self._confirmed_offset(width_max)):
+        for source in (self._peer_time(), majority, self._confirmed_offset(width_max)):
             if source is not None and source.width <= width_max:
                 self._offset, self._is_learning = majority.clamp(self._choose(source)), False
                 return
@@ -241,7 +241,7 @@ class ClusterTime:
             self._offset, self._is_confirming = confirmed, False
 
     def _confirmed_step(self, offset: float) -> float | None:
-        """(T3)"""
+        """Return the offset to step to, or None if the new readings do not confirm a step (T3)."""
         target = self._target(offset, answers_only=True)
         if abs(target - offset) <= STEP_MS:
             return None
@@ -254,14 +254,14 @@ class ClusterTime:
         """Return the offset that the readings call for."""
         clocks = self._clocks(answers_only)
         majority = self._majority_range(clocks)
-        target = self._catch_up(offset, self._told_time(answers_only))
+        target = self._catch_up(offset, self._peer_time(answers_only))
         if target - offset <= STEP_MS and majority.low > -inf and not majority.is_narrow:
             target = self._agreeing_range(clocks, target).clamp(target)
         return majority.clamp(target)
 
-    def _catch_up(self, offset: float, told: Interval | None) -> float:
-        """(T5)"""
-        return offset if told is None else max(offset, told.low)
+    def _catch_up(self, offset: float, reported: Interval | None) -> float:
+        """Advance the offset to the cluster time that peers report (T5)."""
+        return offset if reported is None else max(offset, reported.low)
 
     def _choose(self, interval: Interval) -> float:
         """Pick an offset in the interval. The local clocks are more exact than a reading from the network."""
@@ -271,7 +271,7 @@ class ClusterTime:
         return interval.low
 
     def _majority_range(self, clocks: dict[int, Interval]) -> Interval:
-        """(T1)"""
+        """Return the majority range, which is unbounded without readings from a majority (T1)."""
         votes = [clocks[node] for node in self.voters if node in clocks]
         quorum = majority(self.voters)
         if len(votes) < quorum:
@@ -283,7 +283,7 @@ class ClusterTime:
         near = [each for each in clocks.values() if abs(each.distance(offset)) <= TOLERANCE_MS]
         return Interval(min((each.low for each in near), default=-inf), max((each.high for each in near), default=inf))
 
-    def _told_time(self, answers_only: bool = False) -> Interval | None:
+    def _peer_time(self, answers_only: bool = False) -> Interval | None:
         """Return the latest cluster time that a peer reports."""
         readings = self._select(answers_only).values()
         told = [each.cluster for each in readings if each.cluster is not None and each.cluster.is_narrow]

@@ -155,8 +155,8 @@ class PeerLink:
                 return
             encoded = kept
         for frame in peer.pack_frames(header, encoded, self._frame_bytes_max):
-            # A write can find the connection broken, long before the loop calls connection_lost; uvloop raises at the
-            # next write then.
+            # A write can find the connection broken, long before the loop calls connection_lost; uvloop then raises
+            # on the next write.
             if transport.is_closing() or (connection.is_blocked and connection.is_stuck(context.now())):
                 self.dropped_frames += 1
             else:
@@ -226,7 +226,7 @@ class PeerLink:
             if was_up:
                 self._host.on_unreachable(self.target.id)
             if reason != self.reason:
-                # Once for each new reason, not for every try.
+                # Log each new reason once, not every attempt.
                 self.reason = reason
                 self._context.log.warning(
                     "peer lost" if was_up else "peer not connected",
@@ -291,7 +291,7 @@ class PeerLink:
             except OSError as error:
                 reason = os.strerror(error.errno) if error.errno else "no answer"
                 reasons.append(reason if host == name else f"{host}: {reason}")
-        # Sorted, since name servers shuffle, and each new reason is logged.
+        # Sorted, because name servers shuffle addresses, and each new reason is logged.
         raise OSError("; ".join(sorted(reasons)))
 
 
@@ -307,7 +307,7 @@ class _Outgoing(asyncio.Protocol):
         self._frames = framing.FrameBuffer(context.config.limits.frame_bytes_max)
         self._error = ProtocolError("the connection was closed")
         self.is_blocked = False
-        """The peer does not read as fast as it is written to."""
+        """Whether the write buffer is over its high-water mark."""
         self.written_bytes = 0
         self._taken_bytes = 0
         self._taken_at = 0.0

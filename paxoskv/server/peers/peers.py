@@ -1,7 +1,7 @@
 """A node's peers: handshakes, heartbeats, reachability and joining.
 
-Each node connects to every other node and sends on that connection (`peer_link`). It receives on the connections that
-the others open (`peer_listener`). One connection per direction needs no rule about who dials.
+Each node connects to every other node and sends on that connection (`link`). It receives on the connections that
+the others open (`listener`). One connection per direction needs no rule about who dials.
 """
 
 import asyncio
@@ -52,8 +52,8 @@ class Peers:
         self.reservations = Reservations(context.id, self.send_heartbeats)
         self.heartbeats: dict[int, peer.Heartbeat] = {}
         """Each peer's latest heartbeat."""
-        self.newest_config_epoch = config.epoch
-        """The highest epoch in the cluster.toml of this node or a peer."""
+        self.newest_file_epoch = config.epoch
+        """The highest file epoch of this node or a peer."""
         self._waiting_to_join = storage.membership.joining
         self._hello = peer.PeerHello(
             mode=config.mode,
@@ -242,7 +242,7 @@ class Peers:
         """Learn a peer's map and address, and check its cluster, configuration and disk. Raises ProtocolError."""
         self._cluster.check_peer(hello, hello.cluster_id, hello.features)
         self.registry.check_cluster(hello)
-        # Before its map or node list is taken: copies of a majority's disks can choose maps of their own.
+        # Check the disk before adopting the peer's map or node list: copies of a majority's disks can choose maps too.
         self.registry.check_disk(hello)
         if not self._context.stopped:
             self.maps.record_hello(hello)
@@ -287,7 +287,7 @@ class Peers:
     def _record_hello(self, hello: peer.PeerHello) -> None:
         self.maps.pin()
         is_new_disk, is_new_incarnation = self.registry.record_hello(hello)
-        self.newest_config_epoch = max(self.newest_config_epoch, hello.epoch)
+        self.newest_file_epoch = max(self.newest_file_epoch, hello.epoch)
         if is_new_disk:
             self._context.spawn(self._storage.remember_peer(hello.node, hello.storage_uuid))
         link = self.links[hello.node]

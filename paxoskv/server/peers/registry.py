@@ -13,9 +13,9 @@ from paxoskv.wire import framing, peer
 
 _NODES_SHOWN_MAX: Final = 16
 # How long a node of a new cluster waits to connect to all peers, which enables initial ballots.
-_BEGIN_S: Final = 10.0
+_ALL_PEERS_WAIT_S: Final = 10.0
 # The shorter wait once some peer has connected to all nodes.
-_LINKS_S: Final = 2.0
+_FOUNDER_WAIT_S: Final = 2.0
 
 
 def format_nodes(nodes: Sequence[int]) -> str:
@@ -47,7 +47,7 @@ class PeerRegistry:
         """For each peer that has accepted this node: whether it reports the initial configuration."""
         self._founders: set[int] = set()
         """Peers that had connected to all nodes before their first vote."""
-        self._vouched_s = float("inf")
+        self._met_founder_s = float("inf")
         """This node's uptime when it first connected to such a peer."""
 
     def follow(self, cluster_map: ClusterMap) -> None:
@@ -165,10 +165,10 @@ class PeerRegistry:
         self.commits[number] = commits
         if founder:
             self._founders.add(number)
-        is_news = votes and number not in self.voters
-        if is_news:
+        is_new_voter = votes and number not in self.voters
+        if is_new_voter:
             self.voters.add(number)
-        return is_news
+        return is_new_voter
 
     @property
     def unmet(self) -> list[int]:
@@ -189,7 +189,7 @@ class PeerRegistry:
         if self.is_new_cluster:
             return True
         if self._founders.isdisjoint(self._founding):
-            return caught_up and (uptime_s > _BEGIN_S or not all(self._founding.values()))
+            return caught_up and (uptime_s > _ALL_PEERS_WAIT_S or not all(self._founding.values()))
         # A peer that connected to all nodes before voting has seen this very disk, which has never voted.
-        self._vouched_s = min(self._vouched_s, uptime_s)
-        return uptime_s > self._vouched_s + _LINKS_S
+        self._met_founder_s = min(self._met_founder_s, uptime_s)
+        return uptime_s > self._met_founder_s + _FOUNDER_WAIT_S

@@ -70,7 +70,7 @@ class Host(Protocol):
         """Return monotonic time in seconds."""
 
     def wall_ms(self) -> int:
-        """Return the cluster time in milliseconds since the epoch or, while it is unknown, a time that has passed."""
+        """Return the cluster time in Unix milliseconds or, while it is unknown, a time that has passed."""
 
     def knows_time(self) -> bool:
         """Whether a TTL may be added to `wall_ms`."""

@@ -13,7 +13,7 @@ COMMAND_BYTES_MAX: Final = 64 * 1024 * 1024
 INLINE_BYTES_MAX: Final = 64 * 1024
 _ELEMENTS_AT_ONCE: Final = 1024
 """Maximum elements of one command to parse before yielding to other connections."""
-# One lookup instead of a check, a conversion and a comparison.
+# These tables validate and convert a header in one lookup.
 _LINES: Final = {b"*%d" % count: 1 + 2 * count for count in range(1, 64)}
 _HEADERS: Final = [b"$%d" % length for length in range(1024)]
 _LENGTHS: Final = {header: length for length, header in enumerate(_HEADERS)}

@@ -47,18 +47,18 @@ class Restore:
         for _ in self.contents.blocks():
             report(f"verified {stream.tell() // 10**6:,} MB")
 
-    async def run(self, kv: Client, floor_min: int = 0) -> Restored:
+    async def run(self, kv: Client, version_floor_min: int = 0) -> Restored:
         """Load the file into an empty cluster, or continue an interrupted restore of it."""
         contents = self.contents
         age_ms = versions.current_time_ms(await kv.status(timeout=_STATUS_TIMEOUT_S)) - contents.header.created_ms
-        floor = versions.choose_floor(contents.trailer.highest_version, age_ms, floor_min)
-        begin = wire.BeginRestore(contents.digest, floor, contents.longest_key, contents.longest_value)
+        version_floor = versions.choose_floor(contents.trailer.highest_version, age_ms, version_floor_min)
+        begin = wire.BeginRestore(contents.digest, version_floor, contents.longest_key, contents.longest_value)
         resumed_at = await _call(kv, wire.BEGIN_RESTORE, begin)
         try:
             expired = await self._send_entries(kv, resumed_at)
         except TRANSIENT as error:
             raise OutcomeUnknown(f"the restore is incomplete ({error}); run it again to continue") from error
-        return Restored(contents.trailer.keys, expired, resumed_at, floor)
+        return Restored(contents.trailer.keys, expired, resumed_at, version_floor)
 
     async def _send_entries(self, kv: Client, done: int) -> int:
         """Send all but the first `done` entries, and return how many had expired."""

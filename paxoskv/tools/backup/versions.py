@@ -1,7 +1,7 @@
 """Chooses the version floor of a restored cluster, so that fencing tokens keep rising.
 
-The file bounds the versions up to the backup. Later ones are unknown, so the floor adds a fixed margin, and an
-allowance that grows with the file's age. The allowance also puts a second restore of a file above the first.
+The file bounds the versions up to the backup. Later ones are unknown, so the version floor adds a fixed margin, and
+an allowance that grows with the file's age. The allowance also puts a second restore of a file above the first.
 
 A Paxos round spans 2**28 versions, and a Raft log entry 2**20.
 """
@@ -26,10 +26,10 @@ def current_time_ms(statuses: Iterable[dict[str, Any]]) -> int:
 
 
 def choose_floor(highest_version: int, age_ms: int, at_least: int = 0) -> int:
-    """Return the floor for a backup of this age. Raises OutOfLimits if too few versions would remain."""
-    floor = max(at_least, highest_version + MARGIN + max(age_ms, 0) * ALLOWANCE_PER_S // 1000)
-    if floor > VERSION_FLOOR_MAX:
+    """Return the version floor for a backup of this age. Raises OutOfLimits if too few versions would remain."""
+    version_floor = max(at_least, highest_version + MARGIN + max(age_ms, 0) * ALLOWANCE_PER_S // 1000)
+    if version_floor > VERSION_FLOOR_MAX:
         raise OutOfLimits(
-            f"versions would have to start at {floor}, above the limit of {VERSION_FLOOR_MAX}; check the clocks"
+            f"versions would have to start at {version_floor}, above the limit of {VERSION_FLOOR_MAX}; check the clocks"
         )
-    return floor
+    return version_floor

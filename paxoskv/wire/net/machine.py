@@ -14,7 +14,7 @@ class Machine:
     """The real machine."""
 
     rng: random.Random = random.SystemRandom()
-    """It has no state, so forked processes never draw the same numbers. It is fit for secrets."""
+    """Stateless, so forked processes never draw the same numbers. Cryptographically secure."""
 
     def monotonic(self) -> float:
         """Return seconds on a clock that never steps. The loop's clock is coarser and may have another origin."""

@@ -33,7 +33,7 @@ def limit_unsent(transport: asyncio.BaseTransport) -> None:
 
 def discard_unsent(transport: asyncio.BaseTransport) -> None:
     """Discard unsent data on close. The kernel would otherwise keep sending it for minutes, even after exit."""
-    with contextlib.suppress(OSError):  # It is closed already.
+    with contextlib.suppress(OSError):  # The socket is already closed.
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 

@@ -56,7 +56,7 @@ def lifetime_option(options: Sequence[bytes], at: int) -> tuple[bytes, bytes] | 
 
 
 def parse_expiry_option(session: Session, unit: bytes, text: bytes, name: str) -> int:
-    """Convert an expiry option, as in SET, to milliseconds since the epoch. Raises CommandError."""
+    """Convert an expiry option, as in SET, to Unix milliseconds. Raises CommandError."""
     number = integer(text)
     error_text = f"ERR invalid expire time in '{name}' command"
     if number <= 0 or number > INTEGER_MAX // _UNITS_MS[unit]:
@@ -88,7 +88,7 @@ def _condition(options: Sequence[bytes]) -> int | None:
 
 
 def parse_expire_time(session: Session, text: bytes, name: str, unit_ms: int = 1, relative: bool = True) -> int:
-    """Convert an EXPIRE argument to milliseconds since the epoch, possibly in the past. Raises CommandError."""
+    """Convert an EXPIRE argument to Unix milliseconds, possibly in the past. Raises CommandError."""
     number = integer(text)
     error_text = f"ERR invalid expire time in '{name}' command"
     if not INTEGER_MIN <= number * unit_ms <= INTEGER_MAX:

@@ -236,8 +236,7 @@ class _Scan:
             # The page had too few live keys, so read another.
             self._pages_left -= 1
             return self.page(following, next_limit(limit, len(keys), left))
-        # A page costs a quorum round trip whatever its size, and COUNT is only a hint, so the size doubles on each
-        # call.
+        # A page costs a quorum round trip whatever its size, and COUNT is advisory, so the size doubles on each call.
         cursor = _CURSORS.begin(following, min(2 * self._count, PAGE_KEYS_MAX)) if following is not None else 0
         return replies.array([replies.bulk(b"%d" % cursor), replies.bulks(self._shown)])
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from paxoskv.core.numbers import parse_integer
 from paxoskv.server.redis import replies
-from paxoskv.server.redis.commands import hints
+from paxoskv.server.redis.commands import metadata
 from paxoskv.server.redis.commands.client import REDIS_VERSION
 from paxoskv.server.redis.commands.expiry import current_time_ms
 from paxoskv.server.redis.commands.globs import matcher
@@ -52,11 +52,11 @@ def _key_specifications(found: Command, protocol: int) -> list[bytes]:
     if found.has_movable_keys:
         index, kind = found.first_key - 1, b"keynum"
         where = pairs(keynumidx=replies.ZERO, firstkey=replies.ONE, keystep=replies.ONE)
-    note = hints.key_notes(found)
+    note = metadata.key_notes(found)
     return [
         pairs(
             **({"notes": replies.bulk(note.encode())} if note else {}),
-            flags=replies.set_of([replies.simple(flag) for flag in hints.key_flags(found)], protocol),
+            flags=replies.set_of([replies.simple(flag) for flag in metadata.key_flags(found)], protocol),
             begin_search=pairs(type=replies.bulk(b"index"), spec=pairs(index=replies.integer(index))),
             find_keys=pairs(type=replies.bulk(kind), spec=where),
         )
@@ -73,7 +73,7 @@ def _details(found: Command, protocol: int) -> bytes:
             replies.set_of([replies.simple(flag) for flag in found.flags], protocol),
             *map(replies.integer, positions),
             replies.set_of([replies.simple(f"@{each}") for each in found.categories], protocol),
-            replies.set_of([replies.bulk(tip.encode()) for tip in hints.tips(found)], protocol),
+            replies.set_of([replies.bulk(tip.encode()) for tip in metadata.tips(found)], protocol),
             replies.set_of(_key_specifications(found, protocol), protocol),
             replies.set_of([_details(each, protocol) for each in found.subcommands.values()], protocol),
         ]

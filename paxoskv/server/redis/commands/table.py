@@ -214,7 +214,7 @@ def container(
 ) -> None:
     """Register a command with subcommands, and its HELP. `default` handles a call without a subcommand."""
 
-    def needs_one(session: Session, arguments: Arguments) -> bytes:
+    def require_subcommand(session: Session, arguments: Arguments) -> bytes:
         raise CommandError(arity_error(name))
 
     def help_(session: Session, arguments: Arguments) -> bytes:
@@ -233,7 +233,7 @@ def container(
         since,
         summary,
         "",
-        default or needs_one,
+        default or require_subcommand,
     )
     command(f"{name}|help", 2, "loading stale", NO_KEY, group, help_since, "Prints this help.")(help_)
 

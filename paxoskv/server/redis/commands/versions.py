@@ -46,7 +46,7 @@ def getv(session: Session, arguments: Arguments) -> SingleCall:
     ONE_KEY,
     "string",
     "1.0.0",
-    "Sets a key if it has a version, 0: if it is absent.",
+    "Sets a key if it has this version; 0 means absent.",
     "key value version",
 )
 def setv(session: Session, arguments: Arguments) -> SingleCall:
@@ -54,7 +54,7 @@ def setv(session: Session, arguments: Arguments) -> SingleCall:
     return SingleCall(Operation(PUT, key, value, _version(version)), _version_or_null)
 
 
-@command("delv", 3, "write fast", ONE_KEY, "generic", "1.0.0", "Deletes a key if it has a version.", "key version")
+@command("delv", 3, "write fast", ONE_KEY, "generic", "1.0.0", "Deletes a key if it has this version.", "key version")
 def delv(session: Session, arguments: Arguments) -> SingleCall:
     key, version = arguments
     return SingleCall(

@@ -1,4 +1,4 @@
-"""Routing hints in COMMAND INFO for cluster clients. Source: the replies of Redis 7."""
+"""The command tips and key flags in COMMAND INFO, for cluster clients. Source: the replies of Redis 7."""
 
 from typing import Final
 
