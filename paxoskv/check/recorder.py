@@ -76,7 +76,7 @@ class BaseRecorder(Generic[Recorded]):
     def _end(self, operation: Recorded) -> None:
         with self._lock:
             if operation.number not in self._open:
-                raise RuntimeError("a call was left twice")
+                raise RuntimeError("a call's with block was exited twice")
             self._open.remove(operation.number)
             self._operations[operation.number - 1] = operation
 
@@ -147,7 +147,7 @@ class Call(BaseCall[Operation]):
         """
         refused = REFUSALS.get(OUTCOME_NUMBERS.get(because, -1))
         if refused is None:
-            raise ValueError(f"{because!r} is no reason for a refusal")
+            raise ValueError(f"{because!r} is not a valid refusal reason")
         kind = self._operation.kind
         if KIND_NUMBERS[kind] not in refused:
             others = [OUTCOMES[outcome] for outcome, kinds in REFUSALS.items() if KIND_NUMBERS[kind] in kinds]
@@ -209,7 +209,7 @@ class Recorder(BaseRecorder[Operation]):
         if (by is not None) and kind != "incr":
             raise ValueError(f"{kind} takes no number to add")
         if isinstance(expected, _Unset) == (kind == "cas"):
-            raise ValueError("cas needs what it expects, and nothing else does")
+            raise ValueError("expected is required for cas and not allowed for other kinds")
         if if_version is not None and kind not in ("put", "delete"):
             raise ValueError(f"{kind} takes no version")
         if isinstance(expected, _Unset):

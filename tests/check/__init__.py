@@ -1,1 +1,1 @@
-"""What the tests of the checker share."""
+"""Tests of the linearizability checker, and their shared helpers."""

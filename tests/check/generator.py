@@ -1,4 +1,4 @@
-"""Random histories: of a store that is right, of one with a defect, with answers spoilt, and with unknown outcomes."""
+"""Random histories of correct and defective stores, with corrupted responses and unknown outcomes."""
 
 import random
 from dataclasses import dataclass, replace
@@ -9,37 +9,37 @@ from paxoskv.check.history import History, Operation, Value
 
 @dataclass(frozen=True)
 class Shape:
-    """What a random history is made of."""
+    """The parameters of a random history."""
 
     operations: int
     clients: int
     kinds: tuple[str, ...]
     values: int
-    """How many different values are written; 0: every write has its own."""
+    """The number of distinct values written, or 0 if every write has a unique value."""
     versions: float
-    """The probability that an answer tells the version."""
-    deletes_tell_version: bool
+    """The probability that a response reports the version."""
+    deletes_report_version: bool
     results: float
-    """The probability that incr, append and delete tell their result."""
+    """The probability that incr, append and delete report their result."""
     unknown: float
     failed: float
-    spoilt: int
-    """How many answers or times are changed afterwards."""
+    corruptions: int
+    """The number of responses or timestamps that are corrupted afterwards."""
     amounts: tuple[int, ...] = (1,)
     initial: bool = False
     defect: str = ""
-    """One of DEFECTS: what the store does wrong now and then."""
+    """One of DEFECTS: the bug that the store occasionally exhibits."""
     empty: bool = False
-    """Whether empty texts are written and appended."""
+    """Whether empty values are written and appended."""
     bytes_max: int = 100
-    """The longest value; an append beyond it is refused."""
+    """The maximum value size. An append that exceeds it is refused."""
 
 
 KEY = b"k"
 
 DEFECTS = ("stale", "lost", "twice", "ghost", "split")
 
-SETS = (
+KIND_SETS = (
     ("get", "put"),
     ("get", "put", "cas"),
     ("get", "put", "swap", "cas"),
@@ -58,18 +58,18 @@ SETS = (
 
 
 def random_shape(rng: random.Random, operations_max: int = 9) -> Shape:
-    """A shape that leaves exhaustive search possible."""
+    """A shape that is small enough for exhaustive search."""
     return Shape(
         operations=rng.randint(1, operations_max),
         clients=rng.randint(1, 5),
-        kinds=rng.choice(SETS),
+        kinds=rng.choice(KIND_SETS),
         values=rng.choice((0, 0, 1, 2, 3)),
         versions=rng.choice((0.0, 0.0, 1.0, 1.0, 1.0, 0.7)),
-        deletes_tell_version=rng.random() < 0.25,
+        deletes_report_version=rng.random() < 0.25,
         results=rng.choice((1.0, 1.0, 0.0, 0.6)),
         unknown=rng.choice((0.0, 0.1, 0.3, 0.6)),
         failed=rng.choice((0.0, 0.0, 0.2)),
-        spoilt=rng.choice((0, 0, 1, 1, 2)),
+        corruptions=rng.choice((0, 0, 1, 1, 2)),
         amounts=rng.choice(((1,), (1,), (1, 2), (1, -1), (0, 3), (1, 2**63 - 1), (-1, -(2**63)))),
         initial=rng.random() < 0.15,
         defect=rng.choice(("", "", *DEFECTS)),
@@ -91,23 +91,23 @@ class _Store:
         self.version = 0
         self.last = 0
         self.written = 0
-        self.told = [0]
-        self.shown: list[Value] = [None]
-        self.again: list[Operation] = []
-        """What will be done a second time."""
+        self.reported_versions = [0]
+        self.past_values: list[Value] = [None]
+        self.executed: list[Operation] = []
+        """Calls that the "twice" defect may execute again."""
         if shape.initial:
-            # Or it was there once and is so no longer.
-            self.value = self._fresh() if rng.random() < 0.8 else None
+            # The key may also have been deleted before the history.
+            self.value = self._new_value() if rng.random() < 0.8 else None
             self.last = self.version = rng.randint(1, 3)
-        self.former = [(self.value, self.version)]
-        self.other = self.value, self.version
-        """The copy that the other half of the nodes has, where they are split."""
+        self.past_states = [(self.value, self.version)]
+        self.diverged = self.value, self.version
+        """With the "split" defect, the state on the other side of the partition."""
 
     def run(self) -> History:
         rng, shape = self.rng, self.shape
         initial = (self.value, self.version if rng.random() < shape.versions else None)
-        # Each operation happens at a moment of its own; start and finish lie around it, on a coarse clock, so that
-        # equal times are common.
+        # Each operation takes effect at a distinct time between its start and finish. Those are rounded, so that equal
+        # times are common.
         moments = sorted(rng.uniform(0, shape.operations * 2) for _ in range(shape.operations))
         busy = [0.0] * shape.clients
         operations = []
@@ -118,16 +118,16 @@ class _Store:
             finish = float(int(moment + 1 + rng.expovariate(1 / shape.clients)))
             busy[client] = finish
             operations.append(self._call(index + 1, client, start, finish))
-        for _ in range(shape.spoilt):
+        for _ in range(shape.corruptions):
             at = rng.randrange(len(operations))
-            operations[at] = self._spoil(operations[at])
+            operations[at] = self._corrupt(operations[at])
         rng.shuffle(operations)
         history = History(replace(each, number=at + 1) for at, each in enumerate(operations))
         if shape.initial:
             history.initial[KEY] = initial
         return history
 
-    def _fresh(self) -> bytes:
+    def _new_value(self) -> bytes:
         if self.shape.empty and self.rng.random() < 0.3:
             return b""
         if self.shape.values:
@@ -135,20 +135,20 @@ class _Store:
         self.written += 1
         return b"%d" % self.written if "incr" in self.shape.kinds and self.rng.random() < 0.5 else b"v%d" % self.written
 
-    def _call(self, place: int, client: int, start: float, finish: float) -> Operation:
+    def _call(self, call_number: int, client: int, start: float, finish: float) -> Operation:
         rng, shape = self.rng, self.shape
         kind = rng.choice(shape.kinds)
         argument: bytes | int | None = None
         condition: bytes | int | None = None
         if kind in ("put", "cas", "swap", "append"):
-            argument = self._fresh()
+            argument = self._new_value()
         if kind == "incr":
             argument = rng.choice(shape.amounts)
         if kind == "cas":
-            condition = self.value if rng.random() < 0.7 else rng.choice(self.shown)
+            condition = self.value if rng.random() < 0.7 else rng.choice(self.past_values)
         if kind in ("put", "delete") and shape.versions and rng.random() < 0.3:
-            condition = self.version if rng.random() < 0.6 else rng.choice(self.told)
-        call = Operation(place, client, kind, KEY, start, finish, "ok", argument, condition)
+            condition = self.version if rng.random() < 0.6 else rng.choice(self.reported_versions)
+        call = Operation(call_number, client, kind, KEY, start, finish, "ok", argument, condition)
         if rng.random() < shape.failed:
             if shape.defect == "ghost":
                 self._execute(call)
@@ -162,35 +162,35 @@ class _Store:
         version = answered.version
         if rng.random() >= shape.versions:
             version = None
-        elif kind == "delete" and answered.outcome == "ok" and not shape.deletes_tell_version:
+        elif kind == "delete" and answered.outcome == "ok" and not shape.deletes_report_version:
             version = rng.choice((0, None))
         elif version is not None:
-            self.told.append(version)
+            self.reported_versions.append(version)
         result = answered.result
         if answered.outcome == "ok" and kind in ("incr", "append", "delete") and rng.random() >= shape.results:
             result = None
         return replace(answered, result=result, version=version)
 
     def _serve(self, call: Operation) -> Operation:
-        """Execute a call, as wrongly as the store has it."""
+        """Execute a call, occasionally with the store's defect."""
         rng, defect = self.rng, self.shape.defect
-        wrong = bool(defect) and rng.random() < 0.3
-        if defect == "twice" and self.again and wrong:
-            self._execute(self.again.pop())
+        faulty = bool(defect) and rng.random() < 0.3
+        if defect == "twice" and self.executed and faulty:
+            self._execute(self.executed.pop())
         now = self.value, self.version
-        if defect == "stale" and wrong and call.kind == "get":
-            self.value, self.version = rng.choice(self.former)
-        elif defect == "split" and wrong:
-            self.value, self.version = self.other
+        if defect == "stale" and faulty and call.kind == "get":
+            self.value, self.version = rng.choice(self.past_states)
+        elif defect == "split" and faulty:
+            self.value, self.version = self.diverged
         answered = self._execute(call)
-        if defect == "split" and wrong:
-            self.other = self.value, self.version
-        if wrong and (defect in ("split", "lost") or (defect == "stale" and call.kind == "get")):
+        if defect == "split" and faulty:
+            self.diverged = self.value, self.version
+        if faulty and (defect in ("split", "lost") or (defect == "stale" and call.kind == "get")):
             self.value, self.version = now
         elif defect == "split" and rng.random() < 0.3:
-            self.other = self.value, self.version
-        self.again.append(call)
-        self.former.append((self.value, self.version))
+            self.diverged = self.value, self.version
+        self.executed.append(call)
+        self.past_states.append((self.value, self.version))
         return answered
 
     def _execute(self, call: Operation) -> Operation:
@@ -233,11 +233,11 @@ class _Store:
         if effect:
             self.value = after
             self.last += self.rng.randint(1, 3)
-            self.version = self.last if after is not None or self.shape.deletes_tell_version else 0
-        self.shown.append(self.value)
+            self.version = self.last if after is not None or self.shape.deletes_report_version else 0
+        self.past_values.append(self.value)
         return replace(call, outcome=outcome, result=result, version=self.version)
 
-    def _spoil(self, call: Operation) -> Operation:
+    def _corrupt(self, call: Operation) -> Operation:
         rng = self.rng
         what = rng.randrange(6)
         if what == 0:
@@ -253,27 +253,27 @@ class _Store:
         if what == 3 and call.kind == "delete" and isinstance(call.result, bool):
             return replace(call, result=not call.result)
         if call.kind in ("get", "swap") or call.outcome not in ("ok", "failed", "unknown"):
-            return replace(call, result=rng.choice(self.shown))
+            return replace(call, result=rng.choice(self.past_values))
         if isinstance(call.argument, bytes):
-            return replace(call, argument=rng.choice([each for each in self.shown if each] or [b"zz"]))
+            return replace(call, argument=rng.choice([each for each in self.past_values if each] or [b"zz"]))
         return call
 
 
-def invented_history(rng: random.Random) -> History:
-    """A history on one key that no store gave, not even a broken one: each answer is drawn by itself."""
-    kinds = rng.choice(SETS)
+def arbitrary_history(rng: random.Random) -> History:
+    """A history on one key whose responses are drawn independently, without simulating a store."""
+    kinds = rng.choice(KIND_SETS)
     values = (b"1", b"2", b"3", b"a", b"b")[: rng.randint(1, 5)]
     version_max = rng.choice((2, 4, 9))
-    conditional, unknown, told = (
+    conditional, unknown, versioned = (
         rng.choice((0.0, 0.3, 0.7)),
         rng.choice((0.0, 0.3, 0.6)),
         rng.choice((0.0, 0.7, 1.0, 1.0)),
     )
     history = History()
-    for place in range(1, rng.randint(2, 8)):
+    for call_number in range(1, rng.randint(2, 8)):
         kind = rng.choice(kinds)
         start = float(rng.randint(0, 9))
-        call = Operation(place, place, kind, KEY, start, start + rng.randint(0, 5), "ok")
+        call = Operation(call_number, call_number, kind, KEY, start, start + rng.randint(0, 5), "ok")
         if kind == "incr":
             call = replace(call, argument=rng.choice((1, 1, 2, -1)))
         elif kind not in ("get", "delete"):
@@ -294,7 +294,7 @@ def invented_history(rng: random.Random) -> History:
             call = replace(call, result=rng.choice((None, True, False)))
         elif kind in ("incr", "append"):
             call = replace(call, result=rng.choice((None, 1, 2, 3)))
-        history.add(replace(call, version=rng.randint(0, version_max) if rng.random() < told else None))
+        history.add(replace(call, version=rng.randint(0, version_max) if rng.random() < versioned else None))
     if rng.random() < 0.2:
         history.initial[KEY] = rng.choice(values), rng.choice((None, 1, 2, 3))
     return history

@@ -1,6 +1,7 @@
-"""Large linearizable histories, quickly made: for timings.
+"""Generates large linearizable histories quickly, for benchmarks.
 
-`python -m check.large OPERATIONS KEYS [CLIENTS]`, in the folder `tests`, writes one as JSON Lines, all keys in turn:
+In the `tests` directory, `python -m check.large OPERATIONS KEYS [CLIENTS]` writes one as JSON Lines, cycling through
+the keys:
 
     python -m check.large 10_000_000 1000 | paxoskv check -
 """
@@ -28,7 +29,7 @@ def fill(
 ) -> None:
     """Add operations of many clients on one key: half of them reads, a quarter read-modify-writes.
 
-    Each takes effect at a moment of its own and lasts so long that about half of the clients are busy at any time.
+    Each takes effect at a distinct time. Durations are chosen so that about half of the clients are busy at once.
     """
     value: Value = None
     version = 0
@@ -63,9 +64,9 @@ def fill(
         if happened and effect:
             value = b"%d" % result if kind == INCR and isinstance(result, int) else argument  # type: ignore[assignment]
             version += 1
-        told = version if versions and outcome == OK else None
-        if value is None and told is not None:
-            told = 0
+        reported = version if versions and outcome == OK else None
+        if value is None and reported is not None:
+            reported = 0
         rows.append(
             (
                 finish,
@@ -76,7 +77,7 @@ def fill(
                 argument,
                 condition,
                 result if outcome == OK else None,
-                told,
+                reported,
             )
         )
     rows.sort(key=lambda row: row[0] if row[0] < float("inf") else row[3])

@@ -1,7 +1,7 @@
-"""The meaning of a history, said a second time and as plainly as possible: every order is tried.
+"""The oracle: an independent, brute-force definition of linearizability that tries every order.
 
-Nothing here comes from the checker but the form of an operation. Versions are any numbers that grow with every effect;
-one that nobody was told may be any number, also one between two neighbours.
+It shares only the operation type with the checker. Versions are arbitrary numbers that increase with every effect. An
+unreported version can be any number, even one between two consecutive integers.
 """
 
 import math
@@ -12,11 +12,15 @@ from paxoskv.check.history import Operation, Value
 
 
 class State(NamedTuple):
-    """A key. `version` is None, and none of `refuted`, while nobody was told it; `floor` is the highest told."""
+    """The state of a key.
+
+    `version` is None until a response reports it, and `refuted` holds the versions ruled out meanwhile. `version_floor`
+    is the highest version reported.
+    """
 
     value: Value = None
     version: int | None = 0
-    floor: int = 0
+    version_floor: int = 0
     refuted: frozenset[int] = frozenset()
 
 
@@ -28,7 +32,7 @@ def initial_state(value: Value, version: int | None) -> State:
 
 
 def number(value: Value) -> int | None:
-    """The integer that incr finds."""
+    """The value as incr parses it, or None if it is not a signed 64-bit integer."""
     if value is None:
         return 0
     try:
@@ -39,39 +43,39 @@ def number(value: Value) -> int | None:
 
 
 def observe(state: State, value: Value, version: int | None) -> State | None:
-    """The state after somebody saw this, or None if it cannot be seen there."""
+    """The state after a read of `value` at `version`, or None if that read is impossible in `state`."""
     if state.value != value:
         return None
     if value is not None and version == 0:
         return None
     if not version or version == state.version:
         return state
-    if state.version is None and version > state.floor and version not in state.refuted:
+    if state.version is None and version > state.version_floor and version not in state.refuted:
         return State(value, version, version)
     return None
 
 
-def demand(state: State, version: int) -> State | None:
+def require_version(state: State, version: int) -> State | None:
     """The state if it has this version, or None."""
     if version == 0 or state.value is None:
         return state if version == 0 and state.value is None else None
-    if state.version is None and version > state.floor and version not in state.refuted:
+    if state.version is None and version > state.version_floor and version not in state.refuted:
         return State(state.value, version, version)
     return state if state.version == version else None
 
 
 def change(state: State, value: Value, operation: Operation) -> State | None:
     """The state after an effect."""
-    told = operation.version if operation.outcome == "ok" else None
-    if value is not None and told == 0:
+    reported = operation.version if operation.outcome == "ok" else None
+    if value is not None and reported == 0:
         return None
-    if not told:
-        return State(value, None, state.floor)
-    return State(value, told, told) if told > state.floor else None
+    if not reported:
+        return State(value, None, state.version_floor)
+    return State(value, reported, reported) if reported > state.version_floor else None
 
 
 def step(state: State, operation: Operation) -> State | None:
-    """The state after an operation took effect or was answered as recorded; None where that cannot be."""
+    """The state after an operation with its recorded outcome, or None if that is impossible."""
     kind, argument, condition, result = operation.kind, operation.argument, operation.condition, operation.result
     answered = operation.outcome == "ok"
     value = state.value
@@ -105,10 +109,10 @@ def step(state: State, operation: Operation) -> State | None:
         return None if condition else observe(state, None, operation.version)
     if kind in ("put", "delete") and condition is not None:
         assert isinstance(condition, int)
-        demanded = demand(state, condition)
-        if demanded is None:
+        required = require_version(state, condition)
+        if required is None:
             return None
-        state = demanded
+        state = required
     if kind == "delete":
         if value is None:
             if answered and result is None and condition is None and operation.version not in (None, 0, state.version):
@@ -154,21 +158,22 @@ def precedes(first: Operation, second: Operation) -> bool:
 
 def has_order(operations: Iterable[Operation], initial: State) -> bool:
     """Whether any order explains every answer."""
-    alive = [each for each in operations if each.outcome != "failed"]
-    must = sum(1 << at for at, each in enumerate(alive) if each.outcome != "unknown")
-    after = [
-        sum(1 << later for later, other in enumerate(alive) if precedes(other, each)) for at, each in enumerate(alive)
+    candidates = [each for each in operations if each.outcome != "failed"]
+    required_bits = sum(1 << at for at, each in enumerate(candidates) if each.outcome != "unknown")
+    predecessors = [
+        sum(1 << later for later, other in enumerate(candidates) if precedes(other, each))
+        for at, each in enumerate(candidates)
     ]
     tried: set[tuple[int, State]] = set()
 
     def search(done: int, state: State) -> bool:
-        if done & must == must:
+        if done & required_bits == required_bits:
             return True
         if (done, state) in tried:
             return False
         tried.add((done, state))
-        for at, operation in enumerate(alive):
-            if done >> at & 1 or after[at] & ~done & must:
+        for at, operation in enumerate(candidates):
+            if done >> at & 1 or predecessors[at] & ~done & required_bits:
                 continue
             reached = step(state, operation)
             if reached is not None and search(done | 1 << at, reached):
@@ -179,24 +184,24 @@ def has_order(operations: Iterable[Operation], initial: State) -> bool:
 
 
 def replay(operations: Sequence[Operation], order: Sequence[int], initial: State) -> str:
-    """What is wrong with an order of operation numbers, or the empty string."""
+    """The reason why an order of operation numbers is invalid, or the empty string."""
     by_number = {each.number: each for each in operations}
     if len(set(order)) != len(order):
-        return "an operation stands in the order twice"
+        return "an operation appears in the order twice"
     missing = {each.number for each in operations if each.outcome not in ("failed", "unknown")} - set(order)
     if missing:
         return f"operations {sorted(missing)} are missing from the order"
     state = initial
     latest = -math.inf
-    for place in order:
-        operation = by_number[place]
+    for operation_number in order:
+        operation = by_number[operation_number]
         if operation.outcome == "failed":
-            return f"operation {place} failed, but is in the order"
+            return f"operation {operation_number} failed, but is in the order"
         latest = max(latest, operation.start)
         if operation.outcome != "unknown" and operation.finish is not None and operation.finish < latest:
-            return f"operation {place} was answered before one that stands before it was called"
+            return f"operation {operation_number} finished before an earlier one in the order started"
         reached = step(state, operation)
         if reached is None:
-            return f"operation {place} cannot follow {state}"
+            return f"operation {operation_number} cannot follow {state}"
         state = reached
     return ""

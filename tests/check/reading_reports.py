@@ -1,4 +1,4 @@
-"""Takes a report apart again, with nothing of the code that wrote it."""
+"""Parses an HTML report, independently of the code that writes it."""
 
 import base64
 import json
@@ -17,7 +17,7 @@ _INDICES = ("clients", "arguments", "conditions", "results")
 
 @dataclass
 class Element:
-    """An element of the page, with the text right inside of it."""
+    """An HTML element and the text directly inside it."""
 
     tag: str
     attributes: dict[str, str | None]
@@ -46,7 +46,7 @@ class _Parser(HTMLParser):
 
 @dataclass
 class Report:
-    """What is in the file."""
+    """The parsed contents of a report."""
 
     elements: list[Element]
     data: dict[str, Any]
@@ -79,7 +79,7 @@ class Report:
 
 
 def as_row(operation: Operation) -> dict[str, Any]:
-    """An operation with short values of text, as a report has it."""
+    """The report's row for an operation whose values are short UTF-8 strings."""
 
     def text(value: object) -> object:
         return value.decode() if isinstance(value, bytes) else value
@@ -99,17 +99,17 @@ def as_row(operation: Operation) -> dict[str, Any]:
 
 
 def read(path: Path) -> Report:
-    """A report from a file."""
+    """Parse the report at `path`."""
     parser = _Parser()
     parser.feed(path.read_text(encoding="utf-8"))
     parser.close()
     elements = parser.elements
     (data,) = [each for each in elements if each.attributes.get("id") == "report"]
-    chunks = [_unpacked(each.text) for each in elements if each.attributes.get("class") == "chunk"]
+    chunks = [_unpack_chunk(each.text) for each in elements if each.attributes.get("class") == "chunk"]
     return Report(elements, json.loads(data.text), chunks)
 
 
-def _unpacked(text: str) -> dict[str, Any]:
+def _unpack_chunk(text: str) -> dict[str, Any]:
     data = zlib.decompress(base64.b64decode(text))
     (count,) = struct.unpack_from("<I", data)
     at = 4

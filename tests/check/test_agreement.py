@@ -1,6 +1,6 @@
-"""The checker against a model that tries every order, on small random histories of every kind.
+"""Compares the checker with a brute-force oracle on small random histories of every kind.
 
-More of them: `make agreement`, or `python -m check.test_agreement FIRST LAST` in the folder `tests`.
+For more seeds, run `make agreement`, or `python -m check.test_agreement FIRST LAST` in the `tests` directory.
 """
 
 import collections
@@ -16,7 +16,7 @@ from typing import NoReturn
 import pytest
 
 from check import model
-from check.generator import KEY, SETS, Shape, invented_history, random_history, random_shape
+from check.generator import KEY, KIND_SETS, Shape, arbitrary_history, random_history, random_shape
 from paxoskv.check import key_value
 from paxoskv.check.checker import check
 from paxoskv.check.formats import read, write
@@ -52,11 +52,11 @@ def compare_history(history: History, seed: int) -> tuple[str, str]:
     ok = found.verdict is Verdict.OK
     way = f"{found.way.value} {found.verdict.value}"
     if ok != model.has_order(operations, initial):
-        return way, f"seed {seed}: {way}, the model says otherwise. {found.sentence}"
+        return way, f"seed {seed}: {way}, but the oracle disagrees. {found.sentence}"
     if ok:
         assert found.order is not None
-        wrong = model.replay(operations, found.order, initial)
-        return way, wrong and f"seed {seed}: the order does not hold: {wrong}"
+        disagreement = model.replay(operations, found.order, initial)
+        return way, disagreement and f"seed {seed}: the order is invalid: {disagreement}"
     return way, ""
 
 
@@ -64,8 +64,8 @@ def compare_history(history: History, seed: int) -> tuple[str, str]:
 def test_verdicts_match_brute_force() -> None:
     ways: collections.Counter[str] = collections.Counter()
     for seed in range(SEEDS):
-        way, wrong = compare_seed(seed)
-        assert not wrong, wrong
+        way, disagreement = compare_seed(seed)
+        assert not disagreement, disagreement
         ways[way] += 1
     for way in ("chain", "counter", "list", "zones", "search"):
         assert min(ways[f"{way} ok"], ways[f"{way} illegal"]) >= 3, ways
@@ -75,11 +75,11 @@ def test_verdicts_match_brute_force() -> None:
 def test_arbitrary_responses_match_brute_force(seeds: int) -> None:
     """Includes contradictory versions that no realistic store defect produces."""
     for seed in range(seeds):
-        _, wrong = compare_history(invented_history(random.Random(f"invented {seed}")), seed)
-        assert not wrong, wrong
+        _, disagreement = compare_history(arbitrary_history(random.Random(f"invented {seed}")), seed)
+        assert not disagreement, disagreement
 
 
-def has_order_among_all(operations: list[Operation], initial: model.State) -> bool:
+def has_order_by_permutation(operations: list[Operation], initial: model.State) -> bool:
     """Apply the definition: try every permutation of the answered operations with every subset of the unknown ones."""
     answered = [each.number for each in operations if each.outcome not in ("failed", "unknown")]
     unknown = [each.number for each in operations if each.outcome == "unknown"]
@@ -99,12 +99,12 @@ def test_the_oracle_matches_the_definition_of_linearizability() -> None:
         operations = history.operations(KEY)
         initial = model.initial_state(*history.initial.get(KEY, (None, None)))
         found = model.has_order(operations, initial)
-        assert found == has_order_among_all(operations, initial), seed
+        assert found == has_order_by_permutation(operations, initial), seed
         verdicts[found] += 1
     assert min(verdicts.values()) > 100, verdicts
 
 
-def test_longer_histories_are_judged_as_the_search_judges_them() -> None:
+def test_verdicts_on_longer_histories_match_the_general_search() -> None:
     """These are too long for the oracle, and long enough to exercise planning and backtracking in the gap walk."""
     verdicts: collections.Counter[tuple[Way, Verdict]] = collections.Counter()
     for seed in range(200):
@@ -113,7 +113,7 @@ def test_longer_histories_are_judged_as_the_search_judges_them() -> None:
             random_shape(rng),
             operations=rng.randint(10, 60),
             versions=rng.choice((1.0, 1.0, 0.0)),
-            spoilt=rng.choice((0, 0, 0, 1)),
+            corruptions=rng.choice((0, 0, 0, 1)),
             defect=rng.choice(("", "", "", "stale", "twice")),
             unknown=rng.choice((0, 0.05, 0.2)),
         )
@@ -131,7 +131,7 @@ def test_longer_histories_are_judged_as_the_search_judges_them() -> None:
     assert min(verdicts[Way.CHAIN, Verdict.OK], verdicts[Way.CHAIN, Verdict.ILLEGAL]) > 20, verdicts
 
 
-def test_neither_a_file_nor_another_order_of_its_lines_changes_a_verdict() -> None:
+def test_verdicts_survive_serialization_and_shuffled_lines() -> None:
     for seed in range(500):
         rng = random.Random(f"file {seed}")
         history = random_history(rng, random_shape(rng))
@@ -148,20 +148,20 @@ def test_no_gap_of_a_linearizable_history_is_refuted(monkeypatch: pytest.MonkeyP
     """Refutation runs only after a failed guess, which is rare in short histories."""
     find_order = Walk.find_order
 
-    def and_try_every_gap(walk: Walk) -> list[int]:
+    def find_order_and_refute_gaps(walk: Walk) -> list[int]:
         order = find_order(walk)
         for gap in range(len(walk._numbers)):
             walk._proof.refute_gap(gap)
         return order
 
-    monkeypatch.setattr(Walk, "find_order", and_try_every_gap)
+    monkeypatch.setattr(Walk, "find_order", find_order_and_refute_gaps)
     for seed in range(seeds):
         rng = random.Random(seed)
-        history = random_history(rng, replace(random_shape(rng), versions=1.0, spoilt=0, defect=""))
+        history = random_history(rng, replace(random_shape(rng), versions=1.0, corruptions=0, defect=""))
         assert check(history).verdict is not Verdict.ILLEGAL, seed
 
 
-def test_a_refused_delete_is_not_taken_for_one_that_took_effect() -> None:
+def test_a_refused_delete_is_distinct_from_a_successful_one() -> None:
     """The two deletes have equal arguments, but the search must not treat them as interchangeable."""
     history = History(
         [
@@ -180,13 +180,13 @@ def test_a_delete_without_a_result_may_observe_another_deletes_version() -> None
     """Such a delete acts as a read. At most one of several deletes can have created the version."""
     put = Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, 1)
     deletes = [Operation(at, at, "delete", KEY, 2.0 * at, 2.0 * at + 1, "ok", None, None, None, 2) for at in (2, 3)]
-    lost = replace(deletes[0], number=4, start=2.0, outcome="unknown", finish=None, version=None)
-    gone = Operation(5, 5, "get", KEY, 2.0, 3.0, "ok", None, None, None, 2)
+    unanswered = replace(deletes[0], number=4, start=2.0, outcome="unknown", finish=None, version=None)
+    absent_read = Operation(5, 5, "get", KEY, 2.0, 3.0, "ok", None, None, None, 2)
     for operations in (
         [put, *deletes],
         [put, replace(deletes[0], result=True), deletes[1]],
         [put, replace(deletes[0], condition=1), deletes[1]],
-        [put, lost, gone, *deletes],
+        [put, unanswered, absent_read, *deletes],
         [replace(put, version=None), *deletes],
     ):
         [found] = check(History(operations), orders=True).keys
@@ -204,21 +204,21 @@ def test_a_delete_without_a_result_may_observe_another_deletes_version() -> None
 
 
 @pytest.mark.parametrize("deleted", [2, 0])
-@pytest.mark.parametrize("told", [3, None])
-def test_an_absent_key_satisfies_only_the_absence_condition(deleted: int, told: int | None) -> None:
+@pytest.mark.parametrize("reported", [3, None])
+def test_an_absent_key_satisfies_only_the_absence_condition(deleted: int, reported: int | None) -> None:
     """This holds whether or not the store reports a version for the deletion."""
     before = [
         Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, 1),
         Operation(2, 1, "delete", KEY, 2.0, 3.0, "ok", None, None, True, deleted),
     ]
-    put = Operation(3, 1, "put", KEY, 4.0, 5.0, "ok", b"b", 2, None, told)
+    put = Operation(3, 1, "put", KEY, 4.0, 5.0, "ok", b"b", 2, None, reported)
     assert check(History([*before, put])).verdict is Verdict.ILLEGAL
     assert check(History([*before, replace(put, condition=0)])).verdict is Verdict.OK
     refused = replace(put, outcome="condition-failed", version=2)
     assert check(History([*before, refused])).verdict is Verdict.OK
 
 
-def test_version_0_of_an_absent_key_says_nothing_of_the_version_at_which_it_was_deleted() -> None:
+def test_version_0_of_an_absent_key_does_not_constrain_the_deletion_version() -> None:
     put = Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, 1)
     delete = Operation(2, 1, "delete", KEY, 2.0, 3.0, "ok", None, None, True, 0)
     get = Operation(3, 1, "get", KEY, 4.0, 5.0, "ok", None, None, None, 2)
@@ -234,18 +234,18 @@ def test_a_rejected_version_cannot_be_reported_later_for_the_same_value() -> Non
     """The version may be reported earlier, later, or only implied by a condition."""
     put = Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"a", None, None, None)
     refused = Operation(2, 2, "put", KEY, 2.0, 3.0, "condition-failed", b"b", 5, b"a", None)
-    told = Operation(3, 3, "get", KEY, 4.0, 5.0, "ok", None, None, b"a", 5)
-    obeyed = Operation(4, 4, "put", KEY, 4.0, 5.0, "ok", b"c", 5, None, None)
+    reported = Operation(3, 3, "get", KEY, 4.0, 5.0, "ok", None, None, b"a", 5)
+    conditional_put = Operation(4, 4, "put", KEY, 4.0, 5.0, "ok", b"c", 5, None, None)
     again = Operation(5, 5, "put", KEY, 3.0, 4.0, "ok", b"a", None, None, None)
-    for last in (told, obeyed):
+    for last in (reported, conditional_put):
         assert check(History([put, refused, last])).verdict is Verdict.ILLEGAL
         [found] = check(History([put, refused, again, last]), orders=True).keys
         assert found.order == [1, 2, 5, last.number]
         assert check(History([put, replace(refused, condition=4), last])).verdict is Verdict.OK
     # Many concurrent rejections must not slow down finding an unrelated violation.
     many = [replace(refused, number=10 + at, client=10 + at, condition=10 + at) for at in range(30)]
-    tells = [replace(told, number=50 + at, version=10 + at, start=50.0 + at, finish=50.5 + at) for at in range(2)]
-    [found] = check(History([put, *many, *tells]), budget=1000).keys
+    reads = [replace(reported, number=50 + at, version=10 + at, start=50.0 + at, finish=50.5 + at) for at in range(2)]
+    [found] = check(History([put, *many, *reads]), budget=1000).keys
     assert found.verdict is Verdict.ILLEGAL
     before = History([replace(refused, version=None)])
     before.initial[KEY] = b"a", 5
@@ -257,13 +257,13 @@ def test_later_reads_identify_the_unanswered_appends_that_took_effect() -> None:
     value = b""
     calls: list[dict[str, object]] = []
     for round_ in range(6):
-        for lost in (b"%02d" % (5 * round_ + number) for number in range(5)):
-            calls.append({"kind": "append", "argument": lost, "outcome": "unknown"})
-            value += lost
+        for unanswered in (b"%02d" % (5 * round_ + number) for number in range(5)):
+            calls.append({"kind": "append", "argument": unanswered, "outcome": "unknown"})
+            value += unanswered
         value += b"ok"
         version = len(value)
         calls.append({"kind": "append", "argument": b"ok", "outcome": "ok", "result": version, "version": version})
-    calls.sort(key=lambda call: call["outcome"] == "ok")  # Real time leaves everything open.
+    calls.sort(key=lambda call: call["outcome"] == "ok")  # Real time then allows every choice.
     calls.append({"kind": "get", "argument": None, "outcome": "ok", "result": value, "version": len(value)})
     operations = [
         Operation(
@@ -284,14 +284,16 @@ def test_later_reads_identify_the_unanswered_appends_that_took_effect() -> None:
     [found] = check(History(operations), budget=1000, orders=True).keys
     assert found.order is not None, found.sentence
     assert model.replay(operations, found.order, model.initial_state(None, None)) == ""
-    spoilt = [*operations[:-1], replace(operations[-1], result=value[2:4] + value[:2] + value[4:-2] + b"no")]
-    assert check(History(spoilt), budget=1000).verdict is not Verdict.OK
+    corrupted = [*operations[:-1], replace(operations[-1], result=value[2:4] + value[:2] + value[4:-2] + b"no")]
+    assert check(History(corrupted), budget=1000).verdict is not Verdict.OK
 
 
-def after_lost_writes(*answered: Operation, kinds: Sequence[str] = ("put", "swap", "append")) -> History:
+def after_unanswered_writes(*answered: Operation, kinds: Sequence[str] = ("put", "swap", "append")) -> History:
     """Build a history of 30 crashed writes with distinct values, followed by answered operations."""
-    lost = [Operation(at, at, kinds[at % len(kinds)], KEY, 0.0, None, "unknown", b"%02d" % at) for at in range(10, 40)]
-    return History([*lost, *(replace(each, number=at, client=at) for at, each in enumerate(answered, 100))])
+    unanswered = [
+        Operation(at, at, kinds[at % len(kinds)], KEY, 0.0, None, "unknown", b"%02d" % at) for at in range(10, 40)
+    ]
+    return History([*unanswered, *(replace(each, number=at, client=at) for at, each in enumerate(answered, 100))])
 
 
 def test_equivalent_unanswered_writes_are_not_tried_separately() -> None:
@@ -301,11 +303,11 @@ def test_equivalent_unanswered_writes_are_not_tried_separately() -> None:
     append = Operation(0, 0, "append", KEY, 5.0, 6.0, "ok", b"!", None, 7, 2)
     swap = Operation(0, 0, "swap", KEY, 7.0, 8.0, "ok", b"last", None, b"121714!", 3)
     for answered in ((put, delete, append), (put, delete, append, swap)):
-        history = after_lost_writes(*answered)
+        history = after_unanswered_writes(*answered)
         [found] = check(history, budget=3_000, orders=True).keys
         assert found.order is not None, found.sentence
         assert model.replay(history.operations(KEY), found.order, model.initial_state(None, None)) == ""
-    [found] = check(after_lost_writes(put, delete, replace(append, result=8)), budget=3_000).keys
+    [found] = check(after_unanswered_writes(put, delete, replace(append, result=8)), budget=3_000).keys
     assert found.verdict is Verdict.ILLEGAL
 
 
@@ -316,7 +318,7 @@ def test_unobserved_writes_do_not_hide_a_stale_read_behind_a_delete() -> None:
         Operation(0, 0, kind, KEY, 2.0 * at, 2.0 * at + 1, "ok", argument, None, result)
         for at, (kind, argument, result) in enumerate(calls, 1)
     ]
-    history = after_lost_writes(*answered, kinds=("put",))
+    history = after_unanswered_writes(*answered, kinds=("put",))
     [found] = check(history, budget=100).keys
     assert (found.way, found.verdict) == (Way.SEARCH, Verdict.ILLEGAL)
     # These values cannot be incremented.
@@ -329,9 +331,12 @@ def test_unobserved_writes_do_not_hide_a_stale_read_behind_a_delete() -> None:
     # Two successful deletes need a write between them, and the read identifies it.
     between = replace(answered[2], start=7.0, finish=7.5)
     fresh = replace(answered[4], result=b"c")
-    lost = replace(answered[4], start=6.2, finish=6.4, result=b"25")
-    for right in ([*answered[:3], between, answered[3], fresh], [*answered[:3], lost, between, answered[3], fresh]):
-        history = after_lost_writes(*right, kinds=("put",))
+    unanswered = replace(answered[4], start=6.2, finish=6.4, result=b"25")
+    for valid in (
+        [*answered[:3], between, answered[3], fresh],
+        [*answered[:3], unanswered, between, answered[3], fresh],
+    ):
+        history = after_unanswered_writes(*valid, kinds=("put",))
         [found] = check(history, budget=100, orders=True).keys
         assert found.order is not None, found.sentence
         assert model.replay(history.operations(KEY), found.order, model.initial_state(None, None)) == ""
@@ -340,26 +345,26 @@ def test_unobserved_writes_do_not_hide_a_stale_read_behind_a_delete() -> None:
 def test_a_version_expected_only_by_an_unanswered_put_can_exist() -> None:
     """No recorded response has the version, but the write that required it was observed."""
     first = Operation(0, 0, "put", KEY, 1.0, 2.0, "ok", b"first", None, None, 1)
-    lost = Operation(0, 0, "put", KEY, 3.0, None, "unknown", b"new", 3)
+    unanswered = Operation(0, 0, "put", KEY, 3.0, None, "unknown", b"new", 3)
     get = Operation(0, 0, "get", KEY, 4.0, 5.0, "ok", None, None, b"new", 4)
-    history = after_lost_writes(first, lost, get)
+    history = after_unanswered_writes(first, unanswered, get)
     [found] = check(history, budget=3_000, orders=True).keys
     assert (found.way, found.verdict) == (Way.CHAIN, Verdict.OK)
     assert found.order is not None
     assert model.replay(history.operations(KEY), found.order, model.initial_state(None, None)) == ""
-    [found] = check(after_lost_writes(first, replace(lost, condition=7), get), budget=3_000).keys
+    [found] = check(after_unanswered_writes(first, replace(unanswered, condition=7), get), budget=3_000).keys
     assert found.verdict is Verdict.ILLEGAL
-    # Other lost writes do not excuse a stale read.
+    # Other unanswered writes do not explain a stale read.
     second = replace(first, start=2.5, finish=2.8, argument=b"second", version=2)
     stale = replace(get, result=b"first", version=1)
-    [found] = check(after_lost_writes(first, second, lost, stale)).keys
+    [found] = check(after_unanswered_writes(first, second, unanswered, stale)).keys
     assert (found.way, found.verdict) == (Way.CHAIN, Verdict.ILLEGAL)
 
 
 def test_the_witness_names_the_unanswered_put_that_was_observed() -> None:
-    lost = [Operation(at, at, "put", KEY, at, None, "unknown", value, 7) for at, value in ((1, b"a"), (2, b"b"))]
+    unanswered = [Operation(at, at, "put", KEY, at, None, "unknown", value, 7) for at, value in ((1, b"a"), (2, b"b"))]
     get = Operation(3, 3, "get", KEY, 3.0, 4.0, "ok", None, None, b"b", 8)
-    [found] = check(History([*lost, get])).keys
+    [found] = check(History([*unanswered, get])).keys
     assert found.verdict is Verdict.ILLEGAL
     assert [each.number for each in found.witness] == [3, 2]
 
@@ -384,7 +389,7 @@ def test_an_unwritten_version_is_not_reported_as_an_unwritten_value(
     assert [each.number for each in key.witness] == [2, 1]
 
 
-def test_a_version_from_before_the_history_that_was_only_demanded_is_named() -> None:
+def test_a_condition_below_the_initial_version_is_explained() -> None:
     put = Operation(1, 1, "put", KEY, 0.0, 1.0, "ok", b"b", 2, None, 4)
     history = History([put])
     history.initial[KEY] = b"a", 3
@@ -400,7 +405,7 @@ def test_an_abandoned_walk_uses_bounded_memory(monkeypatch: pytest.MonkeyPatch) 
     operations = [Operation(at, at, "incr", KEY, 0.0, None, "unknown", 2 * 2**at) for at in range(40)]
     operations.append(Operation(40, 40, "put", KEY, -2.0, -1.0, "ok", b"0", None, None, 1))
     operations.append(Operation(41, 41, "get", KEY, 1.0, 2.0, "ok", None, None, b"12345", 2))
-    found, peak = peak_of(History(operations), 2_000)
+    found, peak = check_with_peak_memory(History(operations), 2_000)
     assert (found.way, found.verdict) == (Way.CHAIN, Verdict.UNKNOWN)
     assert peak < 5_000_000
 
@@ -419,12 +424,12 @@ def crowded_history(kinds: tuple[str, ...], clients: int, seed: int, operations:
         (("get", "put", "delete", "cas", "append", "swap"), 100, 1),
         (("get", "incr", "delete", "put"), 10, 1),
         (("get", "incr", "delete", "put"), 100, 1),
-        (SETS[-1], 10, 1),
-        (SETS[-1], 100, 0),
-        (SETS[-1], 100, 1),
+        (KIND_SETS[-1], 10, 1),
+        (KIND_SETS[-1], 100, 0),
+        (KIND_SETS[-1], 100, 1),
     ],
 )
-def test_hundreds_of_unanswered_mutations_of_all_kinds_leave_an_order_to_be_found(
+def test_an_order_is_found_despite_hundreds_of_unanswered_mutations(
     kinds: tuple[str, ...], clients: int, seed: int
 ) -> None:
     history = crowded_history(kinds, clients, seed)
@@ -453,7 +458,7 @@ def test_the_budget_bounds_work_with_expensive_states(monkeypatch: pytest.Monkey
     assert next(tried) < 300 * 2000
 
 
-def peak_of(history: History, budget: int) -> tuple[KeyVerdict, int]:
+def check_with_peak_memory(history: History, budget: int) -> tuple[KeyVerdict, int]:
     """Return the only key's verdict and the peak memory in bytes."""
     tracemalloc.start()
     try:
@@ -473,7 +478,7 @@ def test_untried_moves_allocate_no_nodes() -> None:
     )
     for at in range(1000, 1200):
         history.add(Operation(at, at, "incr", KEY, 0.0, None, "unknown", at))
-    found, peak = peak_of(history, 10_000)
+    found, peak = check_with_peak_memory(history, 10_000)
     assert (found.way, found.verdict) == (Way.SEARCH, Verdict.OK)
     assert peak < 5_000_000
 
@@ -483,14 +488,14 @@ def test_the_budget_bounds_memory_with_large_states() -> None:
     """Each state records which of 2,000 concurrent writers have finished."""
     writes = [Operation(at, at, "put", KEY, 0.0, 5000.0 + at, "ok", b"%d" % at) for at in range(2000)]
     twice = [replace(each, number=2000 + each.number, client=2000 + each.number) for each in writes]
-    found, peak = peak_of(History([*writes, *twice]), 200)
+    found, peak = check_with_peak_memory(History([*writes, *twice]), 200)
     assert found.verdict is Verdict.UNKNOWN
     assert found.sentence.startswith("The memory limit for a budget of 200 states was exhausted")
     assert found.states < 200
     assert peak < 10_000_000
 
 
-def test_without_memory_the_verdict_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_running_out_of_memory_gives_an_unknown_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> NoReturn:
         raise MemoryError
 
@@ -512,11 +517,11 @@ def main() -> None:
     ways: collections.Counter[str] = collections.Counter()
     disagreements = 0
     for seed in range(int(sys.argv[1]), int(sys.argv[2])):
-        way, wrong = compare_seed(seed)
+        way, disagreement = compare_seed(seed)
         ways[way] += 1
-        if wrong:
+        if disagreement:
             disagreements += 1
-            print(wrong, flush=True)
+            print(disagreement, flush=True)
     print(f"{sum(ways.values()):,} histories, {disagreements} disagreements: {dict(sorted(ways.items()))}")
 
 

@@ -1,4 +1,4 @@
-"""Checkers that are broken on purpose: the comparison with the model notices each of them."""
+"""Mutation tests: the comparison with the oracle catches each deliberate bug in the checker."""
 
 import pytest
 from harness.mutants import Mutant, planted
@@ -13,31 +13,35 @@ _CHECKER = ("paxoskv.check.key_value",)
 
 MUTANTS = (
     Mutant(
-        "a chain does not look at the clock",
+        "a chain ignores real time",
         "rule 4",
         _CHAIN + "_put_in_order",
         "if not any(map(operator.gt, latest, ended)):",
         "if True:",
     ),
     Mutant(
-        "what was seen need not be what was made", "rule 1", _CHAIN + "_check_reads", "if not matches:", "if False:"
+        "a read need not match the writer of its version",
+        "rule 1",
+        _CHAIN + "_check_reads",
+        "if not matches:",
+        "if False:",
     ),
     Mutant(
-        "one version may be made twice",
+        "two mutations may create the same version",
         "rule 3",
         _CHAIN + "_number_states",
         "if len(writers) < len(numbered_mutations):",
         "if False:",
     ),
     Mutant(
-        "a mutation that nobody saw never happened",
+        "unobserved mutations never take effect",
         "unknown outcomes",
         _TRANSITIONS + "_useful_effects",
         "if value is REFUSED or value == content:",
         "if True:",
     ),
     Mutant(
-        "deletes without a version go anywhere",
+        "unversioned deletes may move to any earlier gap",
         "gaps",
         _CHAIN + "first_gap",
         "return bisect.bisect_left(self.numbers, self._numbers_in_order[at - 1])",
@@ -51,42 +55,42 @@ MUTANTS = (
         "if False:",
     ),
     Mutant(
-        "a chain of tied values does not look at the clock",
+        "linked clusters ignore real time",
         "rule 4",
         _ZONES + "_blocks",
         "if earliest[cluster] < start:",
         "if False:",
     ),
     Mutant(
-        "zones are believed where they are not exact",
+        "an inexact zones verdict is trusted",
         "unknown outcomes",
         "paxoskv.check.key_value:_by_value",
         "if finding.verdict is Verdict.ILLEGAL and not zones.exact:",
         "if False:",
     ),
     Mutant(
-        "a state is visited once, whatever was used up",
+        "memoization ignores which unanswered operations were used",
         "memory",
         "paxoskv.check.search:_remember",
         "if any(used & ~node.used == 0 for used in before):",
         "if before:",
     ),
     Mutant(
-        "a value that only unknown mutations bring back is not left",
+        "pruning ignores unanswered writes that restore a value",
         "pruning",
         _SEARCH + "_may_leave",
         "if last >= following or unknown & ~used or any",
         "if last >= following or any",
     ),
     Mutant(
-        "a value that was shown is like any other",
-        "lost writes",
+        "observed values are merged with unobserved ones",
+        "symmetry",
         "paxoskv.check.symmetry:Symmetry.canonical",
         "is_observed = at < len(self._observed) and self._observed[at] == value",
         "is_observed = False",
     ),
     Mutant(
-        "appends that nobody saw came in any order",
+        "unobserved appends are not sorted by start",
         "lists",
         "paxoskv.check.numbering:number_list",
         "unobserved.sort(key=columns.starts.__getitem__)",
@@ -94,14 +98,14 @@ MUTANTS = (
         _CHECKER,
     ),
     Mutant(
-        "the length that an append told is not looked at",
-        "texts",
+        "the length that an append reported is ignored",
+        "append rewrite",
         "paxoskv.check.append_rewrite:AppendRewrite._build_register",
         "if length is not None and (after is None or len(after) != length):",
         "if False:",
     ),
     Mutant(
-        "a delete that found nothing removed something",
+        "a delete that found nothing counts as a mutation",
         "normal form",
         "paxoskv.check.normal:_may_have_deleted",
         "columns.results[row] is not False and ",
@@ -130,24 +134,24 @@ MUTANTS = (
     ),
 )
 SEEDS = 20_000
-# Where the search begins, so that it is short; the others are tried after that.
-BEGIN = {
-    "a state is visited once, whatever was used up": 19_442,
-    "appends that nobody saw came in any order": 4160,
-    "the length that an append told is not looked at": 1428,
+# Seeds known to catch a mutant, to save time. The other seeds are tried afterwards.
+FIRST_SEEDS = {
+    "memoization ignores which unanswered operations were used": 19_442,
+    "unobserved appends are not sorted by start": 4160,
+    "the length that an append reported is ignored": 1428,
     "an unanswered write cannot reset an appended value": 2725,
 }
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=str)
-def test_a_broken_checker_is_noticed(mutant: Mutant) -> None:
-    begin = BEGIN.get(mutant.name, 0)
+def test_the_oracle_catches_a_broken_checker(mutant: Mutant) -> None:
+    first = FIRST_SEEDS.get(mutant.name, 0)
     with planted(mutant):
-        for seed in (*range(begin, SEEDS), *range(begin)):
+        for seed in (*range(first, SEEDS), *range(first)):
             try:
-                wrong = compare_seed(seed)[1]
-            except Exception as error:  # An order that its own assertions refuse is noticed as well.
-                wrong = repr(error)
-            if wrong:
+                disagreement = compare_seed(seed)[1]
+            except Exception as error:  # A failed assertion in the checker also catches the mutant.
+                disagreement = repr(error)
+            if disagreement:
                 return
-    pytest.fail(f"{SEEDS:,} histories did not notice it")
+    pytest.fail(f"{SEEDS:,} histories did not catch the mutant")

@@ -41,7 +41,7 @@ GOOD = {
         {:process 1, :type :fail, :f :cas, :value [8 [1 2]]}
         {:process 1, :type :invoke, :f :read, :value [8 nil]}
         {:process 1, :type :ok, :f :read, :value [8 nil]}""",
-    "EDN, keys and versions, as in the tests of etcd": """
+    "EDN, keys and versions, as in the etcd tests": """
         {:process 0, :type :invoke, :f :write, :value [0 [nil 3]]}
         {:process 0, :type :ok, :f :write, :value [0 [1 3]]}
         {:process 1, :type :invoke, :f :read, :value [0 [nil nil]]}
@@ -52,7 +52,7 @@ GOOD = {
         {:process 0, :type :fail, :f :cas, :value [0 [nil [3 5]]]}
         {:process 1, :type :invoke, :f :read, :value [1 [nil nil]]}
         {:process 1, :type :ok, :f :read, :value [1 [nil nil]]}""",
-    "EDN, versions without keys, as in the files of single keys": """
+    "EDN, versions without keys, as in per-key files": """
         {:process 0, :type :invoke, :f :write, :value [nil 3]}
         {:process 0, :type :ok, :f :write, :value [1 3]}
         {:process 1, :type :invoke, :f :read, :value [nil nil]}
@@ -62,7 +62,7 @@ GOOD = {
         {:process 0, :type :ok, :f :write, :value [nil 3]}
         {:process 1, :type :invoke, :f :read, :value nil}
         {:process 1, :type :ok, :f :read, :value [nil 3]}""",
-    "EDN, an unknown outcome that somebody sees much later": """
+    "EDN, an unknown outcome that is observed much later": """
         {:process 0, :type :invoke, :f :write, :value 1}
         {:process 0, :type :info, :f :write, :value :timed-out}
         {:process 1, :type :invoke, :f :read, :value nil}
@@ -106,7 +106,7 @@ GOOD = {
         {:process 1, :type :fail, :f :txn, :value :conflict}
         {:process 1, :type :invoke, :f :txn, :value [[:r 1 nil]]}
         {:process 1, :type :ok, :f :txn, :value [[:r 1 [2]]]}""",
-    "EDN, a character in two halves": """
+    "EDN, a surrogate pair": """
         {:process 0, :type :invoke, :f :write, :value "\\ud83d\\ude00"}
         {:process 0, :type :ok, :f :write, :value "\\ud83d\\ude00"}
         {:process 1, :type :invoke, :f :read, :value nil}
@@ -123,7 +123,7 @@ GOOD = {
         {"client": 1, "kind": "put", "key": "x", "value": "a", "start": 0, "finish": 1}
 
         {"client": 2, "kind": "get", "key": "x", "start": 2, "finish": 3, "result": "a"}""",
-    "JSON Lines, all fields in all of them": """
+    "JSON Lines, unused fields with empty values": """
         {"key": "x", "initial": "b", "version": null}
         {"key": "x", "initial": "b", "version": null}
         {"client": 1, "kind": "put", "key": "x", "value": "a", "expected": null, "by": 0, "start": 0, "finish": 1}
@@ -136,17 +136,17 @@ BAD = {
         {:process 0, :type :ok, :f :write, :value 1}
         {:process 1, :type :invoke, :f :read, :value nil}
         {:process 1, :type :ok, :f :read, :value nil}""",
-    "EDN, a value that only a failed write had": """
+    "EDN, a read of a failed write's value": """
         [{:type :invoke, :process 1, :f :read, :value nil}
         {:type :invoke, :process 101, :f :write, :value 3}
         {:type :fail, :process 101, :f :write, :value 3, :error [:temporarily-unavailable nil]}
         {:type :ok, :process 1, :f :read, :value 3}]""",
-    "EDN, two of the same cas": """
+    "EDN, two successful cas operations on one value": """
         {:process 0, :type :invoke, :f :cas, :value [nil 1]}
         {:process 1, :type :invoke, :f :cas, :value [nil 2]}
         {:process 0, :type :ok, :f :cas, :value [nil 1]}
         {:process 1, :type :ok, :f :cas, :value [nil 2]}""",
-    "EDN, a version that comes back": """
+    "EDN, a read of an older version": """
         {:process 0, :type :invoke, :f :write, :value [0 [nil 3]]}
         {:process 0, :type :ok, :f :write, :value [0 [1 3]]}
         {:process 0, :type :invoke, :f :write, :value [0 [nil 3]]}
@@ -223,24 +223,24 @@ UNREADABLE = {
 }
 
 
-def lines_in(text: str) -> str:
+def dedent(text: str) -> str:
     return re.sub(r"^\n? +", "", text, flags=re.MULTILINE) + "\n"
 
 
-def history_in(text: str) -> History:
-    return read(io.BytesIO(lines_in(text).encode()))
+def parse_history(text: str) -> History:
+    return read(io.BytesIO(dedent(text).encode()))
 
 
 @pytest.mark.parametrize("name", GOOD)
 def test_linearizable_histories_pass(name: str) -> None:
-    history = history_in(GOOD[name])
+    history = parse_history(GOOD[name])
     assert len(history) > 0
     assert check(history).verdict is Verdict.OK
 
 
 @pytest.mark.parametrize("name", BAD)
 def test_violations_are_detected(name: str) -> None:
-    result = check(history_in(BAD[name]))
+    result = check(parse_history(BAD[name]))
     assert result.verdict is Verdict.ILLEGAL
     assert all(1 <= len(key.witness) <= 6 and key.sentence for key in result.violations)
 
@@ -254,7 +254,7 @@ def test_parse_errors_name_the_line(text: str) -> None:
 
 @pytest.mark.parametrize("name", GOOD)
 def test_byte_order_marks_and_carriage_returns_are_ignored(name: str) -> None:
-    text = lines_in(GOOD[name])
+    text = dedent(GOOD[name])
     plain = list(read(io.BytesIO(text.encode())))
     assert list(read(io.BytesIO(b"\xef\xbb\xbf" + text.replace("\n", "\r\n").encode()))) == plain
 
@@ -290,8 +290,8 @@ def test_a_malformed_initial_value_is_refused(initial: bytes) -> None:
         read(io.BytesIO(WRITE.encode()), initial=initial)
 
 
-def test_a_field_that_looks_misspelled_is_warned_of_once() -> None:
-    """Without its finish a put may never have happened, and a stale read passes."""
+def test_a_misspelled_field_gives_one_warning() -> None:
+    """A put without `finish` counts as unanswered, so a stale read would pass."""
     misspelled = CALL.replace("finish", "finished")
     stale = CALL.replace('"put"', '"get"').replace('"value": "a"', '"result": null, "note": 3, "started": 2')
     history = read(io.BytesIO("\n\n".join([CALL, misspelled, misspelled, stale]).encode()))
@@ -309,27 +309,27 @@ def test_any_number_of_unknown_fields_is_allowed() -> None:
     assert history.warnings == []
 
 
-def test_operations_on_one_line_keep_numbers_of_their_own() -> None:
+def test_operations_on_one_line_get_distinct_numbers() -> None:
     text = re.sub(r"\s+", " ", GOOD["EDN, a list with a comment in it"].replace("; now it is 0", ""))
     [found] = check(read(io.BytesIO(text.encode())), orders=True).keys
     assert found.order is not None
     assert len(set(found.order)) == 2
 
 
-def test_in_a_vector_operations_have_the_numbers_of_their_lines() -> None:
-    history = history_in(GOOD["EDN, a list with a comment in it"].strip())
+def test_operations_in_a_list_are_numbered_by_line() -> None:
+    history = parse_history(GOOD["EDN, a list with a comment in it"].strip())
     assert [each.number for each in history] == [1, 4]
 
 
-def test_a_nemesis_that_kills_and_starts_has_one_fault() -> None:
+def test_a_kill_and_a_start_form_one_fault() -> None:
     lines = (":kill :value nil", ":kill :value :killed", ":start :value nil", ":start :value :started")
-    said = [f"{{:process :nemesis, :type :info, :f {line}}}" for line in lines]
-    [fault] = read(io.BytesIO("\n".join([WRITE, *said]).encode())).faults
+    entries = [f"{{:process :nemesis, :type :info, :f {line}}}" for line in lines]
+    [fault] = read(io.BytesIO("\n".join([WRITE, *entries]).encode())).faults
     assert (fault.kind, fault.start, fault.finish, fault.text) == ("kill", 2.0, 5.0, ":killed")
 
 
 def test_histories_round_trip() -> None:
-    history = history_in(GOOD["JSON Lines"])
+    history = parse_history(GOOD["JSON Lines"])
     target = io.StringIO()
     jsonl.write(history, target)
     again = read(io.BytesIO(target.getvalue().encode()))
@@ -338,7 +338,7 @@ def test_histories_round_trip() -> None:
     ]
 
 
-def test_the_examples_of_the_documentation_can_be_read() -> None:
+def test_the_documented_examples_are_readable_and_linearizable() -> None:
     text = DOCS.read_text(encoding="utf-8")
     for language, operations in (("json", 5), ("clojure", 2)):
         blocks = re.findall(rf"```{language}\n(.*?)```", text, flags=re.DOTALL)

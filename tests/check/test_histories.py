@@ -1,4 +1,4 @@
-"""Histories in files as other people's tools write them, by the verdict in their names. The model has the last word."""
+"""History files in third-party formats. Each name gives the expected verdict, which the oracle confirms."""
 
 from pathlib import Path
 
@@ -10,13 +10,13 @@ from paxoskv.check.formats.reading import read
 from paxoskv.check.verdict import Verdict, Way
 
 FILES = sorted((Path(__file__).parent / "histories").iterdir())
-# delete-before-an-unanswered-put: seed 212287, smaller. A put that nobody answered was placed before a delete that had
-# ended when it began, since the search had asked what would hold if the delete came first, and kept the answer.
+# delete-before-an-unanswered-put (minimized from seed 212287): an unanswered put must not be placed before a delete
+# that finished before the put started, as it would be if the search reused a result that assumed the delete came first.
 REGRESSIONS = sorted((Path(__file__).parent / "regressions").iterdir())
 
 
 @pytest.mark.parametrize("path", [*FILES, *REGRESSIONS], ids=lambda path: path.name)
-def test_a_file_is_judged_as_its_name_says(path: Path) -> None:
+def test_each_file_gets_the_verdict_in_its_name(path: Path) -> None:
     good = ".good." in path.name
     with path.open("rb") as file:
         history = read(file)
@@ -32,14 +32,14 @@ def test_a_file_is_judged_as_its_name_says(path: Path) -> None:
     assert all(key.sentence and 1 <= len(key.witness) <= 6 for key in result.violations)
 
 
-def test_both_verdicts_are_there_in_every_format() -> None:
+def test_every_format_has_a_good_and_a_bad_file() -> None:
     names = [path.name.replace(".good.", ".").replace(".bad.", ".") for path in FILES]
     assert len(set(names)) == 9
     assert all(names.count(name) == 2 for name in names)
 
 
 @pytest.mark.parametrize("name", ["etcd-register.good.log", "history.good.txt", "maelstrom-lin-kv.good.edn"])
-def test_what_the_nemesis_did_is_a_fault_with_two_ends(name: str) -> None:
+def test_nemesis_entries_become_a_fault_with_a_start_and_a_finish(name: str) -> None:
     path = next(path for path in FILES if path.name == name)
     with path.open("rb") as file:
         [fault] = read(file).faults
@@ -48,7 +48,7 @@ def test_what_the_nemesis_did_is_a_fault_with_two_ends(name: str) -> None:
     assert "Cut off" in fault.text
 
 
-def test_what_proves_that_a_list_is_wrong_is_who_read_it() -> None:
+def test_the_witness_of_a_list_violation_starts_with_the_read() -> None:
     with next(path for path in FILES if path.name == "jepsen-append.bad.edn").open("rb") as file:
         [violation] = check(read(file)).violations
     assert violation.way is Way.LIST

@@ -1,4 +1,4 @@
-"""The plugin as a user meets it: a folder of their own, a store of their own, and paxoskv merely installed."""
+"""The pytest plugin, run in a separate project with its own store, and the recorder behind it."""
 
 import os
 import re
@@ -67,24 +67,24 @@ async def use(store, history, client):
 
 
 def test_store(history, assert_linearizable):
-    async def all_of_them():
+    async def run_clients():
         store = Store()
         with history.fault("nothing"):
             await asyncio.gather(*(use(store, history, client) for client in range(3)))
         await use(store, history, 3)
 
-    asyncio.run(all_of_them())
+    asyncio.run(run_clients())
     assert_linearizable(history)
 """
 
 
-def run_pytest(folder: Path, *options: str) -> "subprocess.CompletedProcess[str]":
-    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", f"--basetemp={folder / 'base'}", *options]
+def run_pytest(directory: Path, *options: str) -> "subprocess.CompletedProcess[str]":
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", f"--basetemp={directory / 'base'}", *options]
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
-    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
+    return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
 
 
-def store_folder(tmp_path: Path, stale: bool) -> Path:
+def write_store_example(tmp_path: Path, stale: bool) -> Path:
     example = re.search(r"<!-- test_store.py -->\n```python\n(.*?)```", DOCS.read_text(encoding="utf-8"), re.DOTALL)
     assert example is not None
     (tmp_path / "test_store.py").write_text(example.group(1))
@@ -93,15 +93,15 @@ def store_folder(tmp_path: Path, stale: bool) -> Path:
 
 
 @pytest.mark.extended
-def test_the_example_of_the_documentation_passes_for_a_store_that_is_right(tmp_path: Path) -> None:
-    done = run_pytest(store_folder(tmp_path, stale=False))
+def test_the_documented_example_passes_for_a_correct_store(tmp_path: Path) -> None:
+    done = run_pytest(write_store_example(tmp_path, stale=False))
     assert done.returncode == 0, done.stdout
     assert "1 passed" in done.stdout
 
 
 @pytest.mark.extended
-def test_the_example_of_the_documentation_fails_for_one_that_is_stale(tmp_path: Path) -> None:
-    done = run_pytest(store_folder(tmp_path, stale=True))
+def test_the_documented_example_fails_for_a_store_with_stale_reads(tmp_path: Path) -> None:
+    done = run_pytest(write_store_example(tmp_path, stale=True))
     assert done.returncode == 1
     assert "the history is not linearizable" in done.stdout
     assert re.search(r'^key "[xy]": Get by client \w+', done.stdout, re.MULTILINE)
@@ -123,7 +123,7 @@ def test_tasks_record_with_async_with(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_every_test_has_a_report_of_its_own(tmp_path: Path) -> None:
+def test_each_test_gets_a_separate_report(tmp_path: Path) -> None:
     (tmp_path / "test_bad.py").write_text(
         "import pytest\n"
         + ASYNC_TEST.replace("LOST", '"3-4"').replace(
@@ -137,7 +137,7 @@ def test_every_test_has_a_report_of_its_own(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_a_search_out_of_its_budget_is_no_pass(tmp_path: Path) -> None:
+def test_an_exhausted_budget_fails_the_test(tmp_path: Path) -> None:
     (tmp_path / "test_budget.py").write_text(
         "def test_store(history, assert_linearizable):\n"
         "    for value in 'aabbaabb':\n"
@@ -153,7 +153,7 @@ def test_a_search_out_of_its_budget_is_no_pass(tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-def test_a_history_in_which_nothing_was_recorded_is_no_pass(tmp_path: Path) -> None:
+def test_an_empty_history_fails_the_test(tmp_path: Path) -> None:
     (tmp_path / "test_nothing.py").write_text(
         "def test_store(history, assert_linearizable):\n    assert_linearizable(history)\n"
     )
@@ -178,7 +178,7 @@ def test_the_recorder_accepts_initial_values() -> None:
     assert check(recorder.history()).verdict is Verdict.OK
 
 
-def test_a_history_of_which_nothing_was_answered_is_no_pass() -> None:
+def test_a_history_without_responses_is_rejected() -> None:
     recorder = Recorder()
     with recorder.call(client=1, kind="put", key="x", value="a"):
         pass
@@ -203,14 +203,14 @@ def test_the_message_lists_only_the_first_failing_keys(tmp_path: Path) -> None:
     assert lines[-2] == "and 280 more keys"
 
 
-def test_a_name_that_cannot_be_written_hides_no_verdict(tmp_path: Path) -> None:
+def test_an_unencodable_client_name_does_not_hide_the_violation(tmp_path: Path) -> None:
     read = Operation(1, "\ud800", "get", b"k", 0.0, 1.0, "ok", None, None, b"v")
     with pytest.raises(NotLinearizable, match='returned "v", which no operation wrote'):
         assert_linearizable(History([read]), tmp_path)
 
 
 def test_an_outcome_outside_its_block_is_rejected() -> None:
-    """It would be lost, and a history of which nothing was answered is always linearizable."""
+    """The outcome would be lost, and a history without responses is always linearizable."""
     recorder = Recorder()
     with recorder.call(client=1, kind="get", key="x") as call:
         pass
@@ -221,7 +221,7 @@ def test_an_outcome_outside_its_block_is_rejected() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "message"),
     [
         ({"value": 5}, "value must be bytes or text, not 5"),
         ({"value": "\ud800"}, "value is '\\ud800', which cannot be encoded as UTF-8; give bytes"),
@@ -235,9 +235,9 @@ def test_an_outcome_outside_its_block_is_rejected() -> None:
         ({"kind": "incr", "by": "1"}, "by must be an integer, not '1'"),
     ],
 )
-def test_invalid_arguments_are_rejected_when_recorded(arguments: dict[str, Any], said: str) -> None:
+def test_invalid_arguments_are_rejected_when_recorded(arguments: dict[str, Any], message: str) -> None:
     recorder = Recorder()
-    with pytest.raises((TypeError, ValueError), match=re.escape(said)):
+    with pytest.raises((TypeError, ValueError), match=re.escape(message)):
         recorder.call(**{"client": 1, "kind": "put", "key": "x", **arguments})
     assert not len(recorder.history())
 
@@ -273,7 +273,7 @@ def test_an_invalid_result_is_rejected_when_recorded() -> None:
     assert [each.outcome for each in recorder.history()] == ["unknown", "unknown"]
 
 
-def test_buffers_are_recorded_as_they_were() -> None:
+def test_buffers_are_copied_when_recorded() -> None:
     recorder = Recorder()
     buffer = bytearray(b"a")
     with recorder.call(client=1, kind="put", key=memoryview(b"x"), value=buffer) as call:

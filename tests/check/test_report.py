@@ -50,7 +50,9 @@ HOSTILE = (
 )
 
 
-def written(tmp_path: Path, history: History, result: Result | None = None, **options: Any) -> reading_reports.Report:
+def write_and_parse(
+    tmp_path: Path, history: History, result: Result | None = None, **options: Any
+) -> reading_reports.Report:
     path = tmp_path / "report.html"
     write_html(path, history, result or check(history), **options)
     return reading_reports.read(path)
@@ -61,7 +63,7 @@ def headline(report: reading_reports.Report) -> str:
 
 
 def test_a_linearizable_history_is_reported_as_such(tmp_path: Path) -> None:
-    report = written(tmp_path, History(STALE[:2]), source="run 7")
+    report = write_and_parse(tmp_path, History(STALE[:2]), source="run 7")
     assert headline(report) == "Linearizable"
     assert (report.data["verdict"], report.data["keys_wrong"], report.data["source"]) == ("ok", 0, "run 7")
     assert "witness" not in report.data["keys"][0]
@@ -71,10 +73,10 @@ def test_a_violation_has_its_explanation_and_witness_positions(tmp_path: Path) -
     other = Operation(4, 1, "put", b"before", 0.0, 0.1, "ok", b"x")
     history = History((other, *STALE), [Fault("kill", 0.35, None, 2, "kill node 2")])
     result = check(history)
-    report = written(tmp_path, history, result)
+    report = write_and_parse(tmp_path, history, result)
     assert headline(report) == "Not linearizable"
     key = report.data["keys"][0]
-    assert (key["name"], key["verdict"]) == ("cart", "illegal"), "what is wrong comes first"
+    assert (key["name"], key["verdict"]) == ("cart", "illegal"), "violations come first"
     assert key["sentence"] == result.violations[0].sentence
     rows = report.rows(key)
     assert [rows[each["row"]] for each in key["witness"]] == [as_row(each) for each in result.violations[0].witness]
@@ -95,13 +97,13 @@ def test_a_search_that_gave_up_is_reported_as_unknown(tmp_path: Path) -> None:
     history = History(operations)
     result = check(history, budget=3)
     assert result.verdict is Verdict.UNKNOWN
-    report = written(tmp_path, history, result)
+    report = write_and_parse(tmp_path, history, result)
     assert headline(report) == "Unknown"
     assert report.data["keys"][0]["sentence"]
 
 
 def test_a_history_without_operations_gives_a_report(tmp_path: Path) -> None:
-    assert written(tmp_path, History()).data["keys"] == []
+    assert write_and_parse(tmp_path, History()).data["keys"] == []
 
 
 def test_every_operation_is_preserved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -114,7 +116,7 @@ def test_every_operation_is_preserved(tmp_path: Path, monkeypatch: pytest.Monkey
         for operation in random_history(rng, shape):
             fields = {name: getattr(operation, name) for name in Operation.__slots__}
             history.add(Operation(**fields | {"key": b"key-%d" % at}))
-    report = written(tmp_path, history)
+    report = write_and_parse(tmp_path, history)
     assert len(report.chunks) > 1
     found = {key["name"]: report.rows(key) for key in report.data["keys"]}
     for key in history.keys:
@@ -122,8 +124,8 @@ def test_every_operation_is_preserved(tmp_path: Path, monkeypatch: pytest.Monkey
         assert sorted(found[key.decode()], key=json.dumps) == sorted(expected, key=json.dumps)
 
 
-def test_rows_of_a_key_are_by_client_and_then_by_start(tmp_path: Path) -> None:
-    report = written(tmp_path, large_history(500, 9, 1, versions=True))
+def test_rows_of_a_key_are_sorted_by_client_and_start(tmp_path: Path) -> None:
+    report = write_and_parse(tmp_path, large_history(500, 9, 1, versions=True))
     rows = report.rows(report.data["keys"][0])
     clients = list(dict.fromkeys(row["client"] for row in rows))
     assert len(clients) == 9
@@ -138,8 +140,8 @@ def test_client_data_is_escaped(tmp_path: Path, value: bytes) -> None:
         Operation(2, name, "get", value, 2.0, 3.0, "ok", None, None, value + b"!"),
     )
     history = History(operations, [Fault(name, 0.0, 1.0, name, name)])
-    report = written(tmp_path, history, source=name)
-    plain = written(tmp_path, History(STALE))
+    report = write_and_parse(tmp_path, history, source=name)
+    plain = write_and_parse(tmp_path, History(STALE))
     assert [each.tag for each in report.elements] == [each.tag for each in plain.elements]
     scripts = [each.text for each in report.elements if each.tag == "script"]
     assert scripts[-1] == [each.text for each in plain.elements if each.tag == "script"][-1]
@@ -153,7 +155,7 @@ def test_client_data_is_escaped(tmp_path: Path, value: bytes) -> None:
 
 
 def test_non_text_client_names_are_accepted(tmp_path: Path) -> None:
-    report = written(tmp_path, History([Operation(1, "\ud800", "put", b"k", 0.0, 1.0, "ok", b"v")]))
+    report = write_and_parse(tmp_path, History([Operation(1, "\ud800", "put", b"k", 0.0, 1.0, "ok", b"v")]))
     assert report.data["client_names"] == ["\ud800"]
 
 
@@ -165,8 +167,8 @@ def test_client_names_are_escaped_and_shortened() -> None:
     assert len(found.sentence) < 200
 
 
-def test_only_our_own_script_and_style_may_run_and_nothing_may_be_fetched(tmp_path: Path) -> None:
-    report = written(tmp_path, History(STALE))
+def test_the_content_security_policy_allows_only_the_inlined_script_and_style(tmp_path: Path) -> None:
+    report = write_and_parse(tmp_path, History(STALE))
     policy = next(
         each.attributes["content"]
         for each in report.elements
@@ -183,17 +185,17 @@ def test_only_our_own_script_and_style_may_run_and_nothing_may_be_fetched(tmp_pa
     assert not re.search(r'(?:src|href)="(?!data:)', page)
 
 
-def test_faults_without_an_end_have_none(tmp_path: Path) -> None:
+def test_non_finite_fault_times_are_omitted(tmp_path: Path) -> None:
     faults = [
         Fault("kill", 1.0, math.inf),
         Fault("kill", 1.5, math.nan),
         Fault("kill", -math.inf, 1.0),
         Fault("kill", math.nan, None),
     ]
-    assert [each["finish"] for each in written(tmp_path, History(STALE, faults)).data["faults"]] == [None, None]
+    assert [each["finish"] for each in write_and_parse(tmp_path, History(STALE, faults)).data["faults"]] == [None, None]
 
 
-def test_where_no_report_can_be_written_the_assertion_still_says_what_is_wrong(tmp_path: Path) -> None:
+def test_the_assertion_explains_the_violation_even_if_the_report_cannot_be_written(tmp_path: Path) -> None:
     with pytest.raises(NotLinearizable, match=r"(?s)returned .apple.*there is no report: .*nowhere"):
         assert_linearizable(History(STALE), tmp_path / "nowhere")
 
@@ -204,7 +206,7 @@ def test_integers_that_javascript_cannot_hold_keep_their_digits(tmp_path: Path) 
         Operation(2, 1, "incr", b"n", 2.0, 3.0, "ok", 1, None, 2**53 + 1),
         Operation(3, 1, "delete", b"n", 4.0, 5.0, "ok", None, None, True),
     )
-    report = written(tmp_path, History(operations))
+    report = write_and_parse(tmp_path, History(operations))
     rows = report.rows(report.data["keys"][0])
     assert [row["result"] for row in rows] == [2**53, ["int", str(2**53 + 1)], True]
     assert rows[1]["argument"] == 1
@@ -221,14 +223,14 @@ def test_witness_values_are_truncated_less_than_others(tmp_path: Path, monkeypat
         Operation(4, 1, "put", b"k", 6.0, 7.0, "ok", long[3]),
     )
     history = History(operations)
-    report = written(tmp_path, history)
+    report = write_and_parse(tmp_path, history)
     rows = report.rows(report.data["keys"][0])
     assert rows[0]["argument"] == long[1].decode()
     assert rows[3]["argument"] == ["cut", "3" + "x" * 511, "x" * 511 + "3", 10_000]
 
 
 def test_binary_values_are_truncated_at_the_end(tmp_path: Path) -> None:
-    report = written(tmp_path, History([Operation(1, 1, "put", b"k", 0.0, 1.0, "ok", b"\xff" * 20_000)]))
+    report = write_and_parse(tmp_path, History([Operation(1, 1, "put", b"k", 0.0, 1.0, "ok", b"\xff" * 20_000)]))
     assert report.rows(report.data["keys"][0])[0]["argument"] == ["hex", "ff" * 8192, 20_000]
 
 
@@ -258,7 +260,7 @@ def test_every_violation_is_shown_however_many_operations_there_are(tmp_path: Pa
             history.add(Operation(**fields | {"key": b"k-%d" % at}))
     result = check(history)
     assert len(result.violations) == 4
-    report = written(tmp_path, history, result, operations_max=operations_max)
+    report = write_and_parse(tmp_path, history, result, operations_max=operations_max)
     for key, violation in zip(report.data["keys"], result.violations, strict=True):
         rows = report.rows(key)
         assert [rows[each["row"]] for each in key["witness"]] == [as_row(each) for each in violation.witness]
@@ -270,7 +272,7 @@ def test_truncation_keeps_operations_near_the_violation(tmp_path: Path) -> None:
     for at in range(50):
         history.add(Operation(1, 1, "put", b"other-%d" % at, 0.0, 1.0, "ok", b"v"))
     result = check(history)
-    report = written(tmp_path, history, result, operations_max=200)
+    report = write_and_parse(tmp_path, history, result, operations_max=200)
     key = report.data["keys"][0]
     rows = report.rows(key)
     (violation,) = result.violations
@@ -278,12 +280,12 @@ def test_truncation_keeps_operations_near_the_violation(tmp_path: Path) -> None:
     assert 200 <= len(rows) <= 205
     assert report.data["operations_shown"] == len(rows)
     assert len(report.data["keys"]) == 51
-    assert all("chunk" not in each for each in report.data["keys"][1:]), "there was no room for them"
+    assert all("chunk" not in each for each in report.data["keys"][1:]), "the other keys exceed the limit"
 
 
 @pytest.mark.extended
 def test_the_package_includes_all_report_assets(tmp_path: Path) -> None:
-    pytest.importorskip("setuptools", reason="no setuptools here to build with")
+    pytest.importorskip("setuptools", reason="needs setuptools")
     root = Path(__file__).parents[2]
     (tmp_path / "info").mkdir()
     commands = ["egg_info", "--egg-base", str(tmp_path / "info"), "build_py", "--build-lib", str(tmp_path / "lib")]

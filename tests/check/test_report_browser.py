@@ -48,7 +48,7 @@ def show(page: Page, tmp_path: Path) -> Iterator[Show]:
     assert {url for url in page.fetched if not url.startswith("data:")} == {path.absolute().as_uri()}
 
 
-def with_others() -> History:
+def sample_history() -> History:
     """Build a history with a stale read, valid keys, an unknown outcome and faults."""
     others = [Operation(10 + at, 9, "put", b"fine-%d" % at, at / 10, at / 10 + 0.05, "ok", b"x") for at in range(5)]
     unknown = Operation(30, 7, "append", b"cart", 0.62, None, "unknown", b"y")
@@ -69,27 +69,27 @@ def pixel(page: Page, x: float, y: float) -> list[int]:
 
 
 def test_the_report_opens_at_the_violation(page: Page, show: Show) -> None:
-    show(with_others())
+    show(sample_history())
     assert page.run("document.querySelector('h1').innerText") == "Not linearizable"
     assert page.run("byId('key-name').innerText") == "cart"
     assert "overwritten" in page.run("byId('sentence').innerText") or "newer" in page.run("byId('sentence').innerText")
     assert page.run("byId('sentence').getBoundingClientRect().bottom < innerHeight / 2")
     red = page.run("rgbOf(theme.bad)")
-    places = page.run(
+    positions = page.run(
         """timeline.witness.map((one) => {
           const [left, right] = timeline.extent(one.row);
           const lane = timeline.lanesTop + (timeline.laneOfRow[one.row] + 0.5) * timeline.laneHeight;
           return [left, right, lane - timeline.scroll];
         })"""
     )
-    assert len(places) == len(check(with_others()).violations[0].witness)
-    for left, right, y in places:
-        assert 96 < left < right < 1280 - 270, "all of it is in view"
+    assert len(positions) == len(check(sample_history()).violations[0].witness)
+    for left, right, y in positions:
+        assert 96 < left < right < 1280 - 270, "the whole witness is visible"
         assert pixel(page, left - 1, y) == red
 
 
-def test_the_browser_unpacks_what_was_packed(page: Page, show: Show, tmp_path: Path) -> None:
-    show(with_others())
+def test_the_browser_and_the_test_parser_decode_the_same_rows(page: Page, show: Show, tmp_path: Path) -> None:
+    show(sample_history())
     rows = page.run(
         """Array.from({length: timeline.columns.length}, (_, row) => operationAt(timeline.columns, row))
         .map((one) => ({...one, finish: one.finish === Infinity ? null : one.finish}))"""
@@ -102,7 +102,7 @@ def test_the_browser_unpacks_what_was_packed(page: Page, show: Show, tmp_path: P
 
 
 def test_hovering_shows_the_details_of_an_operation(page: Page, show: Show) -> None:
-    show(with_others())
+    show(sample_history())
     x, y = page.run(
         """(() => {
           const box = byId("timeline").getBoundingClientRect();
@@ -127,7 +127,7 @@ def test_hovering_shows_the_details_of_an_operation(page: Page, show: Show) -> N
 def test_touch_pans_zooms_and_shows_details(page: Page, show: Show) -> None:
     page.size(390, 844, 2, mobile=True)
     try:
-        show(with_others())
+        show(sample_history())
         page.run("byId('stage').scrollIntoView({ block: 'end' })")
         assert page.run("document.documentElement.scrollWidth") == 390
         x, y = page.run(
@@ -157,8 +157,8 @@ def test_touch_pans_zooms_and_shows_details(page: Page, show: Show) -> None:
         page.size(1280, 800)
 
 
-def test_a_window_of_another_size_shows_the_same_time(page: Page, show: Show) -> None:
-    show(with_others())
+def test_resizing_keeps_the_visible_time_range(page: Page, show: Show) -> None:
+    show(sample_history())
     before = page.run("[timeline.from, timeline.to]")
     try:
         page.size(900, 700, 2)
@@ -171,7 +171,7 @@ def test_a_window_of_another_size_shows_the_same_time(page: Page, show: Show) ->
 
 
 def test_the_keyboard_moves_and_zooms(page: Page, show: Show) -> None:
-    show(with_others())
+    show(sample_history())
     page.run("timeline.fit(false)")
     begin, end = page.run("[timeline.begin, timeline.end]")
 
@@ -203,8 +203,8 @@ def test_the_keyboard_moves_and_zooms(page: Page, show: Show) -> None:
     assert page.run("byId('key-name').innerText") == "fine-0"
 
 
-def test_keys_are_found_by_their_names(page: Page, show: Show) -> None:
-    show(with_others())
+def test_the_search_box_filters_keys_by_name(page: Page, show: Show) -> None:
+    show(sample_history())
     assert page.run("document.querySelectorAll('.key').length") == 6
     page.run("byId('search').value = 'E-3'; byId('search').dispatchEvent(new Event('input'))")
     assert page.run("[...document.querySelectorAll('.key .name')].map((one) => one.innerText)") == ["fine-3"]
@@ -224,7 +224,7 @@ def test_client_data_is_never_executed(page: Page, show: Show, value: bytes) -> 
     assert page.run("document.querySelectorAll('#tip script, #keys script, #faults script').length") == 0
 
 
-def test_very_long_values_and_names_break_no_layout(page: Page, show: Show) -> None:
+def test_very_long_values_and_names_do_not_overflow_the_page(page: Page, show: Show) -> None:
     long = b"x" * 100_000
     operations = (
         Operation(1, "c" * 5000, "put", long, 0.0, 1.0, "ok", long),
@@ -238,8 +238,8 @@ def test_very_long_values_and_names_break_no_layout(page: Page, show: Show) -> N
     assert page.run("byId('tip').querySelector('.value').innerText.length") > 100_000
 
 
-def test_texts_are_cut_between_characters(page: Page, show: Show) -> None:
-    show(with_others())
+def test_truncation_does_not_split_characters(page: Page, show: Show) -> None:
+    show(sample_history())
     for characters_max in range(4, 20):
         assert "\\u{" not in page.run(f"printable(shortened('\U0001f600'.repeat(50), {characters_max}))")
     assert page.run("shortened('\u2026' + '\U0001f600'.repeat(3), 5)") == "\u2026\u2026\U0001f600"
@@ -264,9 +264,9 @@ def test_a_frame_draws_only_visible_operations(page: Page, show: Show) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-def test_it_takes_the_theme_of_the_system(page: Page, show: Show, scheme: str) -> None:
+def test_the_report_follows_the_system_theme(page: Page, show: Show, scheme: str) -> None:
     page.media(scheme)
-    show(with_others())
+    show(sample_history())
     dark = pixel(page, 5, 790 - page.run("byId('timeline').getBoundingClientRect().top"))[0] < 60
     assert dark is (scheme == "dark")
     page.media("light")
@@ -277,8 +277,8 @@ def test_a_report_without_operations_says_so(page: Page, show: Show) -> None:
     assert "no operations" in page.run("byId('empty').innerText")
 
 
-def test_histories_in_lines_count_lines(page: Page, show: Show) -> None:
-    history = with_others()
+def test_a_history_without_timestamps_shows_line_numbers(page: Page, show: Show) -> None:
+    history = sample_history()
     history.time_unit = "line"
     show(history)
     assert "line" in page.run("[...describeOperation(0, true)].map((one) => one.innerText).join()")
@@ -303,7 +303,7 @@ def test_extreme_timestamps_can_be_viewed(page: Page, show: Show, start: float) 
     page.run("describeOperation(0, true); timeline.paint()")
 
 
-def test_epoch_nanoseconds_stay_distinct_on_the_timeline(page: Page, show: Show) -> None:
+def test_unix_epoch_nanoseconds_stay_distinct_on_the_timeline(page: Page, show: Show) -> None:
     origin = 18 * 10**17
     put = Operation(1, 1, "put", b"k", origin + 1, origin + 2, "ok", b"a")
     show(History([put, Operation(2, 1, "get", b"k", origin + 3, origin + 4, "ok")]))

@@ -1,4 +1,4 @@
-"""Histories of key-value test suites: text is appended to text, and a key that was never written reads as ""."""
+"""Histories that append strings, as key-value test suites do. A key that was never written reads as ""."""
 
 import io
 import random
@@ -18,9 +18,9 @@ def history_of(*operations: tuple[str, str, str | None]) -> History:
     """Build one client's sequential history from (function, key, value) tuples."""
     lines = []
     for function, key, value in operations:
-        said = "nil" if value is None else f'"{value}"'
-        called = "nil" if function in ("get", "delete") else said
-        for kind, shown in (("invoke", called), ("ok", said)):
+        returned = "nil" if value is None else f'"{value}"'
+        called = "nil" if function in ("get", "delete") else returned
+        for kind, shown in (("invoke", called), ("ok", returned)):
             lines.append(f'{{:process 0, :type :{kind}, :f :{function}, :key "{key}", :value {shown}}}')
     return read(io.BytesIO("\n".join(lines).encode()))
 
@@ -29,18 +29,18 @@ def is_linearizable(*operations: tuple[str, str, str | None]) -> bool:
     return check(history_of(*operations)).verdict is Verdict.OK
 
 
-def test_appended_texts_run_into_one_another() -> None:
+def test_appended_strings_are_concatenated_in_order() -> None:
     assert is_linearizable(("append", "a", "x 1 y"), ("append", "a", "x 2 y"), ("get", "a", "x 1 yx 2 y"))
     assert not is_linearizable(("append", "a", "x 1 y"), ("append", "a", "x 2 y"), ("get", "a", "x 2 yx 1 y"))
 
 
 @pytest.mark.parametrize("unwritten", ["", None])
-def test_a_key_that_was_never_written_reads_as_no_text(unwritten: str | None) -> None:
+def test_a_key_that_was_never_written_reads_as_empty(unwritten: str | None) -> None:
     assert is_linearizable(("get", "a", unwritten), ("append", "a", "x"), ("get", "a", "x"))
     assert not is_linearizable(("append", "a", "x"), ("get", "a", unwritten))
 
 
-def test_a_deleted_key_reads_as_no_text() -> None:
+def test_a_deleted_key_reads_as_empty() -> None:
     assert is_linearizable(("append", "a", "x"), ("delete", "a", None), ("get", "a", ""), ("append", "a", "y"))
     assert not is_linearizable(("append", "a", "x"), ("delete", "a", None), ("get", "a", "x"))
 
@@ -50,7 +50,7 @@ def test_put_replaces_what_was_appended() -> None:
     assert not is_linearizable(("append", "a", "x"), ("put", "a", "z"), ("get", "a", "xz"))
 
 
-def test_keys_that_are_texts_are_shown_without_quotes() -> None:
+def test_string_keys_are_shown_without_quotes() -> None:
     assert sorted(history_of(("append", "7", "x"), ("append", "8 b", "x")).keys) == [b"7", b"8 b"]
 
 
@@ -59,7 +59,7 @@ def random_history(rng: random.Random) -> History:
     history = History()
     text: bytes | None = None
     now = 0.0
-    spoilt = rng.random() < 0.5
+    corrupt = rng.random() < 0.5
     for number in range(rng.randint(3, 9)):
         kind = rng.choices(("get", "append", "put", "cas", "swap"), (4, 5, 1, 1, 1))[0]
         now += rng.choice((0.0, 1.0))
@@ -69,7 +69,7 @@ def random_history(rng: random.Random) -> History:
         outcome = "unknown" if kind != "get" and rng.random() < 0.2 else "ok"
         if outcome == "ok" or rng.random() < 0.5:
             text = text if argument is None else (text or b"") + argument if kind == "append" else argument
-        if spoilt and kind == "get" and text is not None and rng.random() < 0.5:
+        if corrupt and kind == "get" and text is not None and rng.random() < 0.5:
             result = rng.choice((text[:-2], text[2:], text[2:4] + text[:2], b"?" + text[-2:])) or None
         if outcome == "unknown":
             result = None
@@ -79,7 +79,7 @@ def random_history(rng: random.Random) -> History:
 
 
 @pytest.mark.parametrize("seeds", [400, pytest.param(4000, marks=pytest.mark.extended)])
-def test_texts_are_judged_as_an_exhaustive_search_judges_them(seeds: int) -> None:
+def test_verdicts_on_string_appends_match_the_general_search(seeds: int) -> None:
     verdicts = {Verdict.OK: 0, Verdict.ILLEGAL: 0}
     for seed in range(seeds):
         history = random_history(random.Random(seed))

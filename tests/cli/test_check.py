@@ -21,12 +21,12 @@ def test_the_exit_code_is_the_verdict(tmp_path: Path, text: str, code: int) -> N
     assert CliRunner().invoke(main, ["check", "-"], input=text).exit_code == code
 
 
-def test_a_narrow_terminal_cuts_no_key() -> None:
+def test_a_narrow_terminal_does_not_truncate_keys() -> None:
     history = (PUT + FRESH).replace('"x"', '"users/of/the/first/kind/#"')
     assert "#" in CliRunner().invoke(main, ["check", "-"], input=history, env={"COLUMNS": "40"}).output
 
 
-def test_a_search_out_of_its_budget_is_unknown() -> None:
+def test_an_exhausted_budget_gives_an_unknown_verdict() -> None:
     # A repeated value does not identify its writer.
     twice = PUT + PUT.replace('client": 1', 'client": 3') + PUT.replace('"a"', '"b"') + FRESH
     assert CliRunner().invoke(main, ["check", "-"], input=twice).exit_code == 0
@@ -78,7 +78,7 @@ def test_the_order_that_was_found_is_written(tmp_path: Path) -> None:
     assert [json.loads(line)["number"] for line in target.read_text().splitlines()] == [1, 2]
 
 
-def test_a_file_that_cannot_be_read_is_refused_with_the_line_and_what_was_expected() -> None:
+def test_a_parse_error_names_the_line_and_the_expected_input() -> None:
     result = CliRunner().invoke(main, ["check", "-"], input=PUT + '{"client": 1, "kind": "putt", "start": 0}\n')
     assert result.exit_code == 2
     assert "line 2" in result.output
@@ -93,13 +93,13 @@ def test_two_outputs_cannot_share_a_path(tmp_path: Path) -> None:
     assert not target.exists()
 
 
-def test_the_environment_asks_for_json_too() -> None:
+def test_an_environment_variable_selects_json_output() -> None:
     done = CliRunner().invoke(main, ["check", "-"], input=PUT + FRESH, env={"PAXOSKV_JSON": "1"})
     assert json.loads(done.stdout)["verdict"] == "ok"
 
 
 @pytest.mark.parametrize("option", ["--html", "--linearization"])
-def test_the_history_is_not_written_over(tmp_path: Path, option: str) -> None:
+def test_an_output_cannot_overwrite_the_history(tmp_path: Path, option: str) -> None:
     history = tmp_path / "history.jsonl"
     history.write_text("")
     done = CliRunner().invoke(main, ["check", str(history), option, str(history)])

@@ -148,7 +148,7 @@ def test_a_timeout_leaves_the_verdict_undecided(timeout: str) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS and /proc")
 @pytest.mark.extended
-def test_running_out_of_memory_is_reported_and_spares_the_next_file(tmp_path: Path) -> None:
+def test_running_out_of_memory_is_reported_and_the_next_file_is_checked(tmp_path: Path) -> None:
     large = tmp_path / "large.edn"
     large.write_text(call("write", '"' + "x" * 20_000_000 + '"', "nil"))
     script = """

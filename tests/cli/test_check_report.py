@@ -30,21 +30,21 @@ def test_the_report_is_written_and_named(history: str, tmp_path: Path) -> None:
     assert f"report: {page}" in done.stdout
     report = reading_reports.read(page)
     assert (report.data["verdict"], report.data["source"]) == ("illegal", history)
-    assert "--html report.html" in run(history).stdout, "whoever does not know it is told"
+    assert "--html report.html" in run(history).stdout, "a violation suggests --html"
     done = run(history, "--html", str(page), "--json")
     assert json.loads(done.stdout)["report"] == str(page)
 
 
 def test_an_invalid_report_path_is_refused_before_checking(history: str, tmp_path: Path) -> None:
-    for place in (tmp_path / "nowhere" / "out.html", tmp_path):
-        done = run(history, "--html", str(place))
+    for path in (tmp_path / "nowhere" / "out.html", tmp_path):
+        done = run(history, "--html", str(path))
         assert done.exit_code == 2
         assert "--html" in done.stderr
         assert not done.stdout
 
 
-@pytest.mark.skipif(not Path("/dev/full").exists(), reason="no /dev/full here to stand for a full disk")
-def test_a_full_disk_costs_the_report_but_not_the_verdict(history: str, tmp_path: Path) -> None:
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="needs /dev/full to simulate a full disk")
+def test_the_verdict_is_printed_even_if_the_disk_is_full(history: str, tmp_path: Path) -> None:
     done = run(history, "--html", "/dev/full")
     assert done.exit_code == 1
     assert "the report cannot be written to /dev/full: No space left on device" in done.stderr

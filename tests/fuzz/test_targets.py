@@ -12,8 +12,8 @@ def test_parsers_hold_their_properties_on_spliced_seeds(name: str) -> None:
     run, seeds = TARGETS[name]
     for seed in seeds:
         run(seed)
-    chance = random.Random(1)
+    rng = random.Random(1)
     for _ in range(200):
-        data, donor = chance.choices(seeds, k=2)
-        at, start = chance.randrange(len(data)), chance.randrange(len(donor))
-        run(data[:at] + donor[start : start + chance.randrange(8)] + data[at + chance.randrange(8) :])
+        data, donor = rng.choices(seeds, k=2)
+        at, start = rng.randrange(len(data)), rng.randrange(len(donor))
+        run(data[:at] + donor[start : start + rng.randrange(8)] + data[at + rng.randrange(8) :])

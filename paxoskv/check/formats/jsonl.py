@@ -203,9 +203,9 @@ def _row(number: int, line: _Line) -> Row:
         raise _InvalidLine(f'kind is "{line.kind}", expected one of {", ".join(KIND_NUMBERS)}')
     client, start, finish = line.client, line.start, line.finish
     if client is None:
-        raise _InvalidLine('"client" is missing: who called')
+        raise _InvalidLine('"client" is missing: the ID of the calling client')
     if start is None:
-        raise _InvalidLine('"start" is missing: when it was called, in seconds')
+        raise _InvalidLine('"start" is missing: the invocation time, in seconds')
     if line.outcome is None:
         outcome = UNKNOWN if finish is None else OK
     else:
@@ -236,10 +236,10 @@ def _row(number: int, line: _Line) -> Row:
         elif kind != DELETE:
             argument = _value(line.value, line.value_base64, "value")
             if argument is None:
-                raise _InvalidLine(f'"value" is missing or null: what to {line.kind}')
+                raise _InvalidLine(f'"value" is missing or null: the value to {line.kind}')
         if kind == CAS:
             if line.expected is UNSET and line.expected_base64 is UNSET:
-                raise _InvalidLine('"expected" is missing: what cas expects the key to hold, null if it expects none')
+                raise _InvalidLine('"expected" is missing: the value that cas requires, null for an absent key')
             condition = _value(line.expected, line.expected_base64, "expected")
         elif line.if_version is not None:
             if line.if_version < 0:
@@ -311,7 +311,7 @@ def _bytes(encoded: str, name: str) -> bytes:
 def _read_other(line: _Line, history: History) -> None:
     if line.fault is not None:
         if line.start is None:
-            raise _InvalidLine('"start" of the fault is missing: since when, in seconds')
+            raise _InvalidLine('"start" of the fault is missing: its start time, in seconds')
         history.faults.append(Fault(line.fault, line.start, line.finish, line.node, line.text))
     elif line.initial is not UNSET or line.initial_base64 is not UNSET:
         key = _encode(line.key) if line.key is not None else b""

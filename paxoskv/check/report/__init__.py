@@ -72,8 +72,8 @@ def _write(target: TextIO, history: History, result: Result, source: str, operat
     page = document.resource(__name__, "page.html")
     head, chunks_marker, rest = page.partition("{{chunks}}")
     middle, data_marker, tail = rest.partition("{{data}}")
-    assert chunks_marker, "page.html has a place for the operations"
-    assert data_marker, "page.html has a place for the data"
+    assert chunks_marker, "page.html has a placeholder for the operations"
+    assert data_marker, "page.html has a placeholder for the data"
     substitutions = document.parts(__name__, "page.css", _SCRIPTS) | {
         "title": html.escape(f"{headline}: {source}" if source else headline),
         "colour": _COLOURS[result.verdict].replace("#", "%23"),

@@ -73,7 +73,7 @@ class _FileCheck:
         outcome = Outcome.from_result(self._file, history, result, read_s)
         if isinstance(history, History) and options.initial is None:
             timeout = min(self._remaining_s(), result.seconds + _SUGGESTION_S)
-            with contextlib.suppress(MemoryError):  # A suggestion must not cost the verdict.
+            with contextlib.suppress(MemoryError):  # The verdict is still reported without a suggestion.
                 if (value := suggest_initial(history, result, budget=options.budget, timeout=timeout)) is not None:
                     outcome.add_suggestion(value)
         if options.html is not None:
