@@ -141,7 +141,7 @@ def test_verdict_and_longest_order_match_brute_force(name: str, seeds: int) -> N
         ("equal times are ordered", "_admit", "start <= limit", "start < limit"),
         ("an unanswered call runs before it starts", "_children", "operation.start > limit", "False"),
         ("an unanswered call runs twice", "_children", "not node.used >> index & 1 and", ""),
-        ("only one of equal unanswered calls runs", "_children", " or node.used >> twin & 1", ""),
+        ("only one of equal unanswered calls runs", "_children", " or node.used >> previous & 1", ""),
         ("only the first next state counts", "_step", "list(dict.fromkeys(states))", "list(states)[:1]"),
     ],
 )
