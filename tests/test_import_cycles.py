@@ -12,7 +12,7 @@ ACYCLIC = (
     *("check", "cli", "client", "paxos", "raft", "server", "storage", "wire"),
     *("core.cluster", "core.records", "core.watch"),
     *("sim.engine", "sim.system"),
-    *("tools.backup", "tools.compare", "tools.film", "tools.local", "tools.verify"),
+    *("tools.backup", "tools.compare", "tools.film", "tools.load", "tools.local", "tools.verify"),
 )
 
 

@@ -4,14 +4,12 @@ Operations complete through callbacks, so the load generator can use this layer 
 """
 
 import asyncio
-import collections
-import contextlib
 import json
 import os
 import re
 import socket
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, Final, Protocol, TypeVar, cast
 
 import msgspec
@@ -101,7 +99,6 @@ class Connection(ReceivingProtocol):
         """Whether the node is draining. Further requests would delay it and risk an unknown outcome."""
         self._on_lost = on_lost
         self._handshake: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._identified = asyncio.Event()
         self._frames = framing.FrameBuffer(framing.FRAME_BYTES_CEILING - 1)
         self.loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
@@ -197,12 +194,6 @@ class Connection(ReceivingProtocol):
             if isinstance(error, TimeoutError) or (isinstance(error, PaxosKVError) and error.retryable):
                 raise NotReached(str(error) or f"{self.address}: the login timed out") from None
             raise
-
-    async def wait_for_cluster_id(self, seconds: float) -> None:
-        """Wait up to `seconds` for a node of a new cluster to learn its id, or to disconnect."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._identified.wait()
 
     def submit(
         self,
@@ -447,8 +438,6 @@ class Connection(ReceivingProtocol):
             self._read_clock(self.hello.wall_ms)
             if not self._handshake.done():
                 self._handshake.set_result(None)
-            if self.hello.cluster_id != "":
-                self._identified.set()
             if self.on_hello is not None:
                 self.on_hello(self)
         elif kind in (wire.STATUS, wire.FAULT, wire.COMMAND) and len(body) == 3:
@@ -497,7 +486,6 @@ class Connection(ReceivingProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.closed = True
-        self._identified.set()
         self._transport = None
         if exc is not None:
             self._reason = getattr(exc, "strerror", None) or str(exc)
@@ -517,17 +505,6 @@ class Connection(ReceivingProtocol):
         for take in scans.values():
             take(LOST, reason, (), None)
         self._on_lost(self, self._reason)
-
-
-def find_leader(connections: Sequence[Connection | None]) -> int | None:
-    """Return the index of the connection to the node that most nodes name as leader, if any."""
-    said = collections.Counter([each.leader_hint for each in connections if each is not None and each.leader_hint])
-    if said:
-        [(favourite, _)] = said.most_common(1)
-        for index, each in enumerate(connections):
-            if each is not None and each.hello is not None and each.hello.node == favourite:
-                return index
-    return None
 
 
 def explain(error: OSError) -> str:

@@ -198,7 +198,7 @@ class Link:
         if self.connection is not None:
             await self._lost.wait()
 
-    async def first_attempt(self, seconds: float) -> None:
+    async def first_attempt(self, seconds: float | None) -> None:
         """Wait up to `seconds` for the first connection attempt to succeed or fail."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):

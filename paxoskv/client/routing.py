@@ -6,11 +6,12 @@ needs one round trip instead of two. Unresponsive and slow nodes come last.
 """
 
 import asyncio
+import collections
 import contextlib
 from collections.abc import Container, Iterable
 from typing import Any, Final
 
-from paxoskv.client.connection import Connection, find_leader
+from paxoskv.client.connection import Connection
 from paxoskv.client.credentials import Credentials
 from paxoskv.client.deadlines import Deadlines
 from paxoskv.client.endpoints import parse_endpoints
@@ -119,6 +120,23 @@ class Router:
         self.check_open()
         self._check_login()
 
+    async def wait_settled(self, timeout: float) -> None:
+        """Wait until routing is stable, as a benchmark needs. Raises NotReached if no endpoint is usable then.
+
+        Unlike `wait_connected`, this waits for the first attempt on every link, and not for a second one. The cluster
+        id and the map each get up to `timeout` seconds more.
+        """
+        await asyncio.gather(*[link.first_attempt(None) for link in self.links])
+        deadline = asyncio.get_running_loop().time() + timeout
+        while any(map(_awaits_cluster_id, self.links)) and await self.wait_for_handshake(deadline):
+            pass
+        self.check_open()
+        self._check_login()
+        if not any(link.usable for link in self.links):
+            raise NotReached("; ".join(map(_explain, self.links)))
+        if self._topology.fetch is not None:
+            await asyncio.wait([self._topology.fetch], timeout=timeout)
+
     def stop(self) -> None:
         """Start closing every link, and wake all waiting calls."""
         self.closed = True
@@ -183,16 +201,7 @@ class Router:
             and not preferred.health.is_overtaken(is_read)
         ):
             return preferred
-        fallback = None
-        for link in self._topology.order(key):
-            connection = link.connection
-            if connection is None or not connection.verified or link in avoid:
-                continue
-            if not connection.suspect and not link.health.should_avoid(is_read):
-                return link
-            if fallback is None or (link.usable and not fallback.usable):
-                fallback = link
-        return fallback
+        return first_available(self._topology.order(key), avoid, is_read)
 
     def check_reachable(self) -> None:
         """Raise if waiting for a connection is pointless: the cluster was rebuilt, or refuses the login."""
@@ -247,17 +256,42 @@ class Router:
             self._conflict = link.mismatch
 
     def _update_leader(self) -> None:
-        index = find_leader([link.connection for link in self.links])
-        former = self._leader
-        self._leader = None if index is None else self.links[index]
+        former, self._leader = self._leader, _find_leader(self.links)
         if former is not None and former is not self._leader:
             former.wake_all()  # Writes queued for the former leader are routed again.
+
+
+def first_available(links: Iterable[Link], avoid: Container[Link], is_read: bool) -> Link | None:
+    """Return the first healthy link outside `avoid`, or else the first slow one, or else the first suspected one."""
+    fallback = None
+    for link in links:
+        connection = link.connection
+        if connection is None or not connection.verified or link in avoid:
+            continue
+        if not connection.suspect and not link.health.should_avoid(is_read):
+            return link
+        if fallback is None or (link.usable and not fallback.usable):
+            fallback = link
+    return fallback
+
+
+def _awaits_cluster_id(link: Link) -> bool:
+    connection = link.connection
+    return connection is not None and connection.hello is not None and connection.hello.cluster_id == ""
 
 
 def _explain(link: Link) -> str:
     if link.connection is not None and not link.connection.verified:
         return explain_unverified(link.connection)
     return link.reason or f"{link.address}: no answer"
+
+
+def _find_leader(links: list[Link]) -> Link | None:
+    """Return the connected link to the node that most nodes name as leader, if any."""
+    named = [link.connection.leader_hint for link in links if link.connection is not None]
+    for leader, _ in collections.Counter(filter(None, named)).most_common(1):
+        return next((link for link in links if link.connection is not None and link.node == leader), None)
+    return None
 
 
 def _find_preferred(links: list[Link], prefer: str | int | None) -> Link | None:

@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
 import pytest
@@ -11,13 +11,15 @@ from client.fake_node import FakeNode, ThreadedNodes
 
 import paxoskv
 from paxoskv.client.connection import LOST, UNSENT
-from paxoskv.core import errors, operations
+from paxoskv.core import errors, features, operations
 from paxoskv.core.address import Address
+from paxoskv.core.cluster.map import ClusterMap, Member
+from paxoskv.core.cluster.placement import Placement
 from paxoskv.tools.load import generator as generator_module
-from paxoskv.tools.load.calls import error_class
 from paxoskv.tools.load.generator import Generator
 from paxoskv.tools.load.plan import Outcome, Plan
 from paxoskv.tools.load.processes import run
+from paxoskv.tools.load.sender import error_class
 from paxoskv.tools.load.timeline import Timeline
 
 ENDLESS = 600.0
@@ -201,6 +203,27 @@ async def test_keys_go_to_the_node_that_the_client_library_would_choose(nodes: l
     assert [{request.key for request in node.seen} for node in nodes] == of_load
 
 
+async def test_keys_go_to_their_home_in_a_sharded_cluster() -> None:
+    cluster_map = ClusterMap.initial(map(Member, range(1, 7)), 3)
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(FakeNode({}, number)) for number in cluster_map.ids]
+        for node in nodes:
+            node.cluster_map, node.capabilities = cluster_map, (features.CLUSTER_MAP,)
+        await Generator(plan_for(nodes, keys=200, load=True)).prepare()
+    assert seen(nodes) == 200
+    for node in nodes:
+        assert {Placement(cluster_map).home(request.key) for request in node.seen} == {node.node}
+
+
+async def test_writes_go_to_the_leader_and_reads_to_every_node(nodes: list[FakeNode]) -> None:
+    for node in nodes:
+        node.leader_hint = 2
+    async with running(plan_for(nodes, read_ratio=0.5, keys=200)):
+        await until(lambda: seen(nodes) > 400)
+    kinds = [{request.kind for request in node.seen} for node in nodes]
+    assert kinds == [{operations.GET}, {operations.GET, operations.PUT}]
+
+
 async def test_with_route_any_every_client_stays_with_its_node_whatever_the_key(nodes: list[FakeNode]) -> None:
     async with running(plan_for(nodes, route="any", distribution="one-key")):
         await until(lambda: len(nodes[0].seen) > 100)
@@ -264,7 +287,7 @@ async def test_an_open_loop_counts_latency_from_the_moment_that_an_operation_was
     clock = Clock()
     nodes[0].hold = True
     async with running(plan_for(nodes[:1], rate=1000.0), clock) as generator:
-        await until(lambda: generator.started_at > 0)
+        await until(lambda: generator.sender.started_at > 0)
         clock.now += 1.0
         await until(lambda: len(nodes[0].seen) == 1000)
         nodes[0].release()
@@ -282,7 +305,7 @@ async def test_an_open_loop_that_is_on_time_adds_nothing(nodes: list[FakeNode], 
     """Each operation was sent when the next one was due: at 16 a second it took 62 ms longer than it did."""
     clock = Clock()
     async with running(plan_for(nodes[:1], rate=rate), clock) as generator:
-        await until(lambda: generator.started_at > 0)
+        await until(lambda: generator.sender.started_at > 0)
         for _ in range(3):
             answered = generator.outcome.operations
             clock.now += 1 / rate
@@ -310,7 +333,7 @@ async def test_a_client_that_still_waits_at_the_end_has_had_its_gap(nodes: list[
         await until(lambda: len(nodes[0].seen) == 8)
         clock.now += 3.0
         generator.stop()
-        await until(lambda: generator.stopping)
+        await until(lambda: generator.sender.stopping)
         nodes[0].release()
     assert generator.outcome.operations == 0
     assert generator.outcome.to_json()["longest_gap_ms"] == 3000
@@ -325,7 +348,7 @@ async def test_an_overloaded_open_loop_counts_unsent_operations(
     clock = Clock()
     nodes[0].hold = True
     async with running(plan_for(nodes[:1], rate=float(rate)), clock) as generator:
-        await until(lambda: generator.started_at > 0)
+        await until(lambda: generator.sender.started_at > 0)
         clock.now += 1.0
         await until(lambda: len(nodes[0].seen) == 10)
         nodes[0].release()
@@ -336,7 +359,7 @@ async def test_an_overloaded_open_loop_counts_unsent_operations(
 async def test_the_processes_of_an_open_loop_do_not_all_send_at_once(nodes: list[FakeNode]) -> None:
     clock = Clock()
     async with running(plan_for(nodes[:1], rate=1.0, part=1, parts=2), clock) as generator:
-        await until(lambda: generator.started_at > 0)
+        await until(lambda: generator.sender.started_at > 0)
         clock.now += 0.5
         await until(lambda: generator.outcome.operations == 1)
     assert generator.outcome.histogram.max_us == 0
@@ -346,9 +369,9 @@ async def test_an_open_loop_without_a_node_ends_too(nodes: list[FakeNode]) -> No
     """Each operation was tried by itself, and at such a rate the loop did nothing else any more."""
     clock = Clock()
     async with running(plan_for(nodes[:1], rate=1e12), clock) as generator:
-        await until(lambda: generator.started_at > 0)
+        await until(lambda: generator.sender.started_at > 0)
         await nodes[0].stop()
-        await until(lambda: generator._connections == [None])
+        await until(lambda: generator.router.links[0].connection is None)
         clock.now += 1.0
         await until(lambda: bool(generator.outcome.errors))
     assert generator.outcome.errors == {"not-reached": 10**12}
@@ -491,7 +514,7 @@ async def test_a_read_modify_write_that_breaks_off_is_counted_once(nodes: list[F
         for node in nodes:
             node.refuse_with = paxoskv.Unavailable.status
         await until(lambda: generator.outcome.errors[paxoskv.Unavailable.code] > 20)
-    assert generator._in_flight == 0
+    assert generator.sender.in_flight == 0
     assert generator.outcome.unknown == 0
 
 
@@ -541,7 +564,7 @@ async def test_scans_are_of_drawn_lengths_from_drawn_keys_and_the_rest_inserts(n
     assert outcome.errors == {}
     assert outcome.scans + len(written) - 500 == pytest.approx(outcome.operations, abs=16)
     assert 5 < outcome.to_json()["keys_per_scan"] < 6
-    assert generator._in_flight == 0
+    assert generator.sender.in_flight == 0
 
 
 async def test_a_scan_of_several_pages_is_one_operation(nodes: list[FakeNode]) -> None:
@@ -559,7 +582,7 @@ async def test_a_scan_of_several_pages_is_one_operation(nodes: list[FakeNode]) -
     assert generator.outcome.operations == generator.outcome.scans
     assert len(scans) > 1.5 * len(begun)
     assert generator.outcome.scanned_keys <= 8 * generator.outcome.scans
-    assert generator._in_flight == 0
+    assert generator.sender.in_flight == 0
 
 
 @pytest.mark.parametrize("rate", [0.0, 500.0])
@@ -578,7 +601,7 @@ async def test_a_scan_that_breaks_off_is_counted_once_and_has_changed_nothing(
         nodes[0].cut_when_asked = True
         await until(lambda: generator.outcome.errors[paxoskv.Unavailable.code] > 2)
         nodes[0].cut_when_asked = False
-    assert generator._in_flight == 0
+    assert generator.sender.in_flight == 0
     assert generator.outcome.unknown == 0
     assert generator.outcome.operations == generator.outcome.scans
 
@@ -589,7 +612,7 @@ async def test_an_unanswered_scan_times_out(nodes: list[FakeNode]) -> None:
         await until(lambda: generator.outcome.errors[paxoskv.Unavailable.code] >= 8)
         scannable(nodes)
         await until(lambda: generator.outcome.scans > 100)
-    assert generator._in_flight == 0
+    assert generator.sender.in_flight == 0
 
 
 async def test_a_timeline_has_every_success_and_every_error(nodes: list[FakeNode]) -> None:
@@ -629,7 +652,7 @@ async def test_operations_in_flight_at_the_end_are_recorded(nodes: list[FakeNode
     async with running(plan_for(nodes), clock) as generator:
         await until(lambda: seen(nodes) == 8)
         generator.stop()
-        await until(lambda: generator.stopping)
+        await until(lambda: generator.sender.stopping)
         clock.now += 2
         for node in nodes:
             if is_answered:

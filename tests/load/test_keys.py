@@ -5,15 +5,13 @@ from collections import Counter
 
 import pytest
 
-from paxoskv.core.cluster.map import ClusterMap, Member
-from paxoskv.core.cluster.placement import Placement
 from paxoskv.tools.load.keys import Keys
 from paxoskv.tools.load.plan import Plan
 
 
 def keys(distribution: str, part: int = 0) -> Keys:
     plan = Plan([], keys=100, distribution=distribution, seed=part, part=part, parts=2)
-    return Keys(plan, random.Random(part), 3)
+    return Keys(plan, random.Random(part))
 
 
 def favourites(drawn: Keys) -> list[int]:
@@ -42,11 +40,3 @@ def test_processes_divide_keys_in_sequence_and_new_ones() -> None:
 def test_every_key_is_drawn(distribution: str) -> None:
     drawn = keys(distribution)
     assert {drawn.draw() for _ in range(20_000)} == set(range(100))
-
-
-def test_keys_go_to_their_home_in_a_sharded_cluster():
-    cluster_map = ClusterMap.initial(map(Member, range(1, 7)), 3)
-    keys = Keys(Plan([], keys=200), random.Random(0), 6)
-    keys.follow(cluster_map, {node: 6 - node for node in cluster_map.ids})
-    keys.insert()
-    assert [6 - index for index in keys.homes] == list(map(Placement(cluster_map).home, keys.names))

@@ -27,7 +27,7 @@ class Application:
         self.outcome = Outcome()
         self._plan = plan
         self._rng = random.Random(plan.seed)
-        self._keys = Keys(plan, self._rng, 1)
+        self._keys = Keys(plan, self._rng)
         self._prefix_end = prefix_end(os.fsencode(plan.prefix))
         self._value = b""
         self._stop = asyncio.Event()

@@ -2,83 +2,17 @@
 
 import asyncio
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
 
-from paxoskv.client.connection import LOST, UNSENT, Connection
-from paxoskv.core import errors, operations
+from paxoskv.client.link import Link
+from paxoskv.core import errors
 from paxoskv.core.errors import NotReached, PaxosKVError
 from paxoskv.core.operations import Argument
-from paxoskv.core.scan import PAGE_KEYS_MAX
-
-if TYPE_CHECKING:
-    from paxoskv.tools.load.generator import Generator
+from paxoskv.tools.load.sender import Call, Sender, error_class
 
 _RETRY_S: Final = 0.05
 # Delay after a refusal, which prevents a busy loop against a failing node.
 _REFUSED_S: Final = 0.005
-
-
-def error_class(kind: int, status: int) -> type[PaxosKVError]:
-    """Return the error class for a failed reply. An unanswered read is a definite failure."""
-    if status == UNSENT:
-        return NotReached
-    found = errors.OutcomeUnknown if status == LOST else errors.BY_STATUS.get(status, errors.OutcomeUnknown)
-    return errors.Unavailable if kind == operations.GET and not found.definite else found
-
-
-class ScanProgress:
-    """A scan, from its first page to its last."""
-
-    __slots__ = ("cursor", "found", "index", "length", "limit")
-
-    def __init__(self, index: int, length: int) -> None:
-        self.index = index
-        """Index of the first key."""
-        self.length = length
-        """Number of keys to read."""
-        self.found = 0
-        self.cursor: bytes | None = None
-        self.limit = min(length, PAGE_KEYS_MAX)
-        """Maximum number of keys in the current page."""
-
-
-class Call:
-    """Holds at most one operation in flight. `connection` is None while idle."""
-
-    __slots__ = ("connection", "generator", "home", "identifier", "kind", "modifies", "scan", "sent", "target")
-
-    def __init__(self, generator: "Generator", home: int | None) -> None:
-        self.generator = generator
-        self.home = home
-        self.connection: Connection | None = None
-        self.identifier = 0
-        self.kind = operations.GET
-        self.modifies: int | None = None
-        """Index of the key in the current read-modify-write."""
-        self.scan: ScanProgress | None = None
-        self.sent = 0.0
-        self.target = 0
-
-    def answered(self, status: int, value: Argument, version: int, *expiry: int) -> None:
-        """Handle a reply or a local failure."""
-        raise NotImplementedError
-
-    def paged(self, status: int, reason: Any, items: tuple[Any, ...], cursor: bytes | None) -> None:
-        """Handle a scan page or its failure."""
-        step = self.generator.scanned(self, status, len(items), cursor)
-        if step is not None:
-            self.answered(step, reason, 0)
-
-    def expire(self) -> None:
-        """Time the operation out if it is still in flight."""
-        connection = self.connection
-        if connection is not None:
-            connection.forget(self.identifier)
-            if not connection.suspect and not connection.closed:
-                connection.suspect = True
-                connection.probe()
-            self.scan = None
-            self.answered(LOST, b"no answer in time", 0)
 
 
 class Lane(Call):
@@ -86,9 +20,9 @@ class Lane(Call):
 
     __slots__ = ("_last_success", "_longest_gap_s")
 
-    def __init__(self, generator: "Generator", target: int) -> None:
-        super().__init__(generator, None if generator.plan.route == "key" else target)
-        self.begin(generator.clock())
+    def __init__(self, sender: Sender, target: int) -> None:
+        super().__init__(sender, None if sender.plan.route == "key" else target)
+        self.begin(sender.clock())
 
     def begin(self, now: float) -> None:
         """Measure gaps from here on."""
@@ -101,34 +35,34 @@ class Lane(Call):
 
     def send(self) -> None:
         """Send the next operation."""
-        self.sent = self.generator.clock()
-        if not self.generator.send(self):
+        self.sent = self.sender.clock()
+        if not self.sender.send(self):
             asyncio.get_running_loop().call_later(_RETRY_S, self._again)
 
     def _again(self) -> None:
-        if not self.generator.stopping:
+        if not self.sender.stopping:
             self.send()
 
     def answered(self, status: int, value: Argument, version: int, *expiry: int) -> None:
         """Record the result and send the next operation."""
-        generator = self.generator
+        sender = self.sender
         if self.modifies is not None:
-            step = generator.modify(self, status, version)
+            step = sender.modify(self, status, version)
             if step is None:
                 return
             status = step
-        now = generator.clock()
-        if generator.count(self, status, self.sent, now):
+        now = sender.clock()
+        if sender.count(self, status, self.sent, now):
             gap = now - self._last_success
             if gap > self._longest_gap_s:
                 self._longest_gap_s = gap
             self._last_success = now
-            if not generator.stopping:
+            if not sender.stopping:
                 self.send()
-        elif not generator.stopping:
+        elif not sender.stopping:
             refusal = errors.BY_STATUS.get(status)
             if self.home is not None and refusal is not None and refusal.retryable:
-                self.home = generator.next_node(self.home)
+                self.home = (self.home + 1) % sender.nodes
             asyncio.get_running_loop().call_later(_REFUSED_S, self._again)
 
 
@@ -137,54 +71,63 @@ class Shot(Call):
 
     __slots__ = ("_due",)
 
-    def __init__(self, generator: "Generator", home: int | None, due: float) -> None:
-        super().__init__(generator, home)
+    def __init__(self, sender: Sender, home: int | None, due: float) -> None:
+        super().__init__(sender, home)
         self._due = due
 
     def answered(self, status: int, value: Argument, version: int, *expiry: int) -> None:
         """Record the result."""
         if self.modifies is not None:
-            step = self.generator.modify(self, status, version)
+            step = self.sender.modify(self, status, version)
             if step is None:
                 return
             status = step
-        now = self.generator.clock()
-        if self.generator.count(self, status, self._due, now):
-            self.generator.note_success(now)
+        now = self.sender.clock()
+        if self.sender.count(self, status, self._due, now):
+            self.sender.note_success(now)
 
 
 class Loading(Call):
     """A preload client, which writes keys from a shared iterator."""
 
-    __slots__ = ("_attempts", "_index", "_keys")
+    __slots__ = ("_key", "_keys", "_tried", "finished")
 
-    def __init__(self, generator: "Generator", keys: Iterator[int]) -> None:
-        super().__init__(generator, None)
+    def __init__(self, sender: Sender, keys: Iterator[bytes]) -> None:
+        super().__init__(sender, None)
+        self.finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._keys = keys
-        self._index = self._attempts = 0
+        self._key = b""
+        self._tried: tuple[Link, ...] = ()
 
     def send(self) -> None:
         """Write the next key."""
-        index = next(self._keys, None)
-        if index is None:
-            self.generator.finish_loading(self, None)
+        key = next(self._keys, None)
+        if key is None:
+            self._finish(None)
             return
-        self._index, self._attempts = index, 0
-        self._write()
+        self._key, self._tried = key, ()
+        if not self._write():
+            self._finish(NotReached("every connection broke while the keys were written"))
 
-    def _write(self) -> None:
-        self.sent = self.generator.clock()
-        if not self.generator.load_key(self, self._index, self._attempts):
-            self.generator.finish_loading(self, NotReached("every connection broke while the keys were written"))
+    def _write(self) -> bool:
+        self.sent = self.sender.clock()
+        return self.sender.preload(self, self._key, self._tried)
 
     def answered(self, status: int, value: Argument, version: int, *expiry: int) -> None:
         """Continue, retry on another node, or fail the whole preload."""
-        self._attempts += 1
-        if self.generator.count(self, status, self.sent, self.sent):
+        if self.sender.count(self, status, self.sent, self.sent):
             self.send()
-        elif error_class(self.kind, status).retryable and self.generator.has_others(self._attempts):
-            self._write()
-        else:
+            return
+        self._tried += (self.link,)
+        error = error_class(self.kind, status)
+        if not (error.retryable and self._write()):
             why = value.decode(errors="replace") if isinstance(value, bytes) else f"status {status}"
-            error = error_class(self.kind, status)(f"the keys could not be written before the measurement: {why}")
-            self.generator.finish_loading(self, error)
+            self._finish(error(f"the keys could not be written before the measurement: {why}"))
+
+    def _finish(self, error: PaxosKVError | None) -> None:
+        if self.finished.cancelled():
+            return
+        if error is None:
+            self.finished.set_result(None)
+        else:
+            self.finished.set_exception(error)
