@@ -8,7 +8,7 @@ needs one round trip instead of two. Unresponsive and slow nodes come last.
 import asyncio
 import collections
 import contextlib
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Any, Final
 
 from paxoskv.client.connection import Connection
@@ -56,13 +56,15 @@ class Router:
         self.closed = False
         self.has_sent = False
         """Whether any request was sent, which commits the client to the pinned cluster."""
+        self.on_reroute: Callable[[], object] = lambda: None
+        """Called when the map, the leader or the connected nodes may have changed, or a suspicion has ended."""
         self._changed = asyncio.Event()
         """Set after each handshake and on close."""
         self._stalled = WaitQueue()
         """Writes waiting for an unresponsive node to respond."""
         self._backing_off = WaitQueue()
         """Calls that every node has refused. Only a new connection ends their wait early."""
-        hooks = Hooks(self._on_handshake, self._stalled.release, self._update_leader, self._changed.set)
+        hooks = Hooks(self._on_handshake, self._on_heard, self._update_leader, self._changed.set)
         pin = ClusterPin()
         group: list[Health] = []
         login = credentials or Credentials.resolve()
@@ -73,7 +75,7 @@ class Router:
             return link
 
         given = [Link(address, hooks, group, pin, login) for address in parse_endpoints(endpoints)]
-        self._topology = Topology(given, start_link if discover else None)
+        self._topology = Topology(given, start_link if discover else None, lambda: self.on_reroute())
         self.links = self._topology.links
         """The endpoints, then the discovered nodes. The topology changes this list in place."""
         self._preferred = _find_preferred(self.links, prefer)
@@ -255,7 +257,12 @@ class Router:
             # skipped: it may have been given the address of a node that is down.
             self._conflict = link.mismatch
 
+    def _on_heard(self) -> None:
+        self.on_reroute()
+        self._stalled.release()
+
     def _update_leader(self) -> None:
+        self.on_reroute()
         former, self._leader = self._leader, _find_leader(self.links)
         if former is not None and former is not self._leader:
             former.wake_all()  # Writes queued for the former leader are routed again.

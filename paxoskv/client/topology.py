@@ -20,13 +20,16 @@ _RETRY_S: Final = 0.2
 class Topology:
     """Follows the cluster map. The user's endpoints are always kept, and preferred to advertised addresses."""
 
-    def __init__(self, endpoints: list[Link], discover: Callable[[Address], Link] | None) -> None:
+    def __init__(
+        self, endpoints: list[Link], discover: Callable[[Address], Link] | None, on_map: Callable[[], object]
+    ) -> None:
         """`discover` starts a link to an advertised address. Without it, the map only orders the endpoints."""
         self.endpoints = endpoints
         self.links = list(endpoints)
         self.by_node: dict[int, Link] = {}
         self.fetch: asyncio.Task[None] | None = None
         self._discover = discover
+        self._on_map = on_map
         self._placement: Placement | None = None
         # Without a map, address order is the best guess at node order.
         self._ring = _rotations(sorted(endpoints, key=lambda link: (link.host, link.port)))
@@ -71,6 +74,7 @@ class Topology:
             else:
                 self._placement = Placement(fetched)
                 self._arrange()
+                self._on_map()
 
     def _arrange(self) -> None:
         if self._placement is not None and self._discover is not None:

@@ -224,6 +224,37 @@ async def test_writes_go_to_the_leader_and_reads_to_every_node(nodes: list[FakeN
     assert kinds == [{operations.GET}, {operations.GET, operations.PUT}]
 
 
+@pytest.mark.parametrize("fault", ["hang", "disconnect"])
+async def test_keys_return_to_a_node_that_has_recovered(nodes: list[FakeNode], fault: str) -> None:
+    async with running(plan_for(nodes, timeout_s=0.05)) as generator:
+        await until(lambda: seen(nodes) > 100)
+        nodes[0].hang = fault == "hang"
+        if fault == "disconnect":
+            await nodes[0].stop()
+        nodes[1].seen.clear()
+        await until(lambda: len({request.key for request in nodes[1].seen[-200:]}) == generator.plan.keys)
+        nodes[0].seen.clear()
+        if fault == "disconnect":
+            await nodes[0].start()
+        nodes[0].hang = False
+        for link in generator.router.links:
+            link.probe_if_unresponsive()  # The fake node dropped the first probe.
+        await until(lambda: len(nodes[0].seen) > 100)
+
+
+async def test_writes_follow_a_new_leader(nodes: list[FakeNode]) -> None:
+    async with running(plan_for(nodes)):
+        await until(lambda: seen(nodes) > 100)
+        for leader, follower in (nodes, reversed(nodes)):
+            for node in nodes:
+                node.say_writes_to(leader.node)
+            leader.seen.clear()
+            await until(lambda: len({request.key for request in leader.seen[-200:]}) == 20)  # noqa: B023
+            follower.seen.clear()
+            await until(lambda: len(leader.seen) > 500)  # noqa: B023
+            assert len(follower.seen) <= 8, "only requests that were already in flight"
+
+
 async def test_with_route_any_every_client_stays_with_its_node_whatever_the_key(nodes: list[FakeNode]) -> None:
     async with running(plan_for(nodes, route="any", distribution="one-key")):
         await until(lambda: len(nodes[0].seen) > 100)

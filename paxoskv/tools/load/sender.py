@@ -3,7 +3,7 @@
 import asyncio
 import os
 import random
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container
 from typing import Any, Final
 
 from paxoskv.client.connection import LOST, UNSENT, Connection
@@ -19,6 +19,7 @@ from paxoskv.tools.load.plan import Outcome, Plan
 # Time to avoid a node that has no quorum.
 _AVOID_S: Final = 1.0
 _VALUES: Final = 64
+_CACHED_ROUTES_MAX: Final = 100_000
 
 
 def error_class(kind: int, status: int) -> type[PaxosKVError]:
@@ -101,7 +102,9 @@ class Sender:
         """Set when the last operation ends while `stopping`."""
         self.nodes = len(router.links)
         self._router = router
-        self._orders: list[Sequence[Link]] = [router.links[home:] + router.links[:home] for home in range(self.nodes)]
+        self._routes: tuple[dict[bytes, Link], dict[bytes, Link]] = ({}, {})
+        """The router's choices for writes and for reads. Asking it every time would add a sixth to the CPU time."""
+        router.on_reroute = self._forget_routes
         self._rng = random.Random(plan.seed)
         self.keys = Keys(plan, self._rng)
         self._timeout_ms = max(1, int(plan.timeout_s * 1000))
@@ -117,6 +120,19 @@ class Sender:
         if not 0 < key_size <= hello.key_bytes_max:
             raise OutOfLimits(f"keys of {key_size} bytes; this cluster takes {hello.key_bytes_max} at most")
         self._values = [self._rng.randbytes(value_size) for _ in range(_VALUES)]
+
+    def _forget_routes(self) -> None:
+        for routes in self._routes:
+            routes.clear()
+
+    def _route(self, home: int | None, key: bytes, avoid: Container[Link], is_read: bool) -> Link | None:
+        if home is not None:
+            links = self._router.links
+            return first_available(links[home:] + links[:home], avoid, is_read)
+        link = self._router.pick(key, avoid, is_read)
+        if link is not None and not avoid and len(self._routes[is_read]) < _CACHED_ROUTES_MAX:
+            self._routes[is_read][key] = link
+        return link
 
     def preload(self, call: Call, key: bytes, avoid: Container[Link]) -> bool:
         """Send a key's initial value. Returns False if no node outside `avoid` is connected."""
@@ -193,12 +209,17 @@ class Sender:
         avoid: Container[Link] = (),
     ) -> bool:
         """Send one request: the next page if the call is a scan. Returns False if no node is connected."""
-        if call.home is None:
-            link = self._router.pick(key, avoid, kind == GET)
-        else:
-            link = first_available(self._orders[call.home], avoid, kind == GET)
-        if link is None or (connection := link.connection) is None:
-            return False
+        link = self._routes[kind == GET].get(key) if call.home is None else self._router.links[call.home]
+        if (
+            link is None
+            or avoid
+            or (connection := link.connection) is None
+            or connection.suspect
+            or not connection.verified
+        ):
+            link = self._route(call.home, key, avoid, kind == GET)
+            if link is None or (connection := link.connection) is None:
+                return False
         call.kind = kind
         call.link = link
         call.connection = connection
