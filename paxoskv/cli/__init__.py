@@ -188,7 +188,7 @@ def to_write(context: click.Context, parameter: click.Parameter, path: Path | No
 def check_not_input(path: Path | None, source: str | Path, option: str) -> None:
     """Refuse to overwrite the input file."""
     if path is not None and source != "-" and path.is_file() and Path(source).exists() and path.samefile(source):
-        raise click.UsageError(f"{option} {path} is the file that is read; give another one")
+        raise click.UsageError(f"{option} {path} is also the input file; give another one")
 
 
 def make_console(*, stderr: bool = False) -> "Console":

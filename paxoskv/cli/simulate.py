@@ -37,7 +37,7 @@ def parse_seeds(context: click.Context, parameter: click.Parameter, text: str) -
     except ValueError:
         raise click.BadParameter(f"{text!r} is neither a number nor FIRST:LAST") from None
     if end <= begin:
-        raise click.BadParameter(f"{text!r} names no seed; LAST is not included")
+        raise click.BadParameter(f"{text!r} is an empty range; LAST is not included")
     if end - begin > _SEEDS_MAX:
         raise click.BadParameter(f"{text!r} names more than {_SEEDS_MAX:,} seeds")
     return range(begin, end)

@@ -87,7 +87,7 @@ def printing_result() -> Iterator[None]:
         raise
     except OSError as error:
         _mute(sys.stdout)
-        say(f"done, but standard output could not take the answer: {error.strerror or error}", err=True)
+        say(f"the operation completed, but its result could not be printed: {error.strerror or error}", err=True)
         raise SystemExit(IO_ERROR) from None
 
 

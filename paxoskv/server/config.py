@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 KEY_BYTES_CEILING = 65_536
 # The length of the longest 64-bit counter.
-VALUE_BYTES_FLOOR = 20
+VALUE_LIMIT_MIN = 20
 RAFT_IS_NOT_SHARDED = (
     "Raft mode replicates one log to every node, so it cannot shard keys; leave replicas unset, or use Paxos mode"
 )
@@ -158,7 +158,7 @@ def from_document(document: dict[str, Any], path: Path) -> ClusterConfig:
     sizes = convert_table(table.limits, LimitsTable, "[limits]")
     limits = Limits(
         _limit("key_bytes_max", sizes.key_bytes_max, 1, KEY_BYTES_CEILING),
-        _limit("value_bytes_max", sizes.value_bytes_max, VALUE_BYTES_FLOOR, VALUE_BYTES_CEILING),
+        _limit("value_bytes_max", sizes.value_bytes_max, VALUE_LIMIT_MIN, VALUE_BYTES_CEILING),
     )
     nodes = [
         _node(convert_table(entry, NodeTable, f"[[nodes]] table {position}"), path)

@@ -67,15 +67,15 @@ def test_an_interrupted_write_keeps_the_previous_file(tmp_path):
 def test_five_generations_of_day_old_backups_stay_exact_as_doubles():
     floor = 0
     for _ in range(5):
-        floor = versions.choose_floor(floor, 86_400_000)
+        floor = versions.choose_version_floor(floor, 86_400_000)
     assert 5 * versions.MARGIN < floor < 2**53
 
 
 def test_the_floor_rises_with_age_and_stays_within_63_bits():
-    assert versions.choose_floor(7, 1) > versions.choose_floor(7, -(10**12)) == 7 + versions.MARGIN
-    assert versions.choose_floor(7, 50 * 365 * 86_400_000) < 2**63
+    assert versions.choose_version_floor(7, 1) > versions.choose_version_floor(7, -(10**12)) == 7 + versions.MARGIN
+    assert versions.choose_version_floor(7, 50 * 365 * 86_400_000) < 2**63
     with pytest.raises(OutOfLimits):
-        versions.choose_floor(2**63 - 1, 0)
+        versions.choose_version_floor(2**63 - 1, 0)
 
 
 def test_a_backup_is_dated_by_the_cluster_time_if_any_node_knows_it():

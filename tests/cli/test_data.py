@@ -349,7 +349,7 @@ def test_a_full_output_device_is_an_io_error(environment: dict[str, str], argume
     what = "failed: something could not be read or written"
     if arguments[0] in ("put", "swap"):
         # Or it would read as if the node's disk were full, and nothing had happened.
-        what = "done, but standard output could not take the answer"
+        what = "the operation completed, but its result could not be printed"
     assert done.stderr == f"{what}: No space left on device\n"
 
 

@@ -40,7 +40,7 @@ def test_the_film_is_not_written_over_its_trace(tmp_path: Path) -> None:
     trace.write_text(BEGIN)
     done = call("film", trace, "--html", trace)
     assert done.exit_code == 2
-    assert "is the file that is read" in " ".join(done.stderr.split())
+    assert "is also the input file" in " ".join(done.stderr.split())
     assert trace.read_text() == BEGIN
 
 

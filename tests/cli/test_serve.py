@@ -393,7 +393,7 @@ def test_a_low_thread_limit_is_not_reported_as_a_bug(file: Path, threads: int) -
     if done.returncode == 99:
         pytest.skip("stacks may not be so large here")
     assert done.returncode == 2
-    assert "can start no more threads, and a node wants 16; raise the limit" in done.stderr
+    assert "can start no more threads, and a node needs 16; raise the limit" in done.stderr
 
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-"])
@@ -412,5 +412,5 @@ def test_a_trace_is_not_appended_to_another_kind_of_file(file: Path) -> None:
     before = file.read_text()
     done = program("serve", "--config", str(file), "--node", "1", "--trace", str(file))
     assert done.returncode == 2
-    assert b"it is there, and no trace" in done.stderr
+    assert b"the file exists and is not a trace" in done.stderr
     assert file.read_text() == before

@@ -36,7 +36,7 @@ def test_all_is_well() -> None:
     ("seeds", "sentence"),
     [
         ("x", "'x' is neither a number nor FIRST:LAST"),
-        ("3:3", "'3:3' names no seed; LAST is not included"),
+        ("3:3", "'3:3' is an empty range; LAST is not included"),
         ("0:1000000000000", "names more than 1,000,000,000 seeds"),
     ],
 )

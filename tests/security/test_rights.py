@@ -23,7 +23,7 @@ from paxoskv.server.auth.session import Session
 from paxoskv.server.clients import request_policy
 from paxoskv.server.clients.calls import Access
 from paxoskv.server.clients.request_policy import RequestPolicy
-from paxoskv.server.config import VALUE_BYTES_FLOOR
+from paxoskv.server.config import VALUE_LIMIT_MIN
 from paxoskv.server.dispatcher import Dispatcher
 from paxoskv.wire import client as wire
 from paxoskv.wire import users
@@ -247,7 +247,7 @@ def test_a_large_redis_pipeline_may_follow_auth_at_once(connect):
 
 
 def test_system_keys_work_and_stay_hidden_under_the_smallest_limits(tmp_path):
-    limits = f"\n[limits]\nkey_bytes_max = 3\nvalue_bytes_max = {VALUE_BYTES_FLOOR}\n"
+    limits = f"\n[limits]\nkey_bytes_max = 3\nvalue_bytes_max = {VALUE_LIMIT_MIN}\n"
     with node_in_thread(tmp_path, limits) as (_, address), NativeConnection(address) as root:
         root.call(users.ADD, UserChange("root", "pw", Rights(True, tuple(b"%d" % number for number in range(999)))))
         root.call(users.LOGIN, ("root", "pw"))

@@ -147,7 +147,7 @@ def test_a_file_that_only_resembles_a_trace_is_left_unchanged(tmp_path: Path, co
     """One journal in 256 starts with the same byte."""
     path = tmp_path / "precious"
     path.write_bytes(content)
-    with pytest.raises(OSError, match="no trace"):
+    with pytest.raises(OSError, match="not a trace"):
         TraceFile(path, 1 << 20, lambda: None)
     assert path.read_bytes() == content
 

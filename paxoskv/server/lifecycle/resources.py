@@ -36,7 +36,7 @@ def check_threads(root: Path = Path("/")) -> None:
         limit, used = _number(group / "pids.max"), _number(group / "pids.current")
         if limit is not None and used is not None and limit - used < _THREADS:
             raise ConfigurationError(
-                f"this process can start {max(limit - used, 0)} threads, and a node wants {_THREADS}; raise the limit "
+                f"this process can start {max(limit - used, 0)} threads, and a node needs {_THREADS}; raise the limit "
                 "(TasksMax of its service, --pids-limit of its container)"
             )
 
@@ -50,7 +50,7 @@ def explain_thread_errors() -> Iterator[None]:
         if str(error) != "can't start new thread":
             raise
         raise ConfigurationError(
-            f"this process can start no more threads, and a node wants {_THREADS}; raise the limit (ulimit -u or -v)"
+            f"this process can start no more threads, and a node needs {_THREADS}; raise the limit (ulimit -u or -v)"
         ) from None
 
 

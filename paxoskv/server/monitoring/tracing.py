@@ -65,7 +65,7 @@ def _check_is_trace(path: Path) -> None:
     if path.is_file() and path.stat().st_size:
         with path.open("rb") as file:
             if not BEGINNING.match(file.read(_BEGINNING_BYTES)):
-                raise OSError(errno.EEXIST, "it is there, and no trace", str(path))
+                raise OSError(errno.EEXIST, "the file exists and is not a trace", str(path))
 
 
 class TraceFile:

@@ -51,7 +51,7 @@ class Restore:
         """Load the file into an empty cluster, or continue an interrupted restore of it."""
         contents = self.contents
         age_ms = versions.current_time_ms(await kv.status(timeout=_STATUS_TIMEOUT_S)) - contents.header.created_ms
-        version_floor = versions.choose_floor(contents.trailer.highest_version, age_ms, version_floor_min)
+        version_floor = versions.choose_version_floor(contents.trailer.highest_version, age_ms, version_floor_min)
         begin = wire.BeginRestore(contents.digest, version_floor, contents.longest_key, contents.longest_value)
         resumed_at = await _call(kv, wire.BEGIN_RESTORE, begin)
         try:

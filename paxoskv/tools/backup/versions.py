@@ -25,7 +25,7 @@ def current_time_ms(statuses: Iterable[dict[str, Any]]) -> int:
     return max(filter(None, times), default=0) or time.time_ns() // 1_000_000
 
 
-def choose_floor(highest_version: int, age_ms: int, at_least: int = 0) -> int:
+def choose_version_floor(highest_version: int, age_ms: int, at_least: int = 0) -> int:
     """Return the version floor for a backup of this age. Raises OutOfLimits if too few versions would remain."""
     version_floor = max(at_least, highest_version + MARGIN + max(age_ms, 0) * ALLOWANCE_PER_S // 1000)
     if version_floor > VERSION_FLOOR_MAX:
