@@ -1,4 +1,4 @@
-"""Isolates pytest-xdist workers from each other and from inherited signal settings."""
+"""Loads the shared fixtures, and isolates pytest-xdist workers from each other and from inherited signal settings."""
 
 import gc
 import os
@@ -10,6 +10,8 @@ from collections.abc import Iterator
 import pytest
 
 from paxoskv.tools.local import launcher
+
+pytest_plugins = ["harness.process_guard", "harness.shared"]
 
 _SLOW_FOLDERS = ("bench", "cli", "comparison", "compat", "server", "sim", "storage", "verify")
 
@@ -55,12 +57,12 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.fixture(autouse=True)
-def _collector_stays_on() -> Iterator[None]:
+def _check_gc_enabled() -> Iterator[None]:
     """Fail a test that leaves the garbage collector off, which would leak memory and hide ResourceWarnings."""
     yield
     if not gc.isenabled():
         gc.enable()
-        pytest.fail("this test has left the garbage collector off; a node belongs in a process of its own")
+        pytest.fail("this test left the garbage collector disabled; run the node in a separate process")
 
 
 def _partition_ports() -> None:

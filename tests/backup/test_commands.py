@@ -10,6 +10,7 @@ import pytest
 from harness.backups import read_backup, run, write_backup
 from harness.manual import code_blocks
 from harness.processes import running_cluster
+from harness.shared import delete_all_keys
 
 import paxoskv.sync
 from paxoskv.client.calls import call
@@ -38,11 +39,7 @@ def cluster(request):
 
 
 def clear(cluster):
-    async def delete_all():
-        async with paxoskv.connect(cluster.endpoints, timeout=30) as kv:
-            await asyncio.gather(*[kv.delete(found.key) async for found in kv.scan(keys_only=True)])
-
-    asyncio.run(delete_all())
+    delete_all_keys(cluster)
     return cluster
 
 
@@ -55,6 +52,7 @@ def contents(cluster):
         return {key: value for key, value, _ in kv.scan()}
 
 
+@pytest.mark.smoke
 def test_values_expiry_and_rising_versions_survive_restores_across_modes(sharded, raft, tmp_path):
     expected = {b"%04d" % number: (b"%d" % number, 0) for number in range(1100)}
     expected |= {b"empty": (b"", 0), b"large": (bytes(1 << 20), 0), b"\xff\xff\xff": (b"\0\xff", YEAR_9999_MS)}
@@ -111,6 +109,7 @@ def test_an_interrupted_restore_continues_with_the_same_file_only(cluster, tmp_p
     assert "already been restored" in run(cluster, "restore", path, code=2).stderr
 
 
+@pytest.mark.extended
 def test_the_guide_prints_what_is_shown(sharded, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with connect(clear(sharded)) as kv:
@@ -158,6 +157,7 @@ def test_a_dead_node_is_reported_by_compact_and_tolerated_by_backup_and_restore(
     assert result.stdout.startswith("node 3: ")
 
 
+@pytest.mark.extended
 def test_backup_needs_to_read_all_keys_and_restore_needs_the_admin_right(tmp_path):
     path = tmp_path / "backup"
     root, reader, shop = ({"PAXOSKV_USER": name, "PAXOSKV_PASSWORD": "pw"} for name in ("root", "reader", "shop"))
@@ -176,6 +176,7 @@ def test_backup_needs_to_read_all_keys_and_restore_needs_the_admin_right(tmp_pat
         assert run(cluster, "get", "key", **reader).stdout.strip() == "value"
 
 
+@pytest.mark.extended
 async def test_a_backup_fails_unless_enough_nodes_report_their_deleted_versions(raft, tmp_path, monkeypatch):
     silent = {3}
 

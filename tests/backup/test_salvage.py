@@ -59,6 +59,7 @@ def test_unusable_directories_are_refused_by_name(tmp_path):
     assert sorted(path.name for path in tmp_path.iterdir()) == ["ours", "theirs"]
 
 
+@pytest.mark.extended
 def test_either_raft_node_has_the_last_acknowledged_write(tmp_path):
     with running_cluster(tmp_path, 2, mode="raft") as cluster:
         assert "running node" in run(None, "salvage", tmp_path / "node-1", "-o", tmp_path / "backup", code=3).stderr
@@ -72,6 +73,7 @@ def test_either_raft_node_has_the_last_acknowledged_write(tmp_path):
         assert salvage(tmp_path, node)[0] == {b"counter": (b"2", version, 0)}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("mode", "finished"), [("paxos", False), ("raft", False), ("paxos", True)])
 def test_salvage_warns_only_if_a_restore_was_unfinished(tmp_path, mode, finished):
     async def restore(endpoints):

@@ -3,12 +3,11 @@
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from typing import Protocol
 
 import pytest
 from click.testing import CliRunner, Result
-from harness.processes import running_cluster
+from harness.shared import SharedCluster
 
 from paxoskv.cli import main
 from paxoskv.tools.local.launcher import LocalCluster
@@ -23,10 +22,9 @@ class Call(Protocol):
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    """Three nodes, for all tests of a file."""
-    with running_cluster(tmp_path_factory.mktemp("cluster"), 3) as running:
-        yield running
+def cluster(shared_cluster: SharedCluster) -> LocalCluster:
+    """Three Paxos nodes, empty at the start of each file."""
+    return shared_cluster("paxos")
 
 
 @pytest.fixture

@@ -86,6 +86,7 @@ def test_scans_that_make_no_sense_are_refused(paxoskv: Call, arguments: list[str
     assert sentence in " ".join(result.stderr.split())
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("processes", ["1", "2"])
 def test_ctrl_c_prints_what_was_measured_so_far(environment: dict[str, str], processes: str, number: int) -> None:
@@ -122,6 +123,7 @@ def _runs(pid: int) -> bool:
         return False
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.parametrize("begun", [False, True])
 def test_a_signal_to_all_its_processes_ends_it_in_order(environment: dict[str, str], number: int, begun: bool) -> None:
@@ -151,6 +153,7 @@ def test_a_signal_to_all_its_processes_ends_it_in_order(environment: dict[str, s
     assert "defect" not in errors
 
 
+@pytest.mark.extended
 def test_workers_exit_with_their_parent(environment: dict[str, str]) -> None:
     command = [*PROGRAM, "bench", "--duration", "600", "--clients", "4", "--processes", "2", "--no-load"]
     with (
@@ -168,6 +171,7 @@ def test_workers_exit_with_their_parent(environment: dict[str, str]) -> None:
             time.sleep(0.01)
 
 
+@pytest.mark.extended
 def test_a_load_of_which_nothing_succeeds_exits_with_3() -> None:
     def overloaded(node: FakeNode) -> None:
         node.refuse_with = 17
@@ -182,6 +186,7 @@ def test_a_load_of_which_nothing_succeeds_exits_with_3() -> None:
     assert found["errors"].keys() == {"overloaded"}
 
 
+@pytest.mark.extended
 def test_a_counter_that_does_not_fit_is_wrong_and_exits_with_3() -> None:
     """A node that acknowledges increments and makes none."""
 
@@ -198,6 +203,7 @@ def test_a_counter_that_does_not_fit_is_wrong_and_exits_with_3() -> None:
     assert "WRONG" in output
 
 
+@pytest.mark.extended
 def test_a_counter_that_cannot_be_read_is_not_called_wrong() -> None:
     with threaded_nodes(1) as nodes:
         nodes.do(lambda node: setattr(node, "refuse_with", BadRequest.status))

@@ -43,6 +43,7 @@ def test_every_scenario_compares_both_modes(tmp_path):
     assert os.listdir(tmp_path) == ["out.html"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("ending", [signal.SIGINT, pytest.param(signal.SIGHUP, marks=pytest.mark.slow), signal.SIGKILL])
 def test_nodes_end_with_the_command_and_ctrl_c_still_reports(tmp_path, ending):
     with started(SHORT, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:

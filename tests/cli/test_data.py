@@ -228,6 +228,7 @@ def paused(cluster: LocalCluster, *numbers: int) -> Iterator[None]:
             cluster.signal(number, signal.SIGCONT)
 
 
+@pytest.mark.extended
 def test_without_a_majority_a_write_that_began_is_unknown_and_one_that_did_not_is_unavailable(
     cluster: LocalCluster, paxoskv: Call
 ) -> None:
@@ -269,6 +270,7 @@ def test_json_can_be_asked_for_by_the_environment(paxoskv: Call) -> None:
 EVERY_BYTE = bytes(range(256)) + b"\n\r\n\0"
 
 
+@pytest.mark.extended
 def test_values_from_standard_input_are_any_bytes(environment: dict[str, str]) -> None:
     assert program("put", "binary", "-", env=environment, stdin=EVERY_BYTE).returncode == DONE
     assert program("get", "binary", env=environment).stdout == EVERY_BYTE
@@ -284,6 +286,7 @@ def test_json_uses_base64_for_binary_data(paxoskv: Call) -> None:
     assert "value" not in printed(paxoskv("get", "b64", "--json").stdout)
 
 
+@pytest.mark.extended
 def test_arguments_are_the_bytes_that_were_typed(environment: dict[str, str]) -> None:
     assert program("put", b"key-\xff", b"v-\xfe", env=environment).returncode == DONE
     assert program("get", b"key-\xff", env=environment).stdout == b"v-\xfe"
@@ -311,6 +314,7 @@ def test_a_value_containing_dash_h_does_not_print_help(paxoskv: Call, value: str
     assert "Usage:" in paxoskv("put", "-h").stdout
 
 
+@pytest.mark.extended
 def test_a_person_at_a_terminal_gets_a_newline_and_a_program_does_not(environment: dict[str, str]) -> None:
     program("put", "for-people", "hello", env=environment)
     ours, theirs = pty.openpty()
@@ -320,6 +324,7 @@ def test_a_person_at_a_terminal_gets_a_newline_and_a_program_does_not(environmen
     os.close(theirs)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_a_broken_pipe_is_not_reported_as_an_absent_key(environment: dict[str, str], unbuffered: str) -> None:
     program("put", "long", "-", env=environment, stdin=random.Random(1).randbytes(1024 * 1024))
@@ -335,6 +340,7 @@ def test_a_broken_pipe_is_not_reported_as_an_absent_key(environment: dict[str, s
     assert process.returncode == 141
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no /dev/full")
 @pytest.mark.parametrize(
     "arguments", [["put", "k", "v"], ["get", "k"], ["swap", "k", "v"], ["get", "k", "--json"], ["scan"]], ids=" ".join
@@ -353,6 +359,7 @@ def test_a_full_output_device_is_an_io_error(environment: dict[str, str], argume
     assert done.stderr == f"{what}: No space left on device\n"
 
 
+@pytest.mark.extended
 def test_a_script_hears_in_json_of_input_that_cannot_be_read(environment: dict[str, str]) -> None:
     with open(os.devnull, "w") as only_for_writing:
         command = [*PROGRAM, "put", "k", "-", "--json"]
@@ -364,6 +371,7 @@ def test_a_script_hears_in_json_of_input_that_cannot_be_read(environment: dict[s
 # Ctrl-C.
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("extra", [[], ["--json"]])
 @pytest.mark.parametrize(
     ("arguments", "definite", "sentence"),
@@ -391,6 +399,7 @@ def test_ctrl_c_exits_with_130_and_does_not_claim_to_know(
     assert bool(output) is bool(extra)
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no /dev/full")
 @pytest.mark.parametrize("as_json", [[], ["--json"]])
 @pytest.mark.parametrize("full", ["stdout", "stderr"])
@@ -409,6 +418,7 @@ def test_an_outcome_that_cannot_be_told_is_still_in_the_exit_code(full: str, as_
         assert subprocess.run(usage, **streams, check=False).returncode == 2
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("arguments", [["status"], ["--help"], ["scan"]])
 def test_a_reader_that_left_at_once_is_told_by_the_same_exit_code_everywhere(
     environment: dict[str, str], arguments: list[str]
@@ -421,6 +431,7 @@ def test_a_reader_that_left_at_once_is_told_by_the_same_exit_code_everywhere(
     assert (done.returncode, done.stderr) == (141, b"")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("shell", "code"),
     [("put k - <&-", 74), ("get k >&-", 74), ("get k --json 2>&-", 0), ("get nothing 2>&-", 1), ("put k 2>&-", 2)],
@@ -433,6 +444,7 @@ def test_a_standard_stream_may_be_closed(environment: dict[str, str], shell: str
     assert "Traceback" not in done.stderr
 
 
+@pytest.mark.extended
 def test_a_value_that_the_encoding_of_the_output_has_no_signs_for_is_escaped(environment: dict[str, str]) -> None:
     subprocess.run([*PROGRAM, "put", "sign", "\u20ac"], env=environment, check=True, capture_output=True)
     latin = environment | {"PYTHONIOENCODING": "latin-1"}

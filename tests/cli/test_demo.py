@@ -47,6 +47,7 @@ def test_a_pause_and_a_kill_cause_no_errors_and_lose_nothing(tmp_path, monkeypat
     assert b"holds a cluster already; give the demo a folder of its own" in again.stderr
 
 
+@pytest.mark.extended
 def test_a_failed_start_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     base = free_base_port(1)
@@ -57,6 +58,7 @@ def test_a_failed_start_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.
     assert [path.name for path in tmp_path.iterdir()] == ["occupant"]
 
 
+@pytest.mark.extended
 def test_a_closed_output_pipe_leaves_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     command = [*PROGRAM, "demo", "--seconds", "1", "--clients", "3", "--out", str(tmp_path / "out")]
@@ -179,6 +181,7 @@ async def test_final_reads_are_part_of_the_history(cluster: LocalCluster) -> Non
     assert check(histories[0].history()).verdict is Judgement.ILLEGAL
 
 
+@pytest.mark.extended
 def test_a_folder_that_cannot_be_written_to_is_refused_before_the_load(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     done = program("demo", "--out", str(tmp_path / "file" / "out"))

@@ -80,12 +80,14 @@ def test_h_is_help_and_nothing_at_all_is_help_too() -> None:
     assert "Read and write keys:" in CliRunner().invoke(main, []).output
 
 
+@pytest.mark.extended
 def test_a_command_on_keys_does_not_load_the_server_nor_the_tables() -> None:
     script = "import sys, paxoskv.cli.data; print([m for m in sys.modules if m.split('.')[:2] == ['paxoskv', 'server']"
     script += " or m.split('.')[0] in ('rich', 'sqlite3', 'uvloop')])"
     assert subprocess.check_output([sys.executable, "-c", script], text=True) == "[]\n"
 
 
+@pytest.mark.extended
 def test_suggested_commands_can_be_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["/site-packages/paxoskv/__main__.py"])
     line = how_to_call("--version")

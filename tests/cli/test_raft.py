@@ -3,7 +3,6 @@
 import json
 import signal
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -11,15 +10,15 @@ from cli.conftest import Call
 from cli.test_status import rows
 from click.testing import CliRunner, Result
 from harness.processes import running_cluster
+from harness.shared import SharedCluster
 
 from paxoskv.cli import main
 from paxoskv.tools.local.launcher import LocalCluster
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with running_cluster(tmp_path_factory.mktemp("raft"), 3, mode="raft") as running:
-        yield running
+def cluster(shared_cluster: SharedCluster) -> LocalCluster:
+    return shared_cluster("raft")
 
 
 def leads(paxoskv: Call, number: int) -> None:
@@ -59,6 +58,7 @@ def test_a_leader_outside_the_endpoints_is_reported_at_once(paxoskv: Call, clust
     assert "node 2 leads, and is not among the endpoints; give its address, too" in result.stderr
 
 
+@pytest.mark.extended
 def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalCluster) -> None:
     assert paxoskv("raft", "transfer", "--to", "1", "--timeout", "30").exit_code == 0
     leads(paxoskv, 1)
@@ -74,6 +74,7 @@ def test_transfer_to_a_down_node_keeps_the_leader(paxoskv: Call, cluster: LocalC
         cluster.wait_ready(3)
 
 
+@pytest.mark.extended
 def test_hung_node_does_not_delay_a_transfer(paxoskv: Call, cluster: LocalCluster) -> None:
     assert paxoskv("raft", "transfer", "--to", "1", "--timeout", "30").exit_code == 0
     leads(paxoskv, 1)
@@ -129,6 +130,7 @@ def test_every_operation_of_the_command_line_works(paxoskv: Call) -> None:
     assert said("get", "all").exit_code == 1
 
 
+@pytest.mark.extended
 def test_bench_writes_through_the_leader_as_the_client_library_does_and_reads_through_all(
     paxoskv: Call, cluster: LocalCluster
 ) -> None:
@@ -143,6 +145,7 @@ def test_bench_writes_through_the_leader_as_the_client_library_does_and_reads_th
     assert set(anywhere["coordinators"]) == set(cluster.endpoints)
 
 
+@pytest.mark.extended
 def test_paxos_mode_has_no_leader(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 1) as other:
         call = CliRunner().invoke(main, ["raft", "transfer", "--to", "1", "--endpoints", other.endpoints[0]])

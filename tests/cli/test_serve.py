@@ -44,6 +44,7 @@ def file(tmp_path: Path, base: int) -> Path:
     return path
 
 
+@pytest.mark.extended
 def test_a_node_runs_without_uvloop_and_says_so(tmp_path: Path, file: Path, base: int) -> None:
     # Emulates a uvloop built for another Python.
     (tmp_path / "uvloop.py").write_text('raise ImportError("undefined symbol: _PyModule_Add")')
@@ -63,6 +64,7 @@ def test_a_node_runs_without_uvloop_and_says_so(tmp_path: Path, file: Path, base
     assert node.returncode == 0
 
 
+@pytest.mark.extended
 async def test_shutdown_does_not_wait_for_requests_without_a_quorum(tmp_path: Path) -> None:
     """The last node of a cluster stopped under load has no quorum to finish its requests."""
     cluster = LocalCluster(prepare(tmp_path / "data", 3, free_base_port(3), "paxos"))
@@ -97,6 +99,7 @@ paxoskv.cli.main()
     assert "event=stopped operations_unfinished=1" in log
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("command", ["serve --config {} --node 1", "simulate --seeds 0", "explore"])
 def test_commands_refuse_to_run_with_assertions_disabled(command: str, file: Path) -> None:
     without = [PROGRAM[0], "-O", *PROGRAM[1:], *command.format(file).split()]
@@ -106,6 +109,7 @@ def test_commands_refuse_to_run_with_assertions_disabled(command: str, file: Pat
     assert not (file.parent / "node-1").exists()
 
 
+@pytest.mark.extended
 def test_the_lowest_operation_limit_fits_a_multi_key_redis_command(file: Path) -> None:
     """With less, an MSET would fail half done on a node that is idle."""
     command = [*PROGRAM, "serve", "--config", str(file), "--node", "1", "--operations-max", str(WINDOW - 1)]
@@ -120,6 +124,7 @@ def test_every_option_is_an_environment_variable_of_its_name() -> None:
             assert parameter.envvar == "PAXOSKV_" + parameter.opts[0].removeprefix("--").replace("-", "_").upper()
 
 
+@pytest.mark.extended
 def test_a_node_can_be_run_by_the_environment_alone(tmp_path: Path, file: Path, base: int) -> None:
     variables = {
         "PAXOSKV_CONFIG": str(file),
@@ -161,6 +166,7 @@ TABLES = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("what", TABLES)
 def test_an_invalid_configuration_gives_a_one_line_error(file: Path, what: str) -> None:
     text, complaint = TABLES[what]
@@ -174,6 +180,7 @@ def test_an_invalid_configuration_gives_a_one_line_error(file: Path, what: str) 
     assert json.loads(done.stdout)["error"] == "configuration"
 
 
+@pytest.mark.extended
 def test_errors_for_a_missing_file_and_an_unknown_node_give_the_remedy(tmp_path: Path, file: Path) -> None:
     done = program("serve", "--config", str(tmp_path / "no.toml"), "--node", "1")
     assert done.returncode == 2
@@ -183,6 +190,7 @@ def test_errors_for_a_missing_file_and_an_unknown_node_give_the_remedy(tmp_path:
     assert b"has no node 4; it has 1" in done.stderr
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("row", [b"\xc1", b"\x91\xc4\x01\xc1", b"\x91\xc4\x03\x92\x00\x01", b"\x07", b"\x91\x07"])
 def test_a_journal_that_is_damaged_inside_a_row_is_refused_by_name(tmp_path: Path, file: Path, row: bytes) -> None:
     data = tmp_path / "node-1"
@@ -290,6 +298,7 @@ def test_a_starting_node_shuts_down_cleanly(
     assert sorted(set(os.listdir(data)) - {datafile.LOCK, "node.json"}) == [datafile.FILE, datafile.JOURNAL]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "where", ["weakref.ref(obj, stop)", "type('T', (), {'x': type('S', (), {'__set_name__': stop})()})"]
 )
@@ -317,6 +326,7 @@ paxoskv.cli.main()
     assert (done.returncode, done.stderr) == (0, "")
 
 
+@pytest.mark.extended
 def test_a_node_whose_disk_hangs_in_the_journal_before_it_is_ready_can_be_stopped(tmp_path: Path, file: Path) -> None:
     """The event loop itself must never wait for the disk."""
     script = f"""
@@ -340,6 +350,7 @@ paxoskv.cli.main()
     assert 'event="stopped before it was ready: the disk hangs"' in log
 
 
+@pytest.mark.extended
 def test_a_node_that_cannot_listen_closes_its_disk(tmp_path: Path, file: Path, base: int) -> None:
     """Or else the next start would look for a WAL that is not there."""
     with socket.create_server(("127.0.0.1", base + 1)):
@@ -350,6 +361,7 @@ def test_a_node_that_cannot_listen_closes_its_disk(tmp_path: Path, file: Path, b
     assert sorted(os.listdir(tmp_path / "node-1")) == [datafile.LOCK, "node.json", datafile.FILE, datafile.JOURNAL]
 
 
+@pytest.mark.extended
 def test_a_node_says_which_port_it_cannot_listen_on(file: Path, base: int) -> None:
     done = program("serve", "--config", str(file), "--node", "1", "--listen-client", "192.0.2.1:1")
     assert done.returncode == 2
@@ -366,6 +378,7 @@ def test_a_node_says_which_port_it_cannot_listen_on(file: Path, base: int) -> No
     assert b"--listen-peer is 'nowhere'; it must be host:port" in done.stderr
 
 
+@pytest.mark.extended
 def test_huge_numbers_and_deep_nesting_are_configuration_errors(file: Path) -> None:
     for text in ("epoch = " + "9" * 5000, "x = " + "[" * 100_000):
         file.write_text(text)
@@ -376,6 +389,7 @@ def test_huge_numbers_and_deep_nesting_are_configuration_errors(file: Path) -> N
     assert done.returncode == 2
 
 
+@pytest.mark.extended
 def test_a_too_low_descriptor_limit_is_refused(file: Path) -> None:
     """A low descriptor limit must not produce a negative connection limit."""
     command = f"ulimit -n 100; exec {shlex.join(PROGRAM)} serve --config {file} --node 1"
@@ -384,6 +398,7 @@ def test_a_too_low_descriptor_limit_is_refused(file: Path) -> None:
     assert "may have 100 files open, of which a node needs 128 for itself" in done.stderr
 
 
+@pytest.mark.extended
 @pytest.mark.skipif(sys.platform != "linux", reason="threads are made too large for Linux's limit on address space")
 @pytest.mark.parametrize("threads", [0, 1, 2])
 def test_a_low_thread_limit_is_not_reported_as_a_bug(file: Path, threads: int) -> None:
@@ -396,6 +411,7 @@ def test_a_low_thread_limit_is_not_reported_as_a_bug(file: Path, threads: int) -
     assert "can start no more threads, and a node needs 16; raise the limit" in done.stderr
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-"])
 def test_a_node_without_a_standard_stream_shuts_down_cleanly(file: Path, base: int, closed: str) -> None:
     """libuv aborts when it is to close a descriptor below 3."""
@@ -407,6 +423,7 @@ def test_a_node_without_a_standard_stream_shuts_down_cleanly(file: Path, base: i
     assert node.returncode == 0
 
 
+@pytest.mark.extended
 def test_a_trace_is_not_appended_to_another_kind_of_file(file: Path) -> None:
     """Appending a trace to cluster.toml would keep every node from starting."""
     before = file.read_text()

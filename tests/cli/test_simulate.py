@@ -108,6 +108,7 @@ def figures_are_told(process: "subprocess.Popen[str]", terminal: int) -> bytes:
     return seen
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("jobs", ["1", pytest.param("2", marks=pytest.mark.skipif(not LINUX, reason="reads /proc"))])
 def test_ctrl_c_reports_completed_runs(jobs: str) -> None:
     """Also of a range that would take days: simulations are drawn when their turn comes."""
@@ -129,6 +130,7 @@ def test_ctrl_c_reports_completed_runs(jobs: str) -> None:
     assert b"KeyboardInterrupt" not in seen
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("jobs", ["1", "2"])
 def test_sigterm_gives_them_as_well(jobs: str) -> None:
     """As `timeout` sends it; the workers, left alone, each said with a traceback that nobody reads their results."""

@@ -5,7 +5,6 @@ import contextlib
 import itertools
 import json
 import math
-from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ import pytest
 import redis
 from click.testing import CliRunner, Result
 from harness.processes import running_cluster
+from harness.shared import SharedCluster
 
 import paxoskv
 from paxoskv.cli import main
@@ -23,9 +23,8 @@ from paxoskv.tools.local.launcher import LocalCluster
 
 
 @pytest.fixture(scope="module", params=["paxos", "raft"])
-def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with running_cluster(tmp_path_factory.mktemp(request.param), mode=request.param) as running:
-        yield running
+def cluster(request: pytest.FixtureRequest, shared_cluster: SharedCluster) -> LocalCluster:
+    return shared_cluster(request.param)
 
 
 def call(cluster: LocalCluster, *arguments: str) -> Result:
@@ -132,6 +131,7 @@ async def test_put_forgets_the_time_to_live_unless_it_keeps_it(cluster: LocalClu
         assert await kv.ttl("keep") is None
 
 
+@pytest.mark.extended
 async def test_a_scan_is_in_order_and_whole(cluster: LocalCluster) -> None:
     names = [b"s/%05d" % number for number in range(1500)] + [b"s/\xff\x00 \n"]
     async with paxoskv.connect(cluster.endpoints) as kv:
@@ -207,6 +207,7 @@ async def test_a_page_has_no_more_keys_than_are_asked_for(cluster: LocalCluster)
         connection.close()
 
 
+@pytest.mark.extended
 async def test_a_limited_scan_skips_tombstones(cluster: LocalCluster) -> None:
     async with paxoskv.connect(cluster.endpoints) as kv:
         names = [f"d/{number:03}" for number in range(120)]
@@ -217,6 +218,7 @@ async def test_a_limited_scan_skips_tombstones(cluster: LocalCluster) -> None:
         assert [item.key async for item in kv.scan("d/", limit=3)] == [b"d/100", b"d/101", b"d/102"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", ["garbage", "empty", "of another range", "damaged"])
 async def test_a_cursor_of_another_scan_is_a_bad_request(cluster: LocalCluster, kind: str) -> None:
     host, _, port = cluster.endpoints[0].rpartition(":")

@@ -85,6 +85,7 @@ def test_many_threads_share_one_client(threaded: ThreadedNodes) -> None:
     assert [node.accepted for node in threaded.nodes] == [1, 1]
 
 
+@pytest.mark.extended
 def test_a_forked_child_cannot_use_its_parents_asyncio_client(threaded: ThreadedNodes) -> None:
     """They shared a socket and the ids of requests: one was told that it had the lock which the other had got."""
     script = f"""
@@ -190,6 +191,7 @@ kv.close()
 """
 
 
+@pytest.mark.extended
 def test_ctrl_c_gives_up_the_call_and_the_client_stays_usable(threaded: ThreadedNodes) -> None:
     threaded.do(switch("hang", True))
     command = [sys.executable, "-c", INTERRUPTED, threaded.nodes[0].address]
@@ -207,6 +209,7 @@ def test_ctrl_c_gives_up_the_call_and_the_client_stays_usable(threaded: Threaded
     assert process.returncode == 0
 
 
+@pytest.mark.extended
 def test_a_script_that_forgets_to_close_ends_anyway_and_quietly(threaded: ThreadedNodes) -> None:
     script = "import sys, paxoskv.sync; kv = paxoskv.sync.connect(sys.argv[1]); kv.put('k', 'v')"
     done = subprocess.run(
@@ -324,6 +327,7 @@ def test_a_finalizer_on_the_client_thread_fails_without_deadlock(threaded: Threa
             kv.get("k")
 
 
+@pytest.mark.extended
 def test_a_finalizer_at_the_end_of_the_interpreter_does_not_wait_for_a_thread_that_is_gone(
     threaded: ThreadedNodes,
 ) -> None:

@@ -426,6 +426,7 @@ async def test_answers_find_their_calls_in_any_order(node: FakeNode) -> None:
     assert [entry.value for entry in entries] == [str(number).encode() for number in range(50)]
 
 
+@pytest.mark.extended
 async def test_ten_thousand_calls_at_once_share_one_connection_for_each_node(pair: Pair) -> None:
     async with paxoskv.connect([node.address for node in pair]) as kv:
         await ready(kv, 2)
@@ -736,6 +737,7 @@ def _set_fault(node: FakeNode, switch: str) -> None:
         node.release()
 
 
+@pytest.mark.extended
 @given(st.lists(st.tuples(st.sampled_from(SWITCHES), st.sampled_from(SWITCHES)), min_size=1, max_size=6))
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 def test_whatever_nodes_do_a_write_happens_at_most_once_and_its_error_tells_the_truth(
@@ -1154,6 +1156,7 @@ async def test_a_call_cancelled_before_the_loop_turned_does_not_disturb_the_othe
         assert sorted(call.result().value for call in calls[1:]) == list(range(1, 10))
 
 
+@pytest.mark.extended
 async def test_cancelling_a_queued_call_wakes_the_next_one(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link_module, "_IN_FLIGHT_MAX", 1)
     async with paxoskv.connect(node.address) as kv:

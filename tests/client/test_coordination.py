@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness.processes import running_cluster, started
+from harness.processes import started
 
 import paxoskv.sync
 from paxoskv.check import Model, ModelRecorder, assert_linearizable
@@ -28,10 +28,8 @@ one_mode = pytest.mark.parametrize("cluster", ["sharded"], indirect=True)
 
 
 @pytest.fixture(scope="module", params=["sharded", "raft"])
-def cluster(request, tmp_path_factory):
-    options = {"mode": "raft"} if request.param == "raft" else {"nodes": 4, "replicas": 3}
-    with running_cluster(tmp_path_factory.mktemp("cluster"), **options) as running:
-        yield running
+def cluster(request, shared_cluster):
+    return shared_cluster(request.param)
 
 
 @pytest.fixture
@@ -104,6 +102,7 @@ async def test_a_slow_prefix_watcher_reaches_the_final_state(kv):
     assert seen == expected | {b"p/gone": None}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["pause", "kill"])
 async def test_a_watch_outlives_its_node_and_the_only_endpoint(cluster, kv, fault):
     await kv.put("f", "before")
@@ -171,6 +170,7 @@ class FencedLock(Model):
             yield operation.result, True
 
 
+@pytest.mark.extended
 async def test_locks_exclude_and_tokens_increase_while_nodes_fail(cluster, kv):
     history, tokens, stop = ModelRecorder(FencedLock()), [], asyncio.Event()
 
@@ -207,6 +207,7 @@ with paxoskv.sync.connect(sys.argv[1]) as kv:
 """
 
 
+@pytest.mark.extended
 def test_a_holder_paused_past_its_ttl_is_fenced_and_told(cluster):
     history = ModelRecorder(FencedLock())
     with (
@@ -227,6 +228,7 @@ def test_a_holder_paused_past_its_ttl_is_fenced_and_told(cluster):
     assert_linearizable(history)
 
 
+@pytest.mark.extended
 @one_mode
 async def test_a_lock_renews_itself_and_its_loss_cancels_the_block(kv):
     async def hold():
@@ -313,6 +315,7 @@ def test_the_blocking_client_has_the_same_features(cluster):
         next(events)
 
 
+@pytest.mark.extended
 @one_mode
 def test_the_watch_command_prints_events_until_interrupted(cluster):
     with (
@@ -329,6 +332,7 @@ def test_the_watch_command_prints_events_until_interrupted(cluster):
             assert process.wait(WAIT_S) == 130
 
 
+@pytest.mark.extended
 @one_mode
 def test_the_lock_command_passes_the_exit_code_and_stops_a_command_that_lost_the_lock(cluster):
     def run(*arguments):
@@ -352,6 +356,7 @@ def test_the_lock_command_passes_the_exit_code_and_stops_a_command_that_lost_the
         assert holder.returncode == 4
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("ending", ["lost", "killed", "terminated"])
 def test_children_of_a_command_on_a_terminal_do_not_outlive_the_lock(cluster, ending):
@@ -433,6 +438,7 @@ second.close()
 """
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize(
     "patch", ["pass", "from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
@@ -460,6 +466,7 @@ print("woken")
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "patch", ["from gevent import monkey; monkey.patch_all()", "import eventlet; eventlet.monkey_patch()"]
 )
@@ -488,6 +495,7 @@ for worker in workers:
 """
 
 
+@pytest.mark.extended
 @one_mode
 def test_workers_forked_from_an_unused_client_share_neither_operation_ids_nor_lock_values(cluster):
     program = [sys.executable, "-c", PRELOADED, cluster.endpoints[0]]

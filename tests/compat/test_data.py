@@ -107,11 +107,12 @@ def scenarios(commit, *names):
     return [(commit, mode, name) for mode, name in SCENARIOS[commit] if name in names]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     ("commit", "mode", "scenario"),
     [
         *[pytest.param(*each, marks=pytest.mark.slow) for each in scenarios(FIRST, "clean")],
-        *scenarios(FIRST, "killed"),
+        *[pytest.param(*each, marks=pytest.mark.extended) for each in scenarios(FIRST, "killed")],
         *scenarios(LATEST, "killed"),
     ],
 )
@@ -192,6 +193,7 @@ def test_a_released_backup_restores_with_higher_versions(tmp_path, mode):
             assert_writes_continue(kv, expected)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("commit", [FIRST])
 def test_the_release_refuses_a_migrated_directory_untouched(release, tmp_path):
     expected = unpack_data("paxos", "killed", tmp_path)

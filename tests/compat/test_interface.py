@@ -32,6 +32,7 @@ def current():
     return set(subprocess.check_output(command("list_interface"), text=True).splitlines())
 
 
+@pytest.mark.extended
 @pytest.mark.interpreted
 @pytest.mark.parametrize("commit", COMMITS)
 def test_the_released_interface_is_kept(commit, current):

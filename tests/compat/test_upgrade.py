@@ -52,6 +52,7 @@ def test_the_first_client_gets_the_same_results_and_status_keys(release, mode, t
     assert set(released_keys) - set(current_keys) == set()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", pytest.param("raft", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("commit", [LATEST])
 def test_the_latest_client_gets_the_same_results(release, mode, tmp_path):

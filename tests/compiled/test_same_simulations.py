@@ -14,6 +14,8 @@ COMPILED = os.environ["PAXOSKV_COMPILED"]
 TESTS = Path(__file__).parents[1]
 SEEDS = 40
 
+pytestmark = pytest.mark.extended
+
 
 def begun(code: str, *arguments: str) -> "subprocess.Popen[str]":
     """A program that the compiled build runs, started in the folder of the sources."""

@@ -91,6 +91,7 @@ def hosts(tmp_path):
         yield Hosts(tmp_path, stack)
 
 
+@pytest.mark.extended
 def test_systemd_accepts_the_unit(hosts, tmp_path):
     unit = tmp_path / "paxoskv.service"
     unit.write_text(hosts.localize(0, UNIT))
@@ -99,6 +100,7 @@ def test_systemd_accepts_the_unit(hosts, tmp_path):
     assert unit.name not in done.stderr
 
 
+@pytest.mark.extended
 def test_the_units_command_forms_a_cluster_and_stops_cleanly(hosts):
     for host in HOSTS:
         variables = dict(re.findall(r"^Environment=(\w+)=(.*)", UNIT.replace("%H", f"paxoskv-{host}"), re.MULTILINE))
@@ -108,6 +110,7 @@ def test_the_units_command_forms_a_cluster_and_stops_cleanly(hosts):
     hosts.stop(0)
 
 
+@pytest.mark.extended
 def test_compose_services_pass_the_health_check_only_with_a_quorum(hosts):
     for host, service in enumerate(COMPOSE["services"].values()):
         [config] = service["configs"]

@@ -77,11 +77,13 @@ def run_pytest(folder: Path, source: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
 
+@pytest.mark.extended
 def test_the_example_passes_for_a_store_that_is_right(tmp_path: Path) -> None:
     done = run(tmp_path, RIGHT)
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.extended
 def test_the_example_fails_for_a_store_that_caches_with_a_sentence_and_a_report(tmp_path: Path) -> None:
     done = run(tmp_path, CACHED)
     assert done.returncode == 1
@@ -94,6 +96,7 @@ def test_the_example_fails_for_a_store_that_caches_with_a_sentence_and_a_report(
         assert check(read(file)).verdict is Verdict.ILLEGAL
 
 
+@pytest.mark.extended
 def test_the_model_example_finds_the_race(tmp_path: Path) -> None:
     # The race is real, so a run in which the threads happen not to overlap is correct and passes.
     for _ in range(10):
@@ -106,6 +109,7 @@ def test_the_model_example_finds_the_race(tmp_path: Path) -> None:
     assert "Longest valid order" in Path(report).read_text(encoding="utf-8")
 
 
+@pytest.mark.extended
 def test_the_model_example_passes_with_a_lock(tmp_path: Path) -> None:
     done = run_pytest(tmp_path, block("python", "## Find a race") + LOCKED)
     assert done.returncode == 0, done.stdout

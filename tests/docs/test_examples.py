@@ -4,12 +4,11 @@ import re
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from harness.manual import code_blocks
-from harness.processes import running_cluster
+from harness.shared import SharedCluster
 
 import paxoskv.sync
 
@@ -17,9 +16,8 @@ DOCUMENTED_ENDPOINTS = "127.0.0.1:7401,127.0.0.1:7402,127.0.0.1:7403"
 
 
 @pytest.fixture(scope="module")
-def endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with running_cluster(tmp_path_factory.mktemp("cluster"), 3) as cluster:
-        yield ",".join(cluster.endpoints)
+def endpoints(shared_cluster: SharedCluster) -> str:
+    return ",".join(shared_cluster("paxos").endpoints)
 
 
 def run_python(*arguments: str, cwd: Path | None = None) -> str:
@@ -34,6 +32,7 @@ def run_example(page: str, endpoints: str) -> str:
     return run_python("-c", program.replace(DOCUMENTED_ENDPOINTS, endpoints))
 
 
+@pytest.mark.smoke
 def test_the_readme_commands_print_what_is_shown(endpoints: str) -> None:
     [session] = code_blocks("README.md", "console")
     steps = re.findall(r"^\$ (.+)\n(.+)$", session, re.M)
@@ -42,16 +41,19 @@ def test_the_readme_commands_print_what_is_shown(endpoints: str) -> None:
         assert run_python("-m", *shlex.split(command), "--endpoints", endpoints).strip() == output
 
 
+@pytest.mark.extended
 def test_the_readme_program_updates_the_greeting(endpoints: str) -> None:
     run_example("README.md", endpoints)
     with paxoskv.sync.connect(endpoints) as kv:
         assert kv.get("greeting").value == b"hello again"
 
 
+@pytest.mark.extended
 def test_the_api_example_prints_what_is_shown(endpoints: str) -> None:
     assert run_example("docs/reference/python-api.md", endpoints) == "b'users/ada' b'owner'\n"
 
 
+@pytest.mark.extended
 def test_a_clone_named_paxoskv_does_not_shadow_the_package(tmp_path: Path) -> None:
     (tmp_path / "paxoskv").mkdir()
     (tmp_path / "app.py").write_text("import paxoskv; print(paxoskv.connect.__name__)")

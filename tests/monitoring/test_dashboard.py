@@ -38,6 +38,7 @@ def open_dashboard(page, address):
     wait_for_banner(page, "healthy")
 
 
+@pytest.mark.smoke
 def test_it_follows_a_sharded_cluster_while_nodes_are_killed(page, tmp_path):
     with running_cluster(tmp_path, 4, replicas=3, http=True) as cluster:
         open_dashboard(page, http_address(cluster, 1))
@@ -63,6 +64,7 @@ def test_it_follows_a_sharded_cluster_while_nodes_are_killed(page, tmp_path):
         wait_for_banner(page, "no quorum")
 
 
+@pytest.mark.extended
 def test_dashboard_probes_and_health_work_on_a_secured_cluster(page, tmp_path):
     base = free_base_port(3)
     address = f"127.0.0.1:{base + 201}"
@@ -84,6 +86,7 @@ def test_dashboard_probes_and_health_work_on_a_secured_cluster(page, tmp_path):
         process.terminate()
 
 
+@pytest.mark.extended
 def test_it_shows_a_move_keeps_names_as_text_and_fits_a_phone(page, tmp_path):
     with running_cluster(tmp_path, 1, http=True) as cluster:
         open_dashboard(page, http_address(cluster, 1))

@@ -30,8 +30,8 @@ PROMETHEUS = Path(__file__).parents[2] / "deploy/prometheus"
 PAXOS_ONLY = {"prepare_retries_total", "read_retries_total", "repaired_keys_total"}
 
 
-@pytest.fixture(scope="module", params=["paxos", "raft"])
-def shared_cluster(request, tmp_path_factory):
+@pytest.fixture(scope="module", params=["paxos", pytest.param("raft", marks=pytest.mark.extended)])
+def http_cluster(request, tmp_path_factory):
     with running_cluster(
         tmp_path_factory.mktemp("http"), 3, "--fault-injection", mode=request.param, http=True
     ) as found:
@@ -39,10 +39,10 @@ def shared_cluster(request, tmp_path_factory):
 
 
 @pytest.fixture
-def cluster(shared_cluster):
-    wait_until(lambda: all(get(shared_cluster, "/readyz", node) == (200, "ok\n") for node in (1, 2, 3)))
-    wait_until(lambda: metric(shared_cluster, "tolerated_failures") == 1)
-    return shared_cluster
+def cluster(http_cluster):
+    wait_until(lambda: all(get(http_cluster, "/readyz", node) == (200, "ok\n") for node in (1, 2, 3)))
+    wait_until(lambda: metric(http_cluster, "tolerated_failures") == 1)
+    return http_cluster
 
 
 def get(cluster, path, node=1):
@@ -70,6 +70,7 @@ def promtool(*arguments, text=""):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.smoke
 def test_native_and_redis_requests_are_counted_without_revealing_data(cluster):
     def total(name, **labels):
         return sum(metric(cluster, name, node, **labels) for node in (1, 2, 3))
@@ -89,12 +90,14 @@ def test_native_and_redis_requests_are_counted_without_revealing_data(cluster):
     assert "secret" not in get(cluster, "/metrics")[1] + get(cluster, "/overview.json")[1]
 
 
+@pytest.mark.extended
 def test_metrics_report_every_members_clock(cluster):
     offset = re.compile(r"^paxoskv_(?:peer_)?clock_offset_seconds", re.MULTILINE)
     wait_until(lambda: len(offset.findall(get(cluster, "/metrics")[1])) == 3)
     assert metric(cluster, "time_known", 1) == 1
 
 
+@pytest.mark.extended
 def test_metrics_pass_promtool_and_include_all_that_alerts_use(cluster):
     text = get(cluster, "/metrics")[1]
     expected = {name for name, _, _ in SCALARS} | set(
@@ -105,6 +108,7 @@ def test_metrics_pass_promtool_and_include_all_that_alerts_use(cluster):
     promtool("check", "metrics", text=text)
 
 
+@pytest.mark.extended
 def test_every_alert_rule_passes_its_test():
     tests = Path(__file__).with_name("alerts_test.yml")
     alerts = re.findall(r"alert: (\w+)", (PROMETHEUS / "alerts.yml").read_text())
@@ -113,6 +117,7 @@ def test_every_alert_rule_passes_its_test():
     promtool("test", "rules", tests)
 
 
+@pytest.mark.extended
 def test_bad_requests_and_idle_connections_do_not_block_probes(cluster):
     address = http_address(cluster, 1)
     assert fetch(address, "/metrics", "POST")[0] == 405
@@ -129,6 +134,7 @@ def test_bad_requests_and_idle_connections_do_not_block_probes(cluster):
     assert "Traceback" not in cluster.config.path.with_name("node-1.log").read_text()
 
 
+@pytest.mark.extended
 def test_one_endpoint_finds_all_members(cluster):
     for command in (health, status):
         result = run(command, cluster)
@@ -143,6 +149,7 @@ def test_one_endpoint_finds_all_members(cluster):
     assert reports[0] == reports[1]
 
 
+@pytest.mark.extended
 async def test_a_hung_disk_counts_as_a_failure_on_every_node(cluster):
     await stall_disk(cluster, 3, True)
     try:
@@ -157,6 +164,7 @@ async def test_a_hung_disk_counts_as_a_failure_on_every_node(cluster):
         await stall_disk(cluster, 3, False)
 
 
+@pytest.mark.extended
 def test_with_two_nodes_paused_the_third_is_live_but_not_ready(cluster):
     for node in (2, 3):
         cluster.signal(node, signal.SIGSTOP)

@@ -10,8 +10,8 @@ from typing import NoReturn
 
 import pytest
 import redis
-from harness.processes import running_cluster
 from harness.redis_server import Host, Server
+from harness.shared import SharedCluster
 
 
 @pytest.fixture
@@ -22,11 +22,10 @@ async def server() -> AsyncIterator[Server]:
     await server.stop()
 
 
-@pytest.fixture(scope="session", params=["paxos", "raft"])
-def ports(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[int]]:
+@pytest.fixture(scope="module", params=["paxos", "raft"])
+def ports(request: pytest.FixtureRequest, shared_cluster: SharedCluster) -> list[int]:
     """The client ports of three nodes."""
-    with running_cluster(tmp_path_factory.mktemp("cluster"), mode=request.param) as cluster:
-        yield [node.client.port for node in cluster.config.nodes.values()]
+    return [node.client.port for node in shared_cluster(request.param).config.nodes.values()]
 
 
 @pytest.fixture

@@ -48,6 +48,7 @@ async def test_a_script_that_exceeds_a_limit_changes_nothing(server, client):
         assert not server.host.values, script
 
 
+@pytest.mark.extended
 async def test_a_script_stuck_in_pattern_matching_fails_alone_while_the_node_serves(server, client):
     stuck = asyncio.create_task(client.eval(WRITE + "return ('a'):rep(99):find(('.-'):rep(30) .. 'b')", 1, "k"))
     await eventually(lambda: server.host.submitted == 1)

@@ -17,9 +17,8 @@ VALUES = {b"key%d" % number: b"%d" % number for number in range(100)}
 
 
 @pytest.fixture(scope="module")
-def sharded(tmp_path_factory):
-    with running_cluster(tmp_path_factory.mktemp("sharded"), 4, replicas=3) as cluster:
-        yield cluster
+def sharded(shared_cluster):
+    return shared_cluster("sharded")
 
 
 def wait_for_primaries(port, count):
@@ -82,6 +81,7 @@ def test_a_cluster_client_routes_to_all_nodes(port, protocol):
         assert client.dbsize() == 0
 
 
+@pytest.mark.extended
 def test_redis_benchmark_runs_in_cluster_mode(port, redis_cli):
     command = [Path(redis_cli).with_name("redis-benchmark"), "-h", "127.0.0.1", "-p", str(port), "--cluster"]
     done = subprocess.run([*command, "-t", "incr", "-n", "200", "-c", "4"], capture_output=True, timeout=60, check=True)
@@ -90,6 +90,7 @@ def test_redis_benchmark_runs_in_cluster_mode(port, redis_cli):
         assert sum(map(int, client.mget(client.keys()))) >= 200
 
 
+@pytest.mark.extended
 def test_a_dead_node_is_not_offered_as_a_primary(tmp_path):
     with running_cluster(tmp_path) as cluster:
         port = cluster.config.node(1).client.port

@@ -395,6 +395,7 @@ LARGE = b"x" * 1024 * 1024
 LARGE_ANSWER_BYTES = len(b"$1048576\r\n") + len(LARGE) + 2
 
 
+@pytest.mark.extended
 @pytest.mark.interpreted
 async def test_unread_large_replies_stop_commands_and_close_the_connection(
     server: Server, monkeypatch: pytest.MonkeyPatch
@@ -417,6 +418,7 @@ async def test_a_reading_client_receives_many_large_replies(server: Server) -> N
             assert await reader.readexactly(len(answer)) == answer
 
 
+@pytest.mark.extended
 async def test_a_burst_of_large_replies_is_delivered(server: Server) -> None:
     """100 MB of replies become ready before the client can read any."""
     answers = [b"%03d" % number + LARGE[3:] for number in range(100)]
@@ -596,6 +598,7 @@ def encoded(*arguments: bytes) -> bytes:
     return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in arguments)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", [b"EXISTS", b"DEL", b"MGET", b"MSET"])
 async def test_a_long_command_yields_to_other_clients(server: Server, name: bytes) -> None:
     """Operations are built one window at a time."""
@@ -866,6 +869,7 @@ async def test_reads_that_wait_for_one_key_share_an_operation(server: Server) ->
     assert server.host.submitted == 4
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("serial", [False, True])
 @pytest.mark.parametrize("seed", range(10))
 async def test_replies_match_serial_execution_for_any_completion_order(server: Server, seed: int, serial: bool) -> None:

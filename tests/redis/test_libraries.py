@@ -21,6 +21,7 @@ def through_all_nodes(ports, function, clients_per_node=3):
         return [each for results in pool.map(run, ports * clients_per_node) for each in results]
 
 
+@pytest.mark.extended
 def test_contended_transactions_are_atomic_and_run_once(ports, redis_client):
     pairs = through_all_nodes(
         ports, lambda client: [client.pipeline().incr("n").incr("n").execute() for _ in range(15)]

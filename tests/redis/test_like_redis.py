@@ -194,6 +194,7 @@ COMMANDS = st.one_of(
 )
 
 
+@pytest.mark.extended
 @settings(deadline=None, suppress_health_check=list(HealthCheck))
 @given(commands=st.lists(COMMANDS, max_size=40), protocol=st.sampled_from([b"2", b"3"]), at_once=st.booleans())
 def test_replies_to_random_commands_match_redis(
@@ -216,6 +217,7 @@ NAMED = st.lists(st.sampled_from(b"ab-^]*"), min_size=1, max_size=4).map(bytes)
 GLOBS = st.lists(st.sampled_from((b"a", b"b", b"-", b"^", b"]", b"[", b"*", b"?", b"\\", b"[^", b"[a-b]")), max_size=8)
 
 
+@pytest.mark.extended
 @settings(deadline=None, suppress_health_check=list(HealthCheck))
 @given(keys=st.lists(NAMED, min_size=1, max_size=8), pattern=GLOBS.map(b"".join))
 def test_any_pattern_finds_the_keys_that_it_finds_in_redis(

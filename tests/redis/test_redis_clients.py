@@ -19,6 +19,7 @@ from harness.processes import running_cluster
 import paxoskv.sync
 
 
+@pytest.mark.extended
 def test_a_pipeline_sees_its_own_writes_in_their_order(redis_client: redis.Redis) -> None:
     pipeline = redis_client.pipeline(transaction=False)
     for number in range(300):
@@ -315,6 +316,7 @@ class Counting:
         self._listener.close()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "paused"])
 def test_every_command_gets_a_reply_and_an_increment_is_sent_once(
@@ -349,6 +351,7 @@ def few_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", str(limited))
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("few_files")
 @pytest.mark.parametrize("name", ["client", "peer"])
 def test_a_node_survives_many_connections(tmp_path: Path, name: str) -> None:
@@ -363,6 +366,7 @@ def test_a_node_survives_many_connections(tmp_path: Path, name: str) -> None:
                 assert client.set(f"k{number}", bytes(1_000_000))
 
 
+@pytest.mark.extended
 @pytest.mark.usefixtures("few_files")
 def test_only_connections_over_the_file_limit_are_refused(tmp_path: Path) -> None:
     with running_cluster(tmp_path / "cluster", nodes=1) as cluster, contextlib.ExitStack() as stack:

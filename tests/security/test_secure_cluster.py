@@ -55,6 +55,7 @@ def variables(folder, monkeypatch):
     return exported
 
 
+@pytest.mark.smoke
 async def test_all_clients_connect_with_client_env(folder, variables):
     assert (folder / "client.env").stat().st_mode & 0o777 == 0o600
     endpoints, value = variables["PAXOSKV_ENDPOINTS"].split(","), bytes(range(256)) * 4096
@@ -68,6 +69,7 @@ async def test_all_clients_connect_with_client_env(folder, variables):
             assert client.get("large") == value
 
 
+@pytest.mark.extended
 def test_user_commands_manage_rights_and_leak_no_password(folder, variables):
     shop = {"PAXOSKV_USER": "shop", "PAXOSKV_PASSWORD": "first-secret"}
     assert run("user add shop --read shop/", "first-secret\n").output == "added user shop\n"
@@ -87,6 +89,7 @@ def test_user_commands_manage_rights_and_leak_no_password(folder, variables):
     assert variables["PAXOSKV_PASSWORD"] not in published
 
 
+@pytest.mark.extended
 def test_connection_errors_name_their_cause(folder, variables, tmp_path):
     anonymous = {"PAXOSKV_USER": None, "PAXOSKV_PASSWORD": None}
     assert "authentication required" in run("get k", **anonymous).output

@@ -106,6 +106,7 @@ def test_a_node_with_an_empty_disk_reports_refused_until_its_disk_is_back(tmp_pa
         assert "refused" not in status().stdout
 
 
+@pytest.mark.extended
 async def test_a_cluster_forms_although_two_nodes_cannot_reach_each_other(tmp_path: Path) -> None:
     found = prepare(tmp_path, 3, free_base_port(4), None)
     closed = f"127.0.0.1:{found.node(3).peer.port + 1}"

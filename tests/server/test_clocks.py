@@ -128,6 +128,7 @@ def offset_s(kv):
     return None if offset is None else round(offset, -1)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("mode", "nodes", "replicas"),
     [("paxos", 3, None), ("raft", 3, None), pytest.param("paxos", 5, 3, marks=pytest.mark.slow)],

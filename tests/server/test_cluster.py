@@ -2,11 +2,11 @@
 
 import asyncio
 import signal
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from harness.processes import ask_everything, fill, move_data, running_cluster, small_disk
+from harness.shared import SharedCluster
 
 import paxoskv
 from paxoskv.client.connection import Connection
@@ -14,9 +14,8 @@ from paxoskv.tools.local.launcher import LocalCluster
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with running_cluster(tmp_path_factory.mktemp("cluster"), 3, "--fault-injection") as running:
-        yield running
+def cluster(shared_cluster: SharedCluster) -> LocalCluster:
+    return shared_cluster("paxos")
 
 
 def through(cluster: LocalCluster, number: int, timeout: float = 10.0) -> paxoskv.Client:
@@ -164,6 +163,7 @@ async def test_a_paused_node_does_not_affect_the_others(cluster: LocalCluster) -
         assert (await two.get("paused")).value == b"60"
 
 
+@pytest.mark.smoke
 async def test_a_node_killed_under_load_recovers_and_its_peers_survive(
     cluster: LocalCluster,
 ) -> None:
@@ -201,6 +201,7 @@ async def test_a_node_killed_under_load_recovers_and_its_peers_survive(
     }
 
 
+@pytest.mark.extended
 async def test_without_a_majority_errors_are_definite_until_something_was_sent(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3) as cluster:
         async with only(cluster, 1, timeout=1.0) as kv:
@@ -220,6 +221,7 @@ async def test_without_a_majority_errors_are_definite_until_something_was_sent(t
             await kv.put("fresh", "3", timeout=10)
 
 
+@pytest.mark.smoke
 async def test_sigterm_drains_requests_and_data_survives_the_restart(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3) as cluster:
         async with paxoskv.connect(cluster.endpoints) as kv:
@@ -256,6 +258,7 @@ async def test_a_store_ten_times_the_cache_works_and_memory_stays_bounded(tmp_pa
                 assert status["keys"] >= 2000
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", ["paxos", "raft"])
 async def test_reading_an_absent_key_does_not_raise_the_key_count(tmp_path: Path, mode: str) -> None:
     with running_cluster(tmp_path, 3, mode=mode) as cluster:
@@ -266,6 +269,7 @@ async def test_reading_an_absent_key_does_not_raise_the_key_count(tmp_path: Path
             assert max([status["keys"] for status in await kv.status()]) == 3
 
 
+@pytest.mark.extended
 async def test_engine_metadata_does_not_count_as_keys(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--journal-bytes", "64k", mode="raft") as cluster:
         async with paxoskv.connect(cluster.endpoints, timeout=30) as kv, asyncio.timeout(60):
@@ -274,6 +278,7 @@ async def test_engine_metadata_does_not_count_as_keys(tmp_path: Path) -> None:
             assert [status["keys"] for status in await kv.status()] == [3] * 3
 
 
+@pytest.mark.extended
 async def test_a_full_disk_stops_the_votes_of_one_node_and_nothing_else(tmp_path: Path) -> None:
     with small_disk(tmp_path / "small") as disk, running_cluster(tmp_path / "cluster", 3) as cluster:
         cluster.stop_all()

@@ -87,6 +87,7 @@ async def test_a_new_cluster_gets_one_durable_id(cluster: Cluster) -> None:
     assert (await cluster.start(2)).status()["cluster_id"] == cluster_id
 
 
+@pytest.mark.extended
 async def test_a_majority_of_an_existing_cluster_chooses_the_id_for_all(cluster: Cluster) -> None:
     for number in (1, 2, 3):
         await cluster.create_voter(number)
@@ -111,6 +112,7 @@ async def test_a_replacement_node_cannot_overturn_an_id_that_its_predecessor_acc
     assert new.cluster.id == "chosen"
 
 
+@pytest.mark.extended
 async def test_only_the_node_from_another_cluster_is_refused(cluster: Cluster) -> None:
     for number, cluster_id in ((1, "ours"), (2, "ours"), (3, "theirs")):
         await cluster.create_voter(number, cluster_id=cluster_id)
@@ -120,6 +122,7 @@ async def test_only_the_node_from_another_cluster_is_refused(cluster: Cluster) -
     assert "node 3 has cluster id theirs" in nodes[2].status()["refusal"]
 
 
+@pytest.mark.extended
 async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cluster) -> None:
     node = await cluster.start(1)
     reader, writer = await asyncio.open_connection(*cluster.config.node(1).client)
@@ -140,6 +143,7 @@ async def test_a_pinned_client_executes_nothing_on_a_rebuilt_cluster(cluster: Cl
     assert node.driver.batched_operations == 0
 
 
+@pytest.mark.extended
 async def test_a_feature_needs_all_members_and_then_stays_on(cluster: Cluster) -> None:
     nodes = [await cluster.start(1, "a", "b"), await cluster.start(2, "a", "b"), await cluster.start(3, "a")]
     await until(lambda: all(node.cluster.features for node in nodes))
@@ -161,6 +165,7 @@ async def test_a_peer_without_an_enabled_feature_is_refused(cluster: Cluster) ->
     assert "upgrade paxoskv on node 2" in old.peers.refusal()
 
 
+@pytest.mark.extended
 async def test_no_map_is_proposed_until_a_majority_has_pinned(cluster, monkeypatch):
     for number in (1, 2, 3):
         await cluster.create_voter(number, cluster_id="ours")
@@ -195,6 +200,7 @@ CHANGES_BY_RESTART = MethodMutant(
 )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_mutated", [False, True])
 async def test_an_edit_after_an_interrupted_member_command_splits_only_the_mutant(cluster, is_mutated):
     for number in (1, 2):
@@ -209,6 +215,7 @@ async def test_an_edit_after_an_interrupted_member_command_splits_only_the_mutan
     assert one.peers.has_quorum() != is_mutated
 
 
+@pytest.mark.extended
 async def test_a_node_that_is_about_to_take_another_list_learns_no_map_of_its_own_list(cluster):
     for number in (1, 2):
         await cluster.create_voter(number, cluster_id="ours")
@@ -225,6 +232,7 @@ async def test_a_node_that_is_about_to_take_another_list_learns_no_map_of_its_ow
     assert one.driver.engine.cluster_map.epoch == 0
 
 
+@pytest.mark.extended
 async def test_the_map_of_a_copied_disk_is_not_installed(cluster):
     for number in (1, 2):
         await cluster.create_voter(number, cluster_id="ours")
@@ -237,6 +245,7 @@ async def test_the_map_of_a_copied_disk_is_not_installed(cluster):
     assert one.driver.engine.cluster_map.epoch == 0
 
 
+@pytest.mark.extended
 async def test_a_change_of_placement_supersedes_a_waiting_edit(cluster):
     for number in (1, 2, 3):
         await cluster.create_voter(number, cluster_id="ours", features="cluster-map")

@@ -3,11 +3,10 @@
 import asyncio
 import contextlib
 import socket
-from collections.abc import Iterator
 
 import msgpack
 import pytest
-from harness.processes import running_cluster
+from harness.shared import SharedCluster
 from msgspec.structs import replace
 
 import paxoskv
@@ -18,9 +17,8 @@ from paxoskv.wire.net import partial_requests
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with running_cluster(tmp_path_factory.mktemp("hostile"), 3) as running:
-        yield running
+def cluster(shared_cluster: SharedCluster) -> LocalCluster:
+    return shared_cluster("paxos")
 
 
 def _frame(body: bytes) -> bytes:
@@ -88,6 +86,7 @@ async def test_an_invalid_cursor_is_refused_before_it_reaches_peers(cluster: Loc
     assert b"begin the scan again" in rest[2]
 
 
+@pytest.mark.extended
 async def test_unfinished_frames_use_bounded_memory(cluster: LocalCluster) -> None:
     address = cluster.config.node(1).client
     size = cluster.config.limits.frame_bytes_max
@@ -104,6 +103,7 @@ async def test_unfinished_frames_use_bounded_memory(cluster: LocalCluster) -> No
         writer.close()
 
 
+@pytest.mark.extended
 async def test_peer_connections_without_a_handshake_are_closed(cluster: LocalCluster) -> None:
     """They could otherwise exhaust the node's file descriptors."""
     address = cluster.config.node(1).peer

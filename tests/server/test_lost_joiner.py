@@ -42,6 +42,7 @@ async def succeed(cluster, *arguments):
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.extended
 @MODES
 async def test_a_single_node_aborts_the_join_of_a_lost_node(tmp_path, mode):
     with growable_cluster(tmp_path, 1, mode) as cluster:
@@ -53,6 +54,7 @@ async def test_a_single_node_aborts_the_join_of_a_lost_node(tmp_path, mode):
             assert await read_keys(kv) == expected
 
 
+@pytest.mark.extended
 @MODES
 async def test_health_shows_whether_a_single_node_serves_without_its_lost_joiner(tmp_path, mode):
     with growable_cluster(tmp_path, 1, mode, http=True) as cluster:

@@ -4,12 +4,13 @@ import asyncio
 import contextlib
 import shutil
 import signal
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 from harness.processes import ask_everything, fill, move_data, running_cluster, small_disk
+from harness.shared import SharedCluster
 
 import paxoskv
 from paxoskv.client.connection import Connection
@@ -18,9 +19,8 @@ from paxoskv.tools.local.launcher import LocalCluster
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with running_cluster(tmp_path_factory.mktemp("raft"), 3, "--fault-injection", mode="raft") as running:
-        yield running
+def cluster(shared_cluster: SharedCluster) -> LocalCluster:
+    return shared_cluster("raft")
 
 
 def only(cluster: LocalCluster, number: int, timeout: float = 30.0) -> paxoskv.Client:
@@ -150,6 +150,7 @@ async def _write(kv: paxoskv.Client, key: str, count: int) -> None:
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.smoke
 async def test_a_dead_leader_is_replaced_and_nothing_that_was_acknowledged_is_lost(cluster: LocalCluster) -> None:
     leader = await leader_of(cluster)
     others = tuple(number for number in (1, 2, 3) if number != leader)
@@ -166,6 +167,7 @@ async def test_a_dead_leader_is_replaced_and_nothing_that_was_acknowledged_is_lo
             assert sorted(map(int, ((await back.get("list")).value or b"").split())) == list(range(100))
 
 
+@pytest.mark.extended
 async def test_a_stopped_leader_hands_over_by_itself(cluster: LocalCluster) -> None:
     leader = await leader_of(cluster)
     others = tuple(number for number in (1, 2, 3) if number != leader)
@@ -186,6 +188,7 @@ async def test_a_stopped_leader_hands_over_by_itself(cluster: LocalCluster) -> N
         cluster.wait_ready(leader)
 
 
+@pytest.mark.extended
 async def test_data_directory_of_the_other_mode_is_refused(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 1, mode="raft") as cluster:
         cluster.stop_all()
@@ -198,6 +201,7 @@ async def test_data_directory_of_the_other_mode_is_refused(tmp_path: Path) -> No
             cluster.start_all()
 
 
+@pytest.mark.extended
 async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) -> None:
     """It would vote twice in a term, and lack entries that it acknowledged."""
     with running_cluster(tmp_path, 3, mode="raft") as cluster:
@@ -267,6 +271,7 @@ async def test_follower_catches_up_by_snapshot_under_writes(tmp_path: Path) -> N
     assert any(f'event="snapshot begun" peer={away} ' in log for log in logs.values())
 
 
+@pytest.mark.extended
 async def test_lease_reads_need_no_quorum_round(tmp_path: Path) -> None:
     with running_cluster(tmp_path, 3, "--lease-reads", mode="raft") as cluster:
         leader = await leader_of(cluster)

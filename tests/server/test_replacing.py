@@ -61,6 +61,7 @@ async def test_no_data_is_lost_when_all_disks_are_replaced_in_turn(tmp_path, mod
                 assert 0 < acknowledged <= int(value) <= acknowledged + doubtful[writer]
 
 
+@pytest.mark.extended
 async def test_the_new_node_may_start_first_and_one_edited_member_starts_the_move(tmp_path):
     with growable_cluster(tmp_path, 3, "paxos") as cluster:
         old_file = cluster.config.path.read_text()

@@ -45,6 +45,7 @@ def test_a_node_with_silent_peers_fails_fast_until_they_respond(tmp_path: Path, 
     assert log.read_text().count('event="peer silent"') >= 2
 
 
+@pytest.mark.extended
 def test_a_forming_cluster_logs_no_loss_of_quorum(tmp_path: Path) -> None:
     cluster = LocalCluster(prepare(tmp_path, 3, free_base_port(3), None), ())
     try:

@@ -66,6 +66,7 @@ def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
         assert {"Prepare", "Promised", "Accept", "Accepted"} <= kinds
 
 
+@pytest.mark.extended
 def test_redis_commands_are_traced(tmp_path: Path) -> None:
     with (
         running_cluster(tmp_path / "cluster", 1, "--trace", str(tmp_path)) as cluster,
@@ -77,6 +78,7 @@ def test_redis_commands_are_traced(tmp_path: Path) -> None:
     assert kinds == ["put", "incr", "get", "get", "scan"]
 
 
+@pytest.mark.extended
 def test_injected_faults_are_traced(tmp_path: Path) -> None:
     import asyncio
 
@@ -102,6 +104,7 @@ def test_injected_faults_are_traced(tmp_path: Path) -> None:
     ]
 
 
+@pytest.mark.extended
 def test_an_unwritable_trace_is_refused_by_name(tmp_path: Path) -> None:
     from paxoskv.core.errors import ConfigurationError
 
@@ -162,6 +165,7 @@ def test_a_full_disk_ends_the_trace_and_not_the_node(capfd: pytest.CaptureFixtur
     assert "the trace ends" in capfd.readouterr().err
 
 
+@pytest.mark.extended
 @pytest.mark.interpreted
 def test_nothing_is_traced_unless_asked(tmp_path: Path) -> None:
     script = f"""
