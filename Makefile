@@ -1,4 +1,4 @@
-# The two commands of the README: `make demo` and `make test`. CI runs the same targets.
+# `make help` lists the targets. CI runs the same ones (.ci/run).
 PYTHON ?= python3
 VENV ?= .venv
 BIN := $(VENV)/bin
@@ -10,28 +10,31 @@ COMPILED_VENV ?= .venv-compiled
 COMPILED := $(COMPILED_VENV)/.installed
 # Use the same Python as .venv, if it exists, so that the two builds are comparable.
 COMPILED_PYTHON = $(if $(wildcard $(BIN)/python),$(BIN)/python,$(PYTHON))
-WHICH_PYTHON := import sys; print(sys.base_prefix, sys.version)
+PYTHON_IDENTITY := import sys; print(sys.base_prefix, sys.version)
 # Start clean: files from another Python version would otherwise remain.
 MAKE_VENV = -m venv $(if $(wildcard $(1)/pyvenv.cfg),--clear) $(1)
 
 # Install by path. The setuptools import finder ranks below the working directory, where a clone named paxoskv
 # would shadow the package.
 EDITABLE := --config-settings editable_mode=compat --editable
-# More than four workers contend for the disk. Tests in one file share clusters, so they share a worker. Stopping
+# More than four workers contend for the disk. The tests of a file share fixtures, so they run on one worker. Stopping
 # after ten failures keeps the log readable.
-SIDE_BY_SIDE := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder --maxfail 10
+PARALLEL := --numprocesses auto --maxprocesses 4 --dist loadfile --no-loadscope-reorder --maxfail 10
 
+STATIC_LOG := $(VENV)/lint-and-types.log
 LOWEST_VENV := $(VENV)/lowest
 ESLINT := tests/eslint/node_modules/.bin/eslint
 
-.PHONY: help bytecode install demo test test-all test-slow test-lowest lint types pytest fuzz sim verify agreement bench \
-	lint-js compare can-compile compiled test-compiled clean
+.PHONY: help bytecode install demo test test-all test-extended test-slow test-lowest lint types lint-and-types pytest \
+	fuzz sim verify agreement bench lint-js compare can-compile compiled test-compiled clean
 
 help:
 	@echo "make install       install paxoskv and its tools into $(VENV); other targets do this as needed"
 	@echo "make demo          run three nodes under load, pause one, kill one, and check that nothing is lost"
-	@echo "make test          run lint, type checks and the quick tests"
-	@echo "make test-all      run make test, then the long searches and soaks (alone: make test-slow)"
+	@echo "make test          run lint, type checks and the quick tests in parallel"
+	@echo "make test-extended run the tests that start their own processes or take seconds each"
+	@echo "make test-slow     run the long searches and soaks"
+	@echo "make test-all      run test, test-extended and test-slow"
 	@echo "make test-lowest   run the demo with the lowest declared version of every dependency"
 	@echo "make test-compiled check that the compiled build behaves like the interpreted one"
 	@echo "make fuzz          fuzz each parser for ten minutes"
@@ -45,8 +48,8 @@ help:
 	@echo "Add MODE=raft to demo, sim or verify for the Raft baseline."
 
 $(INSTALLED): pyproject.toml
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "paxoskv needs Python 3.11 or later; say make PYTHON=python3.11")'
-	@$(PYTHON) $(call MAKE_VENV,$(VENV)) || { echo "python3 cannot make virtual environments here; on Debian: apt-get install python3-venv"; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "paxoskv needs Python 3.11 or later; run make PYTHON=python3.11")'
+	@$(PYTHON) $(call MAKE_VENV,$(VENV)) || { echo "python3 cannot create virtual environments; on Debian: apt-get install python3-venv"; exit 1; }
 	@echo "installing into $(VENV) ..."
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check $(EDITABLE) '.[dev]'
 	@touch $@
@@ -60,7 +63,12 @@ install: bytecode
 demo: bytecode
 	@$(BIN)/paxoskv demo --mode $(MODE)
 
-test: lint types pytest
+# Lint and mypy run beside pytest. Their output is printed last, so that it does not mix with pytest's.
+test: $(INSTALLED)
+	@$(MAKE) --no-print-directory --keep-going --jobs 2 pytest lint-and-types; status=$$?; cat $(STATIC_LOG); exit $$status
+
+lint-and-types: $(INSTALLED)
+	@$(MAKE) --no-print-directory --keep-going lint types >$(STATIC_LOG) 2>&1
 
 lint: $(INSTALLED)
 	$(BIN)/ruff check .
@@ -77,12 +85,15 @@ types: $(INSTALLED)
 	$(BIN)/mypy
 
 pytest: bytecode
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m "not slow"
+	$(BIN)/python -m pytest $(PARALLEL) -m "not extended and not slow"
+
+test-extended: bytecode
+	$(BIN)/python -m pytest $(PARALLEL) -m "extended and not slow"
 
 test-slow: bytecode
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m slow
+	$(BIN)/python -m pytest $(PARALLEL) -m slow
 
-test-all: test test-slow
+test-all: test test-extended test-slow
 
 test-lowest: bytecode
 	$(BIN)/python tests/lowest_versions.py $(LOWEST_VENV)
@@ -118,7 +129,7 @@ can-compile:
 
 # Also rebuilt when the Python version changes.
 compiled:
-	@[ "$$($(COMPILED_VENV)/bin/python -c '$(WHICH_PYTHON)' 2>/dev/null)" = "$$($(COMPILED_PYTHON) -c '$(WHICH_PYTHON)')" ] || rm -f $(COMPILED)
+	@[ "$$($(COMPILED_VENV)/bin/python -c '$(PYTHON_IDENTITY)' 2>/dev/null)" = "$$($(COMPILED_PYTHON) -c '$(PYTHON_IDENTITY)')" ] || rm -f $(COMPILED)
 	@$(MAKE) --no-print-directory $(COMPILED)
 
 # Use a separate mypy cache, because `make types` may run concurrently.
@@ -138,7 +149,7 @@ $(COMPILED): pyproject.toml setup.py $(shell find paxoskv -name '*.py')
 # PYTHONSAFEPATH makes the tests import the installed build instead of the working directory.
 test-compiled: $(INSTALLED) compiled
 	PAXOSKV_COMPILED=$(COMPILED_VENV)/bin/python $(BIN)/python -m pytest tests/compiled
-	PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(SIDE_BY_SIDE) tests/server tests/wire tests/redis \
+	PYTHONSAFEPATH=1 $(COMPILED_VENV)/bin/python -m pytest -o pythonpath=tests $(PARALLEL) tests/server tests/wire tests/redis \
 		tests/storage tests/cli/test_ttl_and_scan.py -m "not interpreted and not slow"
 
 clean:
