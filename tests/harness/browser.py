@@ -42,7 +42,7 @@ class Page:
 
     def attach(self) -> None:
         """Make the page, and listen."""
-        target = self.call("Target.createTarget", url="about:negative_entries")["targetId"]
+        target = self.call("Target.createTarget", url="about:blank")["targetId"]
         self._session = self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         for domain in ("Page", "Runtime", "Log", "Network"):
             self.call(f"{domain}.enable")
@@ -155,7 +155,7 @@ def browser(program: str, profile: Path) -> Iterator[Page]:
         f"--user-data-dir={profile}",
     ]
     process = subprocess.Popen(
-        ["bash", "-c", shell, program, *options, "about:negative_entries"],
+        ["bash", "-c", shell, program, *options, "about:blank"],
         pass_fds=(request_read, answer_write),
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
