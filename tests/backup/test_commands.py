@@ -70,6 +70,7 @@ def test_values_expiry_and_rising_versions_survive_restores_across_modes(sharded
         assert token > previous
 
 
+@pytest.mark.extended
 def test_a_refused_restore_writes_nothing(cluster, tmp_path):
     path = write_backup(tmp_path / "backup", [(b"a", b"", 1, 0), (b"b", bytes(2 << 20), 1, 0)])
     assert "raise value_bytes_max" in run(cluster, "restore", path, code=2).stderr
@@ -81,6 +82,7 @@ def test_a_refused_restore_writes_nothing(cluster, tmp_path):
     assert list(contents(cluster)) == [b"\xff\xff\xff"]
 
 
+@pytest.mark.extended
 def test_an_interrupted_restore_continues_with_the_same_file_only(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(restore, "_BATCH_BLOCKS", 1)
     value = bytes(200_000)  # One block for each key.
@@ -122,6 +124,7 @@ def test_the_guide_prints_what_is_shown(sharded, tmp_path, monkeypatch):
         clear(sharded)
 
 
+@pytest.mark.extended
 def test_compact_frees_deleted_values_and_a_backup_still_covers_their_versions(cluster, tmp_path):
     def database_bytes():
         return sum((node.data / "paxoskv.db").stat().st_size for node in cluster.config.nodes.values())

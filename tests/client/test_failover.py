@@ -14,6 +14,7 @@ async def failing_cluster(request, tmp_path_factory):
         yield cluster
 
 
+@pytest.mark.extended
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.parametrize("workload", WORKLOADS)
 @pytest.mark.parametrize("fault", FAULTS)

@@ -6,6 +6,7 @@ Session-scoped fixtures are exempt, because they run once per worker.
 import multiprocessing.util
 import sys
 from collections.abc import Generator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,6 +17,8 @@ _EVENTS = {"subprocess.Popen": 1, "os.posix_spawn": 1, "os.system": 0, "os.fork"
 
 _started: list[str] = []
 """The commands started since the last test report."""
+_process_fixtures: dict[tuple[Path, str | None], str] = {}
+"""A command started by each module-scoped fixture, by the fixture's file and name."""
 
 
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
@@ -43,19 +46,25 @@ def pytest_runtest_logstart() -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any]) -> Generator[None, object, object]:
+def pytest_fixture_setup(request: pytest.FixtureRequest) -> Generator[None, object, object]:
     before = len(_started)
     try:
         return (yield)
     finally:
-        if fixturedef.scope == "session":
+        if request.scope == "session":
             del _started[before:]
+        elif request.scope == "module" and _started[before:]:
+            _process_fixtures[request.path, request.fixturename] = _started[before]
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Fail the report rather than the call that starts the process, whose caller may catch the error or hang."""
     report = yield
+    # A fixture counts even if an earlier test set it up, so that the result does not depend on which tests run.
+    for name in getattr(item, "fixturenames", ()):
+        if command := _process_fixtures.get((item.path, name)):
+            _started.append(command)
     # Teardown is exempt, because the last test of a file or session also tears down the fixtures of other tests.
     if _started and report.passed and report.when != "teardown" and not any(map(item.get_closest_marker, _MARKERS)):
         report.outcome = "failed"

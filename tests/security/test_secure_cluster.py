@@ -173,6 +173,7 @@ def test_credentials_can_be_handed_out_before_logins_are_required(tmp_path, monk
         assert json.loads(run("user list --json", **root).stdout)["login_required"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("fault", ["no reply", "resend refused"])
 def test_an_applied_change_never_reports_a_definite_error(tmp_path, monkeypatch, fault):
     async def update_then_fail(store, change):
