@@ -265,11 +265,11 @@ def test_compiled_code_never_awaits_while_handling_an_exception(monkeypatch: pyt
     build = runpy.run_path("setup.py")
     names = [name for paths in build["GROUPS"].values() for name in build["sources"](paths)]
     assert "paxoskv/server/node.py" in names
-    assert [name for name in names if awaits_with_an_exception(Path(name))] == []
-    assert awaits_with_an_exception(PACKAGE / "tools" / "load" / "generator.py")
+    assert [name for name in names if awaits_with_an_exception(Path(name).read_text())] == []
+    assert awaits_with_an_exception("async def f():\n try: pass\n finally: await f()")
 
 
-def awaits_with_an_exception(path: Path) -> bool:
-    tries = [node for node in ast.walk(ast.parse(path.read_text())) if isinstance(node, ast.Try)]
+def awaits_with_an_exception(source: str) -> bool:
+    tries = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Try)]
     parts = [part for node in tries for part in (*node.handlers, *node.finalbody)]
     return any(isinstance(node, ast.Await) for part in parts for node in ast.walk(part))

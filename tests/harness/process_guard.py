@@ -1,6 +1,7 @@
 """A pytest plugin that keeps `make test` quick by failing unmarked tests that start a process.
 
-Session-scoped fixtures are exempt, because they run once per worker.
+Session-scoped fixtures are exempt, because they run once per worker. So is a node's Lua worker: it starts with the
+first script, so the test that starts it depends on which tests run.
 """
 
 import multiprocessing.util
@@ -14,6 +15,7 @@ import pytest
 _MARKERS = ("extended", "slow", "smoke")
 # The audit events that start a process, and the position of the command among their arguments.
 _EVENTS = {"subprocess.Popen": 1, "os.posix_spawn": 1, "os.system": 0, "os.fork": None, "os.forkpty": None}
+_LUA_WORKER = "paxoskv.server.redis.atomic.worker"
 
 _started: list[str] = []
 """The commands started since the last test report."""
@@ -24,7 +26,9 @@ _process_fixtures: dict[tuple[Path, str | None], str] = {}
 def _audit(event: str, arguments: tuple[Any, ...]) -> None:
     if event in _EVENTS:
         position = _EVENTS[event]
-        _started.append(event if position is None else str(arguments[position]))
+        command = event if position is None else str(arguments[position])
+        if _LUA_WORKER not in command:
+            _started.append(command)
 
 
 def pytest_configure(config: pytest.Config) -> None:
