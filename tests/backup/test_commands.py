@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 from harness.backups import read_backup, run, write_backup
 from harness.manual import code_blocks
+from harness.native import wait_until
 from harness.processes import running_cluster
 from harness.shared import delete_all_keys
 
@@ -129,11 +130,19 @@ def test_compact_frees_deleted_values_and_a_backup_still_covers_their_versions(c
     def database_bytes():
         return sum((node.data / "paxoskv.db").stat().st_size for node in cluster.config.nodes.values())
 
+    def followers_have_applied():
+        with connect(cluster) as kv:
+            states = [node["raft"] for node in kv.status() if node.get("raft")]
+        return all(one["applied_index"] >= other["commit_index"] for one in states for other in states)
+
     with connect(cluster) as kv:
         token = max(kv.put(f"key {number}", bytes(200_000)) for number in range(20))
+    wait_until(followers_have_applied)
     run(cluster, "compact")
     full = database_bytes()
-    compacted = json.loads(run(clear(cluster), "compact", "--json").stdout)["nodes"]
+    clear(cluster)
+    wait_until(followers_have_applied)
+    compacted = json.loads(run(cluster, "compact", "--json").stdout)["nodes"]
     assert [each["node"] for each in compacted] == list(cluster.config.nodes)
     assert database_bytes() < full / 2
     run(cluster, "backup", tmp_path / "backup")
