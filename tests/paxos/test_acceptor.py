@@ -57,7 +57,7 @@ def test_an_earlier_step_of_the_same_ballot_changes_nothing_and_waits_for_the_la
     voter.store.end_iteration()
     refusals, wait = voter.accept([KEY], [version(1, 1, 1)], [value(b"first")])
     assert refusals == []
-    assert wait == first, "what stands here may still be on its way to the disk (B10)"
+    assert wait == first, "the later step may not be durable yet (B10)"
     assert voter.records.resident[KEY].register == value(b"second")
 
 
@@ -70,7 +70,9 @@ def test_only_steps_accepted_before_a_higher_promise_are_still_acknowledged() ->
         assert voter.accept([KEY], [version(2, 1, step)], [value(text)]) == ([], voter.store.sequence)
     assert voter.accept([KEY], [version(2, 1, 3)], [value(b"third")])[0]
     assert voter.accept([KEY], [version(1, 3, 1)], [value(b"older")])[0]
-    assert voter.accept([KEY], [version(2, 1, 1)], [value(b"anew")], begin=True)[0], "its owner has forgotten it"
+    assert voter.accept([KEY], [version(2, 1, 1)], [value(b"anew")], begin=True)[0], (
+        "the proposer has forgotten that it used this ballot"
+    )
     assert voter.records.resident[KEY].register == value(b"second")
 
 
@@ -82,7 +84,9 @@ def test_a_repeated_prepare_is_answered_once_the_promise_is_durable() -> None:
     voter.store.end_iteration()
     _, _, [refusal], wait = voter.prepare([KEY], [ballot], [0])
     assert (refusal.promised, wait) == (ballot, first)
-    assert voter.prepare([KEY], [ballots.make_ballot(2, 1)], [0])[3] == 0, "nobody waits to hear of a lower one"
+    assert voter.prepare([KEY], [ballots.make_ballot(2, 1)], [0])[3] == 0, (
+        "a lower ballot is refused without waiting for a commit"
+    )
 
 
 def test_a_version_carries_one_register() -> None:
@@ -176,13 +180,13 @@ def test_promises_never_decrease_and_replay_gives_the_same_record(
 
 def test_reads_and_repeated_prepares_respect_durability_in_any_interleaving() -> None:
     """A promise neither creates nor removes a prior state."""
-    for course in itertools.product(("promise", "accept", "turn", "commit", "checkpoint"), repeat=6):
+    for schedule in itertools.product(("promise", "accept", "turn", "commit", "checkpoint"), repeat=6):
         records = Records(1 << 20)
         records.admit(b"k", None)
         voter = Acceptor(records)
         accepted_after = [0]
         promised = accepted = promised_in = 0
-        for step, event in enumerate(course, 1):
+        for step, event in enumerate(schedule, 1):
             if event == "promise":
                 promised, promised_in = promised + 1, voter.store.sequence
                 voter.prepare([b"k"], [promised], [0])
@@ -198,5 +202,5 @@ def test_reads_and_repeated_prepares_respect_durability_in_any_interleaving() ->
             else:
                 records.begin_checkpoint()
                 records.checkpoint_slice(1)
-            assert voter.store.read([b"k"])[0] == [accepted_after[voter.store.durable]], course
-            assert voter.prepare([b"k"], [promised], [0])[3] >= promised_in, course
+            assert voter.store.read([b"k"])[0] == [accepted_after[voter.store.durable]], schedule
+            assert voter.prepare([b"k"], [promised], [0])[3] >= promised_in, schedule

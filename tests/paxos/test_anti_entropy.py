@@ -1,4 +1,4 @@
-"""Anti-entropy repairs missed writes for which no hint exists (protocol.md section 9)."""
+"""Anti-entropy repairs missed writes that have no handoff entry (protocol.md section 9)."""
 
 import pytest
 from harness.cluster import Cluster
@@ -19,7 +19,7 @@ def put(cluster: Cluster, node: int, *keys: bytes) -> None:
     assert {result.status for _, result in cluster.answers} == {operations.OK}
 
 
-def held(cluster: Cluster, number: int) -> dict[bytes, int]:
+def stored_versions(cluster: Cluster, number: int) -> dict[bytes, int]:
     """Return the versions on a node's disk, by key."""
     cluster.checkpoint(number)
     records = cluster.nodes[number].disk.records
@@ -30,7 +30,7 @@ def held(cluster: Cluster, number: int) -> dict[bytes, int]:
 @pytest.mark.parametrize("are_saved", [False, True])
 @pytest.mark.slow
 def test_a_returning_node_receives_every_missed_write(away: int, are_saved: bool) -> None:
-    """Hints are bounded, and are lost when the coordinator restarts."""
+    """Handoff entries are bounded, and are lost when the coordinator restarts."""
     cluster = Cluster(sweeps=True, capacity=Capacity(repairs=1))
     put(cluster, 1, b"before")
     cluster.crash(away)
@@ -44,8 +44,8 @@ def test_a_returning_node_receives_every_missed_write(away: int, are_saved: bool
         cluster.restart(number)
     cluster.restart(away)
     cluster.settle(60)
-    assert len(held(cluster, others[0])) == 401
-    assert held(cluster, away) == held(cluster, others[0])
+    assert len(stored_versions(cluster, others[0])) == 401
+    assert stored_versions(cluster, away) == stored_versions(cluster, others[0])
 
 
 def test_two_of_five_nodes_can_be_repaired_together() -> None:
@@ -60,7 +60,7 @@ def test_two_of_five_nodes_can_be_repaired_together() -> None:
     for number in (4, 5):
         cluster.restart(number)
     cluster.settle(60)
-    assert [len(held(cluster, number)) for number in (4, 5)] == [300, 300]
+    assert [len(stored_versions(cluster, number)) for number in (4, 5)] == [300, 300]
 
 
 def test_a_down_node_does_not_trigger_repeated_passes() -> None:
@@ -88,7 +88,7 @@ def test_a_promise_to_a_failed_proposer_does_not_block_repair() -> None:
         cluster.crash(number)
         cluster.restart(number)
     cluster.settle(120)
-    assert held(cluster, 3)[b"k"] == held(cluster, 1)[b"k"] > promise.prepare_ballots[0]
+    assert stored_versions(cluster, 3)[b"k"] == stored_versions(cluster, 1)[b"k"] > promise.prepare_ballots[0]
     assert not any(cluster.engine(number).handoff._refused for number in (1, 2, 3))
 
 
@@ -109,10 +109,10 @@ def test_a_replica_that_has_only_promised_a_key_lacks_it() -> None:
     cluster.deliver(cluster.of(1, 3, Proposals)[0])
     cluster.commit(3)
     cluster.exchange(1, 2)
-    assert held(cluster, 3) == {key: 0}
+    assert stored_versions(cluster, 3) == {key: 0}
     restart(cluster, 1, 2, 3)
     cluster.settle(60)
-    assert held(cluster, 3) == held(cluster, 1) != {key: 0}
+    assert stored_versions(cluster, 3) == stored_versions(cluster, 1) != {key: 0}
 
 
 def test_a_replica_that_missed_a_deletion_does_not_keep_the_value() -> None:
@@ -127,7 +127,7 @@ def test_a_replica_that_missed_a_deletion_does_not_keep_the_value() -> None:
     restart(cluster, 1, 2)
     cluster.restart(3)
     cluster.settle(60)
-    assert held(cluster, 3) == {b"k": held(cluster, 1)[b"k"]}
+    assert stored_versions(cluster, 3) == {b"k": stored_versions(cluster, 1)[b"k"]}
 
 
 def test_an_evicted_version_below_a_replicas_floor_is_proposed_again() -> None:
@@ -143,7 +143,7 @@ def test_an_evicted_version_below_a_replicas_floor_is_proposed_again() -> None:
     while b"k" in cluster.engine(1).records.resident:
         cluster.end_iteration(1)
     cluster.settle(60)
-    assert held(cluster, 3) == held(cluster, 1) != {}
+    assert stored_versions(cluster, 3) == stored_versions(cluster, 1) != {}
 
 
 def test_a_refused_repair_is_proposed_above_the_refusing_ballot() -> None:
@@ -160,7 +160,7 @@ def test_a_refused_repair_is_proposed_above_the_refusing_ballot() -> None:
             cluster.deliver((quick or slow)[0])
             for number in cluster.up:
                 cluster.commit(number)
-    assert held(cluster, 3) == held(cluster, 1) != {}
+    assert stored_versions(cluster, 3) == stored_versions(cluster, 1) != {}
 
 
 def test_the_home_gets_a_tombstone_of_a_key_that_it_never_had() -> None:
@@ -173,10 +173,10 @@ def test_the_home_gets_a_tombstone_of_a_key_that_it_never_had() -> None:
     restart(cluster, 1, 2)
     cluster.restart(3)
     cluster.settle(60)
-    assert held(cluster, 3) == held(cluster, 1) != {}
+    assert stored_versions(cluster, 3) == stored_versions(cluster, 1) != {}
 
 
-def test_a_record_that_is_read_for_a_repair_is_sent_before_it_leaves_memory_again() -> None:
+def test_a_record_loaded_for_a_repair_is_sent_before_it_is_evicted() -> None:
     cluster = Cluster(cache_bytes=1)
     cluster.crash(3)
     put(cluster, 1, b"k")
@@ -190,7 +190,7 @@ def test_a_record_that_is_read_for_a_repair_is_sent_before_it_leaves_memory_agai
 
 
 def test_a_periodic_pass_finds_silently_missed_writes() -> None:
-    """A replica that refuses a step which the others choose has answered, and no link was down."""
+    """The replica refused a step that the others chose. It replied and stayed connected, so nothing else repairs it."""
     cluster = Cluster(sweeps=True)
     put(cluster, 1, b"k")
     cluster.settle(30)
@@ -203,9 +203,9 @@ def test_a_periodic_pass_finds_silently_missed_writes() -> None:
     cluster.exchange(1, 2)
     cluster.packets.append(late)
     cluster.settle(300)
-    assert held(cluster, 3) != held(cluster, 1)
+    assert stored_versions(cluster, 3) != stored_versions(cluster, 1)
     cluster.settle(400)
-    assert held(cluster, 3) == held(cluster, 1)
+    assert stored_versions(cluster, 3) == stored_versions(cluster, 1)
 
 
 def test_replicas_in_sync_exchange_no_values() -> None:
@@ -237,7 +237,7 @@ def test_a_pass_speeds_up_when_many_keys_differ() -> None:
             for number in cluster.up:
                 cluster.load(number)
             cluster.exchange(*cluster.up)
-    assert len(held(cluster, 3)) == 2560
+    assert len(stored_versions(cluster, 3)) == 2560
 
 
 def test_repair_loads_only_one_batch_of_records() -> None:
@@ -249,7 +249,7 @@ def test_repair_loads_only_one_batch_of_records() -> None:
         cluster.checkpoint(1)
     cluster.restart(3)
     cluster.settle(60)
-    assert len(held(cluster, 3)) == 30
+    assert len(stored_versions(cluster, 3)) == 30
     assert cluster.engine(1).records.loads <= 40
 
 

@@ -73,7 +73,7 @@ class Newcomer:
                 sent.setdefault(peer, []).extend(messages)
         return sent
 
-    def hear(self, peer: int, *messages: Message, commits: bool = True) -> list[Message]:
+    def deliver(self, peer: int, *messages: Message, commits: bool = True) -> list[Message]:
         """Deliver messages from a peer and return the replies."""
         self.engine.receive(peer, messages, 0.0)
         return self.end_iteration(commits).get(peer, [])
@@ -81,7 +81,7 @@ class Newcomer:
     def copy(self, page: SyncPage, commits: bool = True) -> None:
         """Both peers report the same page."""
         for peer in (1, 2):
-            self.hear(peer, page, commits=commits)
+            self.deliver(peer, page, commits=commits)
 
 
 @pytest.fixture
@@ -101,8 +101,8 @@ def test_a_joining_node_accepts_only_copied_keys_and_answers_no_prepare_or_read(
     }
     at = version(5, 1)
     newcomer.copy(SyncPage(1, b"", (), (), (), (), b"m", 0))
-    assert newcomer.hear(1, Proposals(1, (), (), (), (b"k", b"m"), (at, at), (register(b"v"),) * 2)) == []
-    [accepted] = newcomer.hear(1, Proposals(1, (), (), (), (b"k",), (at,), (register(b"v"),)))
+    assert newcomer.deliver(1, Proposals(1, (), (), (), (b"k", b"m"), (at, at), (register(b"v"),) * 2)) == []
+    [accepted] = newcomer.deliver(1, Proposals(1, (), (), (), (b"k",), (at,), (register(b"v"),)))
     assert isinstance(accepted, Accepted)
     assert accepted.exceptions == ()
     questions: list[Message] = [
@@ -113,26 +113,28 @@ def test_a_joining_node_accepts_only_copied_keys_and_answers_no_prepare_or_read(
         SyncRequest(6, b""),
     ]
     for question in questions:
-        assert newcomer.hear(1, question) == []
+        assert newcomer.deliver(1, question) == []
 
 
 def test_a_joining_node_votes_after_copying_from_a_quorum(newcomer: Newcomer) -> None:
-    """Node 3 had promised `b` to node 1, at a round that node 1 has forgotten, and accepted `a`. The others know."""
+    """Node 3 had accepted `a`, and promised `b` to node 1 at a round that node 1 has forgotten. Peers have both."""
     promised = ballots.make_ballot(9, 1)
     new = version(4, 1)
     for commits in (False, True):
         newcomer.restart(joining=True)
-        newcomer.hear(1, copied(b"", [(b"a", ballots.ballot_of(new), new, register(None))], b"b"))
-        newcomer.hear(2, copied(b"", [(b"a", ballots.make_ballot(7, 2), new, register(None))]))
-        newcomer.hear(1, copied(b"b", [(b"b", promised, 0, b"")]))
+        newcomer.deliver(1, copied(b"", [(b"a", ballots.ballot_of(new), new, register(None))], b"b"))
+        newcomer.deliver(2, copied(b"", [(b"a", ballots.make_ballot(7, 2), new, register(None))]))
+        newcomer.deliver(1, copied(b"b", [(b"b", promised, 0, b"")]))
         assert not newcomer.engine.caught_up, "one node is not a quorum"
-        newcomer.hear(2, SyncPage(1, b"b", (), (), (), (), None, 0), commits=commits)
+        newcomer.deliver(2, SyncPage(1, b"b", (), (), (), (), None, 0), commits=commits)
         assert newcomer.engine.caught_up == commits
     newcomer.engine.joined(False, 0.0)
-    [versions] = newcomer.hear(1, Reads(1, (b"a", b"b")))
+    [versions] = newcomer.deliver(1, Reads(1, (b"a", b"b")))
     assert isinstance(versions, Versions)
     assert versions.versions == (new, 0)
-    [answer] = newcomer.hear(1, Proposals(2, (b"a", b"b"), (ballots.make_ballot(7, 1), promised), (0, 0), (), (), ()))
+    [answer] = newcomer.deliver(
+        1, Proposals(2, (b"a", b"b"), (ballots.make_ballot(7, 1), promised), (0, 0), (), (), ())
+    )
     assert isinstance(answer, Promised)
     assert answer.exceptions == (
         Refusal(b"a", ballots.make_ballot(7, 2), False),
@@ -141,22 +143,22 @@ def test_a_joining_node_votes_after_copying_from_a_quorum(newcomer: Newcomer) ->
     # Check both before and after a restart.
     newcomer.restart(joining=False)
     assert newcomer.asked == {}
-    [versions] = newcomer.hear(1, Reads(1, (b"a", b"b")))
+    [versions] = newcomer.deliver(1, Reads(1, (b"a", b"b")))
     assert isinstance(versions, Versions)
     assert versions.versions == (new, 0)
 
 
-def test_a_page_that_was_not_asked_for_is_dropped(newcomer: Newcomer) -> None:
+def test_an_unrequested_page_is_dropped(newcomer: Newcomer) -> None:
     """A previous incarnation may have used the same request number."""
     row = (b"x", ballots.make_ballot(1, 1), version(1, 1), register(b"v"))
-    assert newcomer.hear(1, copied(b"m", [row])) == []
-    newcomer.hear(2, copied(b"", [row]))
+    assert newcomer.deliver(1, copied(b"m", [row])) == []
+    newcomer.deliver(2, copied(b"", [row]))
     assert not newcomer.engine.caught_up
 
 
 def test_a_copied_promise_ends_ownership(newcomer: Newcomer) -> None:
     """Otherwise the next step would use another node's ballot."""
-    newcomer.hear(1, Proposals(1, (b"k",), (ballots.make_ballot(5, 4),), (0,), (), (), ()))
+    newcomer.deliver(1, Proposals(1, (b"k",), (ballots.make_ballot(5, 4),), (0,), (), (), ()))
     record = newcomer.engine.records.resident[b"k"]
     record.held = True
     newcomer.copy(copied(b"", [(b"k", ballots.make_ballot(9, 1), 0, b"")]))
@@ -167,18 +169,18 @@ def test_a_copied_promise_ends_ownership(newcomer: Newcomer) -> None:
 def test_floors_are_copied_and_persisted(newcomer: Newcomer) -> None:
     """Otherwise a delayed Accept could restore a collected key."""
     floor = version(5, 1)
-    newcomer.hear(1, SyncPage(1, b"", (), (), (), (), b"m", floor))
-    newcomer.hear(2, SyncPage(1, b"", (), (), (), (), None, 0))
+    newcomer.deliver(1, SyncPage(1, b"", (), (), (), (), b"m", floor))
+    newcomer.deliver(2, SyncPage(1, b"", (), (), (), (), None, 0))
     for _ in range(2):
         late = Proposals(1, (), (), (), (b"k",), (version(3, 2),), (register(b"old"),))
-        [accepted] = newcomer.hear(2, late)
+        [accepted] = newcomer.deliver(2, late)
         assert isinstance(accepted, Accepted)
         assert accepted.exceptions == (Refusal(b"k", ballots.ballot_of(floor), True),)
         newcomer.restart(joining=False)
 
 
 def test_copied_keys_are_swept_before_any_checkpoint(newcomer: Newcomer) -> None:
-    """Deleted keys and those that expire, as if it had accepted them."""
+    """Copied tombstones and expiring values are tracked like accepted ones."""
     expiring = registers.Register()
     expiring.value, expiring.expires_at = b"v", 1
     rows = [(b"a", version(5, 1), registers.encode(expiring)), (b"b", version(5, 2), register(None))]
@@ -196,7 +198,7 @@ def test_a_joining_node_serves_clients_through_its_peers(newcomer: Newcomer) -> 
         assert isinstance(read, Reads)
         newcomer.engine.receive(peer, [Versions(read.number, (at,), 0)], 0.0)
         effects = newcomer.engine.take_effects()
-        assert bool(effects.sends) == (peer == 2), "its own copy, of which it has none, is no answer"
+        assert bool(effects.sends) == (peer == 2), "the joining node does not count towards the read quorum"
     [[fetches]] = effects.sends.values()
     assert isinstance(fetches, Fetches)
     newcomer.engine.receive(1, [Registers((Fetched(fetches.items[0].number, at, register(b"v")),))], 0.0)
@@ -205,7 +207,7 @@ def test_a_joining_node_serves_clients_through_its_peers(newcomer: Newcomer) -> 
 
 
 def test_pages_include_promises_and_evicted_records() -> None:
-    """One key is in memory, one was saved and has left it, and of one only a promise is known."""
+    """One key is in memory, one was checkpointed and evicted, and one has only a promise."""
     member = PaxosEngine(1, 1, MEMBERS.map, random.Random(0), stored=0, cache_bytes=0)
     member.recover([])
     member.peer_up(2, 1, 0.0)

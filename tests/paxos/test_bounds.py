@@ -83,12 +83,12 @@ def test_proposals_beyond_the_byte_budget_go_in_the_next_iteration() -> None:
 def test_forwarded_requests_and_replies_are_split_to_fit_frames() -> None:
     cluster = Cluster()
     engine = cluster.engine(1)
-    mail = engine.proposer.forward_outbox
+    outbox = engine.proposer.forward_outbox
     value = b"v" * MEGABYTE
     for number in range(1, 5):
         put = Operation(operations.PUT, b"%d" % number, value)
-        mail.forward(2, number, put.key, ballots.make_ballot(1, 2), [put])
-        mail.answer(3, number, 0, [Result(operations.OK, value, 1, 0)] * 2)
+        outbox.forward(2, number, put.key, ballots.make_ballot(1, 2), [put])
+        outbox.answer(3, number, 0, [Result(operations.OK, value, 1, 0)] * 2)
     sends = engine.take_effects().sends
     relays, answers = sizes(sends[2], Forwards), sizes(sends[3], ForwardReplies)
     assert max(relays + answers) < FRAME_BYTES_MAX
@@ -185,7 +185,7 @@ def test_in_doubt_operations_too_large_to_forward_cause_a_takeover() -> None:
     ("sizes", "parts"),
     [([], [[]]), ([9], [[9]]), ([9 << 20, 1], [[9 << 20], [1]]), ([100_000] * 3, [[100_000] * 2, [100_000]])],
 )
-def test_messages_carry_as_much_as_fits_and_one_at_least(sizes: list[int], parts: list[list[int]]) -> None:
+def test_a_message_carries_as_many_items_as_fit_and_at_least_one(sizes: list[int], parts: list[list[int]]) -> None:
     assert [list(part) for part in split_by_size(sizes, lambda size: size, MEGABYTE // 4)] == parts
 
 
@@ -199,13 +199,13 @@ def test_fetches_of_many_long_keys_are_split() -> None:
 
 
 def accept(number: int, key: bytes, value: bytes) -> Proposals:
-    said = Register()
-    said.value = value
+    register = Register()
+    register.value = value
     version = ballots.make_ballot(1, 2) << ballots.STEP_BITS | number
-    return Proposals(number, (), (), (), (key,), (version,), (encode(said),))
+    return Proposals(number, (), (), (), (key,), (version,), (encode(register),))
 
 
-def alone(**more: Any) -> PaxosEngine:
+def engine_with_one_peer(**more: Any) -> PaxosEngine:
     """Node 1 of three, connected to node 2."""
     engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0), **more)
     engine.recover([])
@@ -216,7 +216,7 @@ def alone(**more: Any) -> PaxosEngine:
 
 def test_messages_waiting_for_one_record_fit_a_journal_row() -> None:
     """They are all voted on when the record arrives."""
-    engine = alone()
+    engine = engine_with_one_peer()
     for number in range(1, 101):
         engine.receive(2, [accept(number, b"cold", b"v" * MEGABYTE)], 1.0)
         engine.take_effects()
@@ -225,7 +225,7 @@ def test_messages_waiting_for_one_record_fit_a_journal_row() -> None:
     journal = engine.take_effects().journal
     assert 20 < len(journal) < 34
     engine.receive(2, [accept(101, b"another", b"v")], 3.0)
-    assert engine.counters["ignored_while_disk_hangs"] == 0, "it just fits what may be on its way to the disk"
+    assert engine.counters["ignored_while_disk_hangs"] == 0, "the row stays just within the commit backlog limit"
     engine.loaded({b"another": None}, 4.0)
     assert engine.take_effects().journal
 
@@ -233,7 +233,7 @@ def test_messages_waiting_for_one_record_fit_a_journal_row() -> None:
 @pytest.mark.parametrize("kind", ["accept", "prepare"])
 def test_the_commit_backlog_includes_record_overhead(kind: str) -> None:
     """For promises and small values, the record is much larger than the register."""
-    engine = alone(stored=0)
+    engine = engine_with_one_peer(stored=0)
     count = 0
     while not engine.durability.is_stalled:
         keys = tuple([b"%08d" % (count + number) for number in range(100)])
@@ -248,15 +248,15 @@ def test_the_commit_backlog_includes_record_overhead(kind: str) -> None:
     assert 20_000 < count < 100_000
 
 
-def test_a_key_whose_rounds_are_used_up_fails_and_nothing_else_does() -> None:
+def test_exhausting_a_keys_rounds_fails_only_that_key() -> None:
     """A higher round could be neither decoded by peers nor replayed."""
     cluster = Cluster(watched=False)
     operation = Operation(operations.PUT, KEY, b"v", deadline=cluster.now + 1)
     cluster.submit(1, operation)
     [prepare] = cluster.of(1, 2, Proposals)
     last = ballots.make_ballot(ballots.ROUND_MAX, 2)
-    said = cluster.engine(1)
-    said.receive(2, [Refused(prepare.message.number, (Refusal(KEY, last, False),))], cluster.now)
+    engine = cluster.engine(1)
+    engine.receive(2, [Refused(prepare.message.number, (Refusal(KEY, last, False),))], cluster.now)
     cluster.end_iteration(1)
     cluster.settle(3)
     result = cluster.result(operation)
@@ -267,7 +267,7 @@ def test_a_key_whose_rounds_are_used_up_fails_and_nothing_else_does() -> None:
 
 def test_outstanding_loads_are_bounded() -> None:
     """A node with a hanging disk keeps serving new keys through its peers."""
-    engine = alone(capacity=Capacity(loads=10))
+    engine = engine_with_one_peer(capacity=Capacity(loads=10))
     loads: list[bytes] = []
     for number in range(100):
         now = 1.0 + number
@@ -297,7 +297,7 @@ def test_replayed_entries_do_not_count_as_backlog() -> None:
         assert engine.take_effects().journal
 
 
-def test_keys_once_found_expired_are_forgotten_though_reads_never_cease() -> None:
+def test_the_readers_set_of_expired_keys_is_bounded_under_continuous_reads() -> None:
     cluster = Cluster()
     engine = cluster.engine(1)
     for number in range(20):
@@ -340,9 +340,9 @@ def test_few_large_records_are_prepared_at_a_time(monkeypatch: pytest.MonkeyPatc
         assert result.status == operations.OK
 
 
-def test_a_disk_that_reads_is_waited_for_longer_than_one_that_does_not() -> None:
+def test_the_load_timeout_is_extended_while_the_disk_makes_progress() -> None:
     """Giving up on a busy disk would make peers send the same records."""
-    engine = alone()
+    engine = engine_with_one_peer()
     wanted = [Operation(operations.GET, b"%d" % number) for number in range(3)]
     engine.submit(wanted, 0.0)
     engine.take_effects()
@@ -358,23 +358,23 @@ def test_throttling_large_prepares_is_not_quadratic(monkeypatch: pytest.MonkeyPa
     keys = [b"%04d" % number for number in range(3000)]
     cluster.submit(1, *[Operation(operations.PUT, key, b"v" * 200, deadline=1e9) for key in keys])
     cluster.settle(5.0)
-    # As if each had 64 KB, and 512 of them fitted.
+    # Scale the limits down, as if each record had 64 KB and 512 fitted in one iteration.
     monkeypatch.setattr(proposer, "LARGE_BYTES", 100)
     monkeypatch.setattr(rounds, "LARGE_BYTES", 100)
     monkeypatch.setattr(fast_path, "LARGE_BYTES", 100)
     cluster.engine(2).context.capacity = Capacity(iteration_bytes=512 * 250, batch_bytes=8 * 250)
     cluster.submit(2, *[Operation(operations.DELETE, key, deadline=1e9) for key in keys])
-    looks = 0
+    checks = 0
     is_preparing = vars(Batch)["is_preparing"].fget
 
     def counted(batch: Batch) -> bool:
-        nonlocal looks
-        looks += 1
+        nonlocal checks
+        checks += 1
         return bool(is_preparing(batch))
 
     monkeypatch.setattr(Batch, "is_preparing", property(counted))
     cluster.tick(0.011)
-    assert looks < 10 * len(keys)
+    assert checks < 10 * len(keys)
 
 
 def test_retransmissions_do_not_use_the_next_iterations_budget() -> None:

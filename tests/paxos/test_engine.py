@@ -32,11 +32,11 @@ def get(key: bytes, deadline: float = float("inf")) -> Operation:
     return Operation(operations.GET, key, deadline=deadline)
 
 
-def test_a_refusal_in_an_answer_that_comes_in_parts_is_no_promise() -> None:
-    """Its entry is empty like that of an acceptor that has nothing, so each part has to name its own refusals."""
+def test_a_refusal_in_a_split_reply_is_not_counted_as_a_promise() -> None:
+    """A refused key's entry is empty, like that of an unwritten key, so each part must list its own refusals."""
     cluster = Cluster()
     cluster.settle()
-    # Nodes 1 and 3 hold a counter, and two values that do not fit one frame together. Node 2 has promised, and no more.
+    # Nodes 1 and 3 hold a counter, and two values that do not fit one frame together. Node 2 has only promised.
     cluster.submit(1, put(b"counter", b"1"), put(b"x", LARGE), put(b"y", LARGE))
     for packet in cluster.of(1, 2):
         cluster.deliver(packet)
@@ -50,7 +50,7 @@ def test_a_refusal_in_an_answer_that_comes_in_parts_is_no_promise() -> None:
     cluster.crash(3)
     cluster.packets.clear()
     cluster.restart(3)
-    # Node 2 prepares all three keys at 2.2, and of node 1's answer the first part alone arrives.
+    # Node 2 prepares all three keys at 2.2, and only the first part of node 1's reply arrives.
     again = incr(b"counter")
     cluster.submit(2, again, put(b"x"), put(b"y"))
     for packet in cluster.of(2, 1):

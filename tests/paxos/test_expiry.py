@@ -150,7 +150,7 @@ def test_a_key_that_expires_repeatedly_keeps_no_reader_waiting() -> None:
         cluster.tick(0.1)
 
 
-def test_readers_at_all_nodes_that_find_a_value_expired_do_not_preempt_each_other_for_ever() -> None:
+def test_concurrent_readers_of_an_expired_value_do_not_livelock() -> None:
     cluster = Cluster()
     cluster.run(1, put(b"v", 2_000))
     cluster.crash(1)

@@ -22,7 +22,7 @@ def put(value: bytes, deadline: float = LATER) -> Operation:
     return Operation(operations.PUT, KEY, value, deadline=deadline)
 
 
-def held() -> Cluster:
+def owning_cluster() -> Cluster:
     """An idle cluster in which node 1 owns the key."""
     cluster = Cluster(3, watched=True)
     cluster.submit(1, put(b"1"))
@@ -59,7 +59,7 @@ def build(request: tuple[int, int, int | None, int | None]) -> Operation:
 def test_proposals_and_results_match_the_general_path(
     requests: list[tuple[int, int, int | None, int | None]],
 ) -> None:
-    without, chained = held(), held()
+    without, chained = owning_cluster(), owning_cluster()
     for number, request in enumerate(requests):
         alone, other = build(request), build(request)
         for cluster in (without, chained):
@@ -80,13 +80,13 @@ def test_proposals_and_results_match_the_general_path(
         assert without.engine(1).records.resident[KEY].held
 
 
-def course(seed: int, chained: bool) -> Iterator[object]:
+def run_schedule(seed: int, chained: bool) -> Iterator[object]:
     """Yield the messages and results after each random event on a new key."""
     rng = random.Random(seed)
     cluster = Cluster(rng.choice((3, 3, 5)), watched=True)
     if rng.random() < 0.3:
         for number in cluster.up:
-            # With a promise that is older than the floor, the floor forbids nothing.
+            # The floor does not apply to a key that already has a promise.
             record = cluster.engine(number).records.get(KEY)
             assert record is not None
             record.promised = rng.choice((0, 1, 1))
@@ -107,7 +107,7 @@ def course(seed: int, chained: bool) -> Iterator[object]:
         elif draw < 0.5:
             cluster.commit(number)
         else:
-            # Several in one iteration.
+            # Deliver several packets in one iteration.
             for packet in [packet for packet in cluster.packets if packet.target == number]:
                 if rng.random() < loss:
                     cluster.packets.remove(packet)
@@ -120,7 +120,7 @@ def course(seed: int, chained: bool) -> Iterator[object]:
 @pytest.mark.extended
 def test_messages_match_the_general_path_under_faults() -> None:
     for seed in range(300):
-        for without, chained in zip(course(seed, False), course(seed, True), strict=True):
+        for without, chained in zip(run_schedule(seed, False), run_schedule(seed, True), strict=True):
             assert without == chained, f"seed {seed}"
 
 
@@ -144,8 +144,8 @@ def test_acquiring_keys_demotes_only_one_with_a_newer_remote_version() -> None:
     assert cluster.engine(3).proposer.counters["solo_operations"] == len(keys) - 2
 
 
-def test_a_later_part_of_promises_says_nothing_of_the_first_keys() -> None:
-    cluster = held()
+def test_a_later_part_of_a_split_reply_promises_only_its_own_keys() -> None:
+    cluster = owning_cluster()
     cluster.run(1, Operation(operations.PUT, b"l", b"1", deadline=LATER))
     cluster.submit(2, put(b"2"), *[Operation(operations.INCR, b"l", 1, deadline=LATER) for _ in range(2)])
     cluster.commit(2)
@@ -157,8 +157,8 @@ def test_a_later_part_of_promises_says_nothing_of_the_first_keys() -> None:
     assert proposed.accept_keys == (b"l",)
 
 
-def test_promises_are_asked_for_again_though_all_have_acknowledged_their_batch() -> None:
-    cluster = held()
+def test_a_prepare_is_resent_although_all_replicas_acknowledged_its_batch() -> None:
+    cluster = owning_cluster()
     cluster.run(2, Operation(operations.PUT, b"other", b"1", deadline=LATER))
     taking = Operation(operations.PUT, b"other", b"2", deadline=LATER)
     cluster.submit(1, put(b"2"), taking)
@@ -173,7 +173,7 @@ def test_promises_are_asked_for_again_though_all_have_acknowledged_their_batch()
 
 
 def test_a_second_write_is_ordered_after_the_one_in_flight() -> None:
-    cluster = held()
+    cluster = owning_cluster()
     first, second = put(b"a"), Operation(operations.APPEND, KEY, b"b", deadline=LATER)
     cluster.submit(1, first)
     cluster.submit(1, second)
@@ -191,7 +191,7 @@ def test_a_second_write_is_ordered_after_the_one_in_flight() -> None:
 
 
 def test_two_writes_in_one_iteration_share_an_accept() -> None:
-    cluster = held()
+    cluster = owning_cluster()
     operations_ = [put(b"a"), put(b"b")]
     cluster.submit(1, *operations_)
     assert [len(packet.message.accept_keys) for packet in cluster.packets] == [1, 1]  # type: ignore[union-attr]
@@ -200,7 +200,7 @@ def test_two_writes_in_one_iteration_share_an_accept() -> None:
 
 
 def test_a_get_in_the_same_iteration_shares_the_accept() -> None:
-    cluster = held()
+    cluster = owning_cluster()
     get = Operation(operations.GET, KEY, deadline=LATER)
     cluster.submit(1, put(b"a"), get)
     assert {type(packet.message) for packet in cluster.packets} == {Proposals}
@@ -212,7 +212,7 @@ def test_a_get_in_the_same_iteration_shares_the_accept() -> None:
 
 def test_accepting_a_higher_ballot_ends_ownership() -> None:
     """The former owner must not continue at the new owner's ballot."""
-    cluster = held()
+    cluster = owning_cluster()
     taken = put(b"2")
     cluster.submit(2, taken)
     cluster.exchange(2, 3)
@@ -229,7 +229,7 @@ def test_accepting_a_higher_ballot_ends_ownership() -> None:
 
 def test_a_write_chosen_after_a_higher_promise_does_not_keep_ownership() -> None:
     """On either path, the next write would use the other node's ballot."""
-    cluster = held()
+    cluster = owning_cluster()
     both = [put(b"a"), put(b"b")]
     cluster.submit(1, *both)
     for packet in cluster.of(1, 3):
@@ -247,17 +247,17 @@ def test_a_write_chosen_after_a_higher_promise_does_not_keep_ownership() -> None
     assert not record.held
 
 
-def hanging() -> Cluster:
+def stalled_cluster() -> Cluster:
     """A cluster in which node 1 has stopped voting because of its commit backlog."""
     cluster = Cluster(3, watched=True, capacity=Capacity(backlog_bytes=1000))
     cluster.run(1, put(b""))
     cluster.submit(1, Operation(operations.PUT, b"other", bytes(2000), deadline=LATER))
-    go_on_without_it(cluster)
+    run_without_local_commits(cluster)
     assert cluster.engine(1).durability.is_stalled
     return cluster
 
 
-def go_on_without_it(cluster: Cluster) -> None:
+def run_without_local_commits(cluster: Cluster) -> None:
     while cluster.packets:
         cluster.deliver(cluster.packets[0])
         cluster.commit(2)
@@ -266,32 +266,32 @@ def go_on_without_it(cluster: Cluster) -> None:
 
 def test_a_write_chosen_without_the_local_vote_does_not_keep_ownership() -> None:
     """The local record is stale."""
-    cluster = hanging()
+    cluster = stalled_cluster()
     for texts in ((b"a", b"b"), (b"c", b"d")):
         cluster.submit(1, *[Operation(operations.APPEND, KEY, text, deadline=LATER) for text in texts])
-        go_on_without_it(cluster)
+        run_without_local_commits(cluster)
         assert not cluster.engine(1).records.resident[KEY].held
     cluster.settle(1.0)
     assert cluster.run(1, Operation(operations.GET, KEY, deadline=LATER)).value == b"abcd"
 
 
-def test_a_ballot_that_the_local_acceptor_did_not_hear_of_is_not_used_again() -> None:
+def test_a_ballot_that_the_local_acceptor_missed_is_not_reused() -> None:
     """Peers would refuse it, and refusals at the current ballot are ignored."""
-    cluster = hanging()
+    cluster = stalled_cluster()
     asked = []
     for _ in range(2):
         operation = Operation(operations.PUT, b"new", b"1", deadline=LATER)
         cluster.submit(1, operation)
         [packet] = cluster.of(1, 2, Proposals)
         asked += packet.message.prepare_ballots  # type: ignore[union-attr]
-        go_on_without_it(cluster)
+        run_without_local_commits(cluster)
         assert cluster.result(operation) is not None
     assert asked[0] < asked[1]
 
 
 def test_a_lost_accept_is_retransmitted() -> None:
     """It stays on the fast path, so an outage does not demote thousands of writes at once."""
-    cluster = held()
+    cluster = owning_cluster()
     operation = put(b"a")
     cluster.submit(1, operation)
     cluster.packets.clear()
@@ -307,7 +307,7 @@ def test_a_lost_accept_is_retransmitted() -> None:
 @pytest.mark.parametrize("arrives", [False, True])
 def test_a_sent_write_times_out_with_an_unknown_outcome(arrives: bool) -> None:
     """The next write still resolves it first."""
-    cluster = held()
+    cluster = owning_cluster()
     operation = put(b"a", deadline=cluster.now + 0.5)
     cluster.submit(1, operation)
     if arrives:
@@ -329,7 +329,7 @@ def test_a_sent_write_times_out_with_an_unknown_outcome(arrives: bool) -> None:
 
 
 def test_only_overdue_writes_are_demoted() -> None:
-    cluster = held()
+    cluster = owning_cluster()
     cluster.submit(1, Operation(operations.PUT, b"other", b"1", deadline=LATER))
     cluster.settle(0.1)
     later = Operation(operations.PUT, b"other", b"2", deadline=cluster.now + 0.8)
@@ -341,11 +341,11 @@ def test_only_overdue_writes_are_demoted() -> None:
     cluster.tick(0.2)
     assert fast_writes(cluster) == 1
     cluster.tick(0.3)
-    assert later.done, "its time is over as well"
+    assert later.done, "the second write has timed out too"
 
 
-def test_a_key_that_was_promised_since_the_operation_came_is_asked_for_again() -> None:
-    cluster = held()
+def test_a_key_promised_to_another_node_after_the_write_arrived_is_prepared_again() -> None:
+    cluster = owning_cluster()
     other, operation = put(b"2"), put(b"1")
     cluster.submit(2, other)
     [prepare] = cluster.of(2, 1, Proposals)

@@ -51,7 +51,7 @@ FLOOR = version(5, 2, 7)
 FLOOR_BALLOT = ballots.ballot_of(FLOOR)
 
 
-def made(value: bytes | None, horizon: int = 0) -> bytes:
+def encoded_register(value: bytes | None, horizon: int = 0) -> bytes:
     register = Register()
     register.value, register.horizon = value, horizon
     return registers.encode(register)
@@ -100,7 +100,7 @@ def test_a_key_without_a_record_is_promised_to_ballots_above_the_floors(
 def test_a_key_without_a_record_accepts_versions_above_the_floor(
     acceptor: Acceptor, wanted: int, is_refused: bool
 ) -> None:
-    refusals, wait = acceptor.accept([KEY], [wanted], [made(b"v")])
+    refusals, wait = acceptor.accept([KEY], [wanted], [encoded_register(b"v")])
     assert refusals == ([Refusal(KEY, FLOOR_BALLOT, True)] if is_refused else [])
     assert wait == (0 if is_refused else acceptor.store.sequence)
     assert acceptor.records.resident[KEY].accepted == (0 if is_refused else wanted)
@@ -110,7 +110,7 @@ def test_the_floor_does_not_apply_to_a_key_with_a_record(acceptor: Acceptor) -> 
     acceptor.floor = 0
     acceptor.prepare([KEY], [ballots.make_ballot(2, 1)], [0])
     acceptor.floor = FLOOR
-    assert acceptor.accept([KEY], [version(2, 1, 1)], [made(b"v")])[0] == []
+    assert acceptor.accept([KEY], [version(2, 1, 1)], [encoded_register(b"v")])[0] == []
     assert acceptor.prepare([KEY], [ballots.make_ballot(3, 1)], [0])[2] == []
     # A promise alone also counts as a record.
     [refusal] = acceptor.prepare([KEY], [ballots.make_ballot(2, 3)], [0])[2]
@@ -130,7 +130,7 @@ def engine() -> PaxosEngine:
     return engine
 
 
-def said(engine: PaxosEngine, peer: int = 2) -> list[Message]:
+def sent_messages(engine: PaxosEngine, peer: int = 2) -> list[Message]:
     """Return the messages sent to a peer after all commits."""
     messages: list[Message] = []
     for _ in range(3):
@@ -139,11 +139,11 @@ def said(engine: PaxosEngine, peer: int = 2) -> list[Message]:
     return messages
 
 
-def test_promises_and_versions_name_the_floor(engine: PaxosEngine) -> None:
+def test_promises_and_versions_report_the_floor(engine: PaxosEngine) -> None:
     engine.acceptor.floor = FLOOR
     high = ballots.make_ballot(9, 2)
     engine.receive(2, [Proposals(1, (KEY,), (high,), (0,), (), (), ()), Reads(2, (OWN_KEY,))], 0.0)
-    promised, versions = sorted(said(engine), key=lambda message: message.number)  # type: ignore[union-attr]
+    promised, versions = sorted(sent_messages(engine), key=lambda message: message.number)  # type: ignore[union-attr]
     assert isinstance(promised, Promised)
     assert isinstance(versions, Versions)
     assert (promised.floor, versions.floor, versions.versions) == (FLOOR, FLOOR, (0,))
@@ -168,12 +168,14 @@ def proposals(messages: list[Message]) -> Proposals:
     return message
 
 
-def held(engine: PaxosEngine, *operations_: Operation, floor: int = 0, base: tuple[int, bytes] = (0, b"")) -> Proposals:
+def first_accept(
+    engine: PaxosEngine, *operations_: Operation, floor: int = 0, base: tuple[int, bytes] = (0, b"")
+) -> Proposals:
     """Return the first Accept after node 2 promises with this floor and accepted value."""
     engine.submit(operations_, 0.0)
-    prepare = proposals(said(engine))
+    prepare = proposals(sent_messages(engine))
     engine.receive(2, [Promised(prepare.number, 0, (base[0],), (base[1],), (), floor)], 0.0)
-    return proposals(said(engine))
+    return proposals(sent_messages(engine))
 
 
 def accepted(engine: PaxosEngine, accept: Proposals) -> dict[Operation, Result]:
@@ -183,19 +185,19 @@ def accepted(engine: PaxosEngine, accept: Proposals) -> dict[Operation, Result]:
     return dict(engine.take_effects().answers)
 
 
-def prepared_next(engine: PaxosEngine, own_disk: bool = True) -> Proposals:
+def next_prepare(engine: PaxosEngine, own_disk: bool = True) -> Proposals:
     """Return the Prepare that follows the backoff."""
     for _ in range(100):
-        messages = said(engine) if own_disk else engine.take_effects().sends.get(2, [])
+        messages = sent_messages(engine) if own_disk else engine.take_effects().sends.get(2, [])
         if messages:
             [message] = messages
-            assert isinstance(message, Proposals), "nobody is said to hold the key, so nothing is relayed"
+            assert isinstance(message, Proposals), "a floor refusal names no owner, so nothing is forwarded"
             assert message.prepare_keys
             return message
         now = engine.context.now + 0.01
         engine.receive(2, [], now)
         engine.tick(now)
-    raise AssertionError("it hangs")
+    raise AssertionError("no Prepare was sent")
 
 
 @pytest.mark.parametrize("node", [1, 2])
@@ -203,36 +205,36 @@ def prepared_next(engine: PaxosEngine, own_disk: bool = True) -> Proposals:
 def test_a_floor_refusal_raises_the_ballot_without_forwarding(engine: PaxosEngine, phase: str, node: int) -> None:
     """This includes a floor at exactly the refused ballot (B11)."""
     engine.submit([incr()], 0.0)
-    message = proposals(said(engine))
+    message = proposals(sent_messages(engine))
     own = message.prepare_ballots[0]
     if phase == "accept":
         engine.receive(2, [Promised(message.number, 0, (0,), (b"",), (), 0)], 0.0)
-        message = proposals(said(engine))
+        message = proposals(sent_messages(engine))
         assert message.accept_keys == (KEY,)
     floor = own if node == 1 else ballots.make_ballot(4, 2)
     engine.receive(2, [Refused(message.number, (Refusal(KEY, floor, True),))], 0.0)
-    assert prepared_next(engine).prepare_ballots[0] > floor
-    assert engine.proposer.counters["prepare_retries"] == 0, "that is not left to a time-out"
+    assert next_prepare(engine).prepare_ballots[0] > floor
+    assert engine.proposer.counters["prepare_retries"] == 0, "the refusal triggers the retry, not a timeout"
 
 
 def test_an_ordinary_refusal_at_the_current_ballot_is_ignored(engine: PaxosEngine) -> None:
     """It answers a duplicate of the Prepare."""
     engine.submit([incr()], 0.0)
-    message = proposals(said(engine))
+    message = proposals(sent_messages(engine))
     engine.receive(2, [Refused(message.number, (Refusal(KEY, message.prepare_ballots[0], False),))], 0.0)
-    assert said(engine) == []
+    assert sent_messages(engine) == []
     assert engine.proposer.counters["preemptions"] == 0
 
 
 def test_a_floor_refusal_does_not_redirect_forwarded_requests(engine: PaxosEngine) -> None:
     """The node in the floor's ballot does not own the key."""
-    accept = held(engine, incr())
+    accept = first_accept(engine, incr())
     ballot = ballots.ballot_of(accept.accept_versions[0])
     relayed = ForwardedOperation(1, ballot, operations.INCR, 1, None)
     engine.receive(3, [Forwards((ForwardItem(7, KEY, ballot, (relayed,)),))], 0.0)
-    assert said(engine, 3)
+    assert sent_messages(engine, 3)
     engine.receive(2, [Refused(accept.number, (Refusal(KEY, ballots.make_ballot(4, 2), True),))], 0.0)
-    [answers] = [message for message in said(engine, 3) if isinstance(message, ForwardReplies)]
+    [answers] = [message for message in sent_messages(engine, 3) if isinstance(message, ForwardReplies)]
     [answer] = answers.items
     assert isinstance(answer, ForwardReply)
     assert answer.promised == ballot
@@ -274,17 +276,19 @@ def test_an_existing_register_keeps_its_horizon(engine: PaxosEngine) -> None:
     engine.submit([incr()], 0.0)
     prepare = proposals(engine.take_effects().sends[2])
     base = ballots.initial_ballot(2) << ballots.STEP_BITS | 9
-    accept = proposals(promised(engine, prepare.number, (2, HIGH, 0, b""), (3, HIGH, base, made(b"4", LOW))))
+    accept = proposals(
+        promised(engine, prepare.number, (2, HIGH, 0, b""), (3, HIGH, base, encoded_register(b"4", LOW)))
+    )
     register = registers.decode(accept.accept_registers[0])
     assert (register.value, register.horizon) == (b"5", LOW)
 
 
-def test_promises_of_another_ballot_say_nothing_of_the_horizon(engine: PaxosEngine) -> None:
+def test_promises_of_another_ballot_do_not_affect_the_horizon(engine: PaxosEngine) -> None:
     engine.submit([incr()], 0.0)
     first = proposals(engine.take_effects().sends[2])
     promised(engine, first.number, (2, HIGH, 0, b""))
     engine.receive(3, [Refused(first.number, (Refusal(KEY, LOW >> ballots.STEP_BITS, True),))], 0.0)
-    again = prepared_next(engine, own_disk=False)
+    again = next_prepare(engine, own_disk=False)
     accept = proposals(promised(engine, again.number, (3, LOW, 0, b""), (2, 0, 0, b"")))
     assert registers.decode(accept.accept_registers[0]).horizon == LOW
 
@@ -360,11 +364,11 @@ def test_every_step_inherits_the_horizon() -> None:
 def test_a_fast_path_put_inherits_the_horizon(engine: PaxosEngine) -> None:
     """It edits the encoded register directly."""
     operations_ = [Operation(operations.PUT, KEY, b"%d" % number) for number in range(3)]
-    accept = held(engine, operations_[0], base=(LOW, made(b"old", LOW)))
+    accept = first_accept(engine, operations_[0], base=(LOW, encoded_register(b"old", LOW)))
     for operation in operations_[1:]:
         assert accepted(engine, accept)
         engine.submit([operation], 0.0)
-        accept = proposals(said(engine))
+        accept = proposals(sent_messages(engine))
         register = registers.decode(accept.accept_registers[0])
         assert (register.value, register.horizon) == (operation.argument, LOW)
 
@@ -372,18 +376,18 @@ def test_a_fast_path_put_inherits_the_horizon(engine: PaxosEngine) -> None:
 # Client results.
 
 
-def begun_in_vain(engine: PaxosEngine) -> tuple[Operation, Proposals]:
+def refused_initial_ballot(engine: PaxosEngine) -> tuple[Operation, Proposals]:
     """Return an increment whose initial ballot the peers' floors refuse, and the Prepare that follows."""
     operation = incr(OWN_KEY)
     engine.submit([operation], 0.0)
-    accept = proposals(said(engine))
+    accept = proposals(sent_messages(engine))
     assert accept.accept_versions == (ballots.initial_ballot(1) << ballots.STEP_BITS | 1,)
     engine.receive(2, [Refused(accept.number, (Refusal(OWN_KEY, HIGH >> ballots.STEP_BITS, True),))], 0.0)
     return operation, proposals(engine.take_effects().sends[2])
 
 
 def test_an_operation_from_before_the_horizon_is_unknown_and_the_next_is_not(engine: PaxosEngine) -> None:
-    old, prepare = begun_in_vain(engine)
+    old, prepare = refused_initial_ballot(engine)
     new = incr(OWN_KEY)
     engine.submit([new], 0.0)
     accept = proposals(promised(engine, prepare.number, (2, HIGH, 0, b""), (3, 0, 0, b"")))
@@ -394,19 +398,19 @@ def test_an_operation_from_before_the_horizon_is_unknown_and_the_next_is_not(eng
 
 
 def test_a_later_deduplication_entry_does_not_make_a_skipped_operation_succeed(engine: PaxosEngine) -> None:
-    """The step that skipped the one and recorded the other is adopted by a higher ballot (B14)."""
-    old, prepare = begun_in_vain(engine)
+    """A higher ballot adopts the step that skipped the old operation and recorded the new one (B14)."""
+    old, prepare = refused_initial_ballot(engine)
     new = incr(OWN_KEY)
     engine.submit([new], 0.0)
     accept = proposals(promised(engine, prepare.number, (2, HIGH, 0, b""), (3, 0, 0, b"")))
-    # The key is lost to node 3 before the step is chosen, which is silent from then on.
+    # Node 3 preempts the key before the step is chosen, and then goes silent.
     engine.peer_lost(3, 0.0)
     engine.receive(2, [Refused(accept.number, (Refusal(OWN_KEY, ballots.make_ballot(3, 3), False),))], 0.0)
-    again = prepared_next(engine)
+    again = next_prepare(engine)
     engine.receive(2, [Promised(again.number, 0, accept.accept_versions, accept.accept_registers, (), HIGH)], 0.1)
-    accept = proposals(said(engine))
+    accept = proposals(sent_messages(engine))
     register = registers.decode(accept.accept_registers[0])
-    assert (register.value, register.horizon) == (b"1", HIGH), "neither is done again"
+    assert (register.value, register.horizon) == (b"1", HIGH), "neither operation is evaluated again"
     answers = accepted(engine, accept)
     assert answers[old].status == UNKNOWN
     assert answers[new].status == operations.OK
@@ -432,9 +436,9 @@ def test_a_cluster_with_floors_keeps_serving(number: int) -> None:
 def test_a_read_whose_write_back_is_refused_by_a_floor_uses_the_proposer() -> None:
     cluster = Cluster()
     cluster.settle()
-    # Node 3 alone has it, from before there was a floor.
+    # Only node 3 has the value, which it accepted before the floor was set.
     old = ballots.initial_ballot(2) << ballots.STEP_BITS | 1
-    cluster.engine(3).receive(2, [Proposals(99, (), (), (), (KEY,), (old,), (made(b"1"),))], cluster.now)
+    cluster.engine(3).receive(2, [Proposals(99, (), (), (), (KEY,), (old,), (encoded_register(b"1"),))], cluster.now)
     cluster.end_iteration(3)
     cluster.commit(3)
     for node in cluster.nodes:

@@ -1,4 +1,4 @@
-"""Forwarding hints: after a successful request, the key's next operations are forwarded immediately."""
+"""After a forwarded request succeeds, a forwarding entry sends the key's next operations straight to the owner."""
 
 import random
 
@@ -23,17 +23,17 @@ KEYS = [key for key in (b"k%d" % number for number in range(20)) if PLACEMENT.ho
 KEY = KEYS[0]
 
 
-def asked(engine: PaxosEngine, key: bytes, now: float) -> Message:
+def submit_and_capture(engine: PaxosEngine, key: bytes, now: float) -> Message:
     """Submit an operation and return the messages sent to node 2."""
     engine.submit([Operation(operations.INCR, key, 1)], now)
     [message] = engine.take_effects().sends[2]
     return message
 
 
-def answered_relay(engine: PaxosEngine, *keys: bytes, now: float = 0.0) -> None:
+def complete_forwarding(engine: PaxosEngine, *keys: bytes, now: float = 0.0) -> None:
     """Let node 2, the owner at HELD, preempt node 1 and complete its forwarded operations."""
     for key in keys:
-        message = asked(engine, key, now)
+        message = submit_and_capture(engine, key, now)
         assert type(message) is Proposals
         version = HELD << ballots.STEP_BITS | 1
         accept = Proposals(1, (), (), (), (key,), (version,), (encode(Register()),))
@@ -55,27 +55,27 @@ def engine() -> PaxosEngine:
 
 
 def test_the_next_operation_is_forwarded_to_the_same_owner(engine: PaxosEngine) -> None:
-    answered_relay(engine, KEY)
-    relays = asked(engine, KEY, 0.001)
+    complete_forwarding(engine, KEY)
+    relays = submit_and_capture(engine, KEY, 0.001)
     assert isinstance(relays, Forwards)
     assert [(item.key, item.ballot) for item in relays.items] == [(KEY, HELD)]
-    assert type(asked(engine, KEYS[1], 0.001)) is Proposals, "that says nothing of other keys"
+    assert type(submit_and_capture(engine, KEYS[1], 0.001)) is Proposals, "other keys are not forwarded"
 
 
-def test_a_keep_forwarding_serves_once(engine: PaxosEngine) -> None:
+def test_a_forwarding_entry_is_used_once(engine: PaxosEngine) -> None:
     """Otherwise an owner that stops answering would be tried repeatedly."""
-    answered_relay(engine, KEY)
+    complete_forwarding(engine, KEY)
     engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.001)
     assert type(engine.take_effects().sends[2][0]) is Forwards
     engine.receive(2, [], 0.06)  # The owner is responsive.
     engine.tick(0.06)
     assert engine.take_effects().answers
-    assert type(asked(engine, KEY, 0.06)) is Proposals
+    assert type(submit_and_capture(engine, KEY, 0.06)) is Proposals
 
 
 def test_a_reply_after_the_timeout_changes_nothing(engine: PaxosEngine) -> None:
     """The key's state is closed by then, and may have been replaced."""
-    answered_relay(engine, KEY)
+    complete_forwarding(engine, KEY)
     engine.submit([Operation(operations.INCR, KEY, 1, deadline=0.05)], 0.001)
     [relays] = engine.take_effects().sends[2]
     assert isinstance(relays, Forwards)
@@ -88,27 +88,27 @@ def test_a_reply_after_the_timeout_changes_nothing(engine: PaxosEngine) -> None:
 
 
 @pytest.mark.parametrize(("after_s", "kind"), [(0.5, Forwards), (1.5, Proposals)])
-def test_a_hint_expires(engine: PaxosEngine, after_s: float, kind: type) -> None:
-    answered_relay(engine, KEY)
+def test_a_forwarding_entry_expires(engine: PaxosEngine, after_s: float, kind: type) -> None:
+    complete_forwarding(engine, KEY)
     now = after_s * Timing().keep_forwarding_s
     engine.receive(2, [], now)  # The owner is responsive.
-    assert type(asked(engine, KEY, now)) is kind
+    assert type(submit_and_capture(engine, KEY, now)) is kind
 
 
-def test_an_expired_hint_does_not_prevent_the_fast_path(engine: PaxosEngine) -> None:
-    answered_relay(engine, KEY)
-    assert type(asked(engine, KEY, 1.5 * Timing().keep_forwarding_s)) is Proposals
+def test_an_expired_forwarding_entry_does_not_prevent_the_fast_path(engine: PaxosEngine) -> None:
+    complete_forwarding(engine, KEY)
+    assert type(submit_and_capture(engine, KEY, 1.5 * Timing().keep_forwarding_s)) is Proposals
     assert not engine.proposer.states
     assert not engine.proposer.forwarder.forward_until
 
 
 @pytest.mark.parametrize("kind", [operations.INCR, operations.GET])
-def test_a_hint_to_an_unresponsive_owner_is_ignored(engine: PaxosEngine, kind: int) -> None:
+def test_an_unresponsive_owner_is_not_forwarded_to(engine: PaxosEngine, kind: int) -> None:
     """A read queued at the proposer is not restarted either."""
-    answered_relay(engine, KEY)
+    complete_forwarding(engine, KEY)
     now = 2 * Timing().ping_timeout_s
     engine.context.advance(now)
-    assert not engine.detector.is_unresponsive(2, False), "it was asked for nothing"
+    assert not engine.detector.is_unresponsive(2, False), "no request to the peer is outstanding"
     assert [type(message) for message in engine.take_effects().sends[2]] == [Reads]
     now *= 2
     engine.submit([], now)
@@ -119,7 +119,7 @@ def test_a_hint_to_an_unresponsive_owner_is_ignored(engine: PaxosEngine, kind: i
 
 def test_a_silent_peer_is_pinged_before_it_is_suspected(engine: PaxosEngine) -> None:
     """It may only be waiting for disks."""
-    answered_relay(engine, KEY)
+    complete_forwarding(engine, KEY)
     for now in (0.05, 0.1):
         engine.context.advance(now)
         assert not engine.detector.is_unresponsive(2, False)
@@ -132,9 +132,9 @@ def test_a_silent_peer_is_pinged_before_it_is_suspected(engine: PaxosEngine) -> 
     assert not engine.take_effects().sends
 
 
-def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engine: PaxosEngine) -> None:
+def test_an_evicted_key_is_prepared_if_its_load_times_out(engine: PaxosEngine) -> None:
     """Only the record identifies the owner."""
-    answered_relay(engine, KEY)
+    complete_forwarding(engine, KEY)
     engine.committed(engine.acceptor.store.sequence - 1, 0.0)
     engine.begin_checkpoint(0)
     engine.flushed([key for key, _ in engine.checkpoint_slice(10)])
@@ -152,9 +152,9 @@ def test_a_key_whose_record_left_memory_and_does_not_come_back_is_prepared(engin
 
 
 @pytest.mark.parametrize(("other", "kind"), [(3, Forwards), (1, Proposals)])
-def test_a_hint_follows_the_latest_promise(engine: PaxosEngine, other: int, kind: type) -> None:
-    """Unless that is this node itself, in a ballot that it has given up."""
-    answered_relay(engine, KEY)
+def test_forwarding_follows_the_latest_promise(engine: PaxosEngine, other: int, kind: type) -> None:
+    """The exception is a promise to this node's own abandoned ballot."""
+    complete_forwarding(engine, KEY)
     ballot = ballots.make_ballot(9, other)
     engine.receive(3, [Proposals(1, (KEY,), (ballot,), (0,), (), (), ())], 0.001)
     engine.take_effects()
@@ -165,10 +165,12 @@ def test_a_hint_follows_the_latest_promise(engine: PaxosEngine, other: int, kind
         assert message.items[0].ballot == ballot
 
 
-def test_hints_are_bounded_and_the_oldest_is_evicted(engine: PaxosEngine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forwarding_entries_are_bounded_and_the_oldest_is_evicted(
+    engine: PaxosEngine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(relaying, "_KEYS_MAX", 3)
-    answered_relay(engine, *KEYS[:5])
-    kinds = [type(asked(engine, key, 0.001)) for key in KEYS[:5]]
+    complete_forwarding(engine, *KEYS[:5])
+    kinds = [type(submit_and_capture(engine, key, 0.001)) for key in KEYS[:5]]
     assert kinds == [Proposals, Proposals, Forwards, Forwards, Forwards]
 
 
@@ -178,8 +180,8 @@ def test_a_slow_owner_is_replaced_unless_the_queue_is_too_large_to_forward(
 ) -> None:
     """A coordinator preempted with that much in doubt would starve."""
     engine.context.round_trip_s = 0.001
-    answered_relay(engine, KEY)
-    relays = asked(engine, KEY, 0.001)
+    complete_forwarding(engine, KEY)
+    relays = submit_and_capture(engine, KEY, 0.001)
     assert isinstance(relays, Forwards)
     engine.submit([Operation(operations.PUT, KEY, bytes(size)) for _ in range(4)], 0.002)
     engine.take_effects()

@@ -44,7 +44,7 @@ def counted(cluster: Cluster, name: str) -> list[int]:
     return [cluster.engine(number).status()["engine"][name] for number in cluster.up]
 
 
-def begun(capacity: Capacity | None = None) -> Cluster:
+def cluster_after_first_sweep(capacity: Capacity | None = None) -> Cluster:
     """A cluster whose first sweep found nothing, so the next is a minute away."""
     cluster = Cluster(sweeps=True, capacity=capacity or Capacity(tombstones=1))
     wait(cluster, 0.1)
@@ -66,14 +66,14 @@ def test_a_tombstone_unknown_to_its_home_is_collected_after_its_writer_is_replac
 
 
 def test_writers_do_not_outrun_expiry() -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     for first in range(0, 12_000, 500):
         write(cluster, range(first, first + 500), ttl_s=0.05)
     assert counted(cluster, "swept_keys")[0] > 9000
 
 
 def test_mass_expiry_is_processed_in_small_waves() -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(1000), ttl_s=1.0)
     swept = [0]
     for _ in range(100):
@@ -85,7 +85,7 @@ def test_mass_expiry_is_processed_in_small_waves() -> None:
 
 @pytest.mark.parametrize(("ttl_s", "swept"), [(None, [0, 0, 0]), (1e6, [0, 0, 0]), (2.0, [0, 1, 0])])
 def test_only_the_last_write_of_a_key_counts(ttl_s: float | None, swept: list[int]) -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(1), ttl_s=1.0)
     write(cluster, range(1), ttl_s, node=2)
     wait(cluster, 3.0)
@@ -93,7 +93,7 @@ def test_only_the_last_write_of_a_key_counts(ttl_s: float | None, swept: list[in
 
 
 def test_a_key_created_and_collected_between_checkpoints_is_never_stored() -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(100), ttl_s=0.1)
     wait(cluster, 7.0)
     assert counted(cluster, "forgotten_tombstones") == [100] * 3
@@ -103,7 +103,7 @@ def test_a_key_created_and_collected_between_checkpoints_is_never_stored() -> No
 def test_collection_rounds_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each takes a second."""
     monkeypatch.setattr("paxoskv.paxos.maintain.tombstone_gc._KEYS_MAX", 10)
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(300))
     delete(cluster, range(300))
     wait(cluster, 7.0)
@@ -111,7 +111,7 @@ def test_collection_rounds_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_frequently_rewritten_lock_keeps_its_owner() -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     for _ in range(10):
         write(cluster, range(1))
         delete(cluster, range(1))
@@ -132,7 +132,7 @@ def test_keys_that_overflow_the_timer_wheel_are_swept_without_pauses() -> None:
 
 
 def test_tombstones_wait_for_a_node_that_is_down() -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(100), ttl_s=1.0)
     cluster.crash(3)
     wait(cluster, 20.0)
@@ -171,10 +171,10 @@ def test_an_orphaned_promise_is_collected(promisers: tuple[int, ...], cache_byte
     """A first write that stops after phase 1 leaves one."""
     cluster = minutes_later(started_with_promises(100, promisers, cache_bytes))
     assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
-    assert counted(cluster, "forgotten_tombstones") == [100] * 3, "what is gone is not taken again"
+    assert counted(cluster, "forgotten_tombstones") == [100] * 3, "each key is collected only once"
 
 
-def test_a_key_that_was_written_since_its_promise_was_found_is_left_alone_though_it_was_evicted() -> None:
+def test_a_key_written_and_evicted_after_its_promise_was_found_is_not_collected() -> None:
     cluster = Cluster(sweeps=True, capacity=Capacity(tombstones=0), cache_bytes=2000)
     write(cluster, range(50))
     cluster.checkpoint(1)
@@ -197,7 +197,7 @@ def test_crossing_the_threshold_collects_all_orphaned_promises() -> None:
     assert [set(node.disk.records) for node in cluster.nodes.values()] == [{FLOOR_KEY}] * 3
 
 
-def test_no_wave_waits_for_records_that_storage_was_too_busy_to_be_asked_for() -> None:
+def test_a_wave_does_not_wait_for_loads_that_the_load_limit_prevented() -> None:
     cluster = started_with_promises(30, (1,), tombstones=0, loads=4)
     for key in cluster.nodes[1].disk.records:
         cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
@@ -211,7 +211,7 @@ def test_orphaned_promises_wait_for_an_unreachable_replica() -> None:
 
 
 @pytest.mark.parametrize(("promiser", "rest_s"), [(1, 5), (2, 15)])
-def test_a_promise_is_left_to_its_write_for_a_while(promiser: int, rest_s: float) -> None:
+def test_an_orphaned_promise_is_collected_only_after_a_grace_period(promiser: int, rest_s: float) -> None:
     cluster = started_with_promises(1, (promiser,), tombstones=0)
     wait(cluster, rest_s - 0.5)
     assert counted(cluster, "proposed_steps") == [0] * 3
@@ -219,7 +219,7 @@ def test_a_promise_is_left_to_its_write_for_a_while(promiser: int, rest_s: float
     assert counted(cluster, "proposed_steps")[promiser - 1]
 
 
-def test_promises_go_though_their_records_take_long_to_read() -> None:
+def test_orphaned_promises_are_collected_despite_slow_loads() -> None:
     cluster = started_with_promises(400, (1,), cache_bytes=2000, tombstones=0)
     for key in cluster.nodes[1].disk.records:
         cluster.engine(1).orphan_promises.found(key, ballots.make_ballot(1, 1), sweep=0)
@@ -239,7 +239,7 @@ def test_a_wave_of_orphaned_promises_waits_for_the_previous_one() -> None:
     wait(cluster, 4)
     for _ in range(100):
         cluster.tick(STEP_S)
-        cluster.exchange(1)  # Its disk works, and nothing gets to the others.
+        cluster.exchange(1)  # Node 1 commits, but its messages are lost.
     assert 0 < cluster.engine(1).context.background < 2 * 128
     assert set(minutes_later(cluster).nodes[1].disk.records) == {FLOOR_KEY}
 
@@ -261,7 +261,7 @@ def test_a_stalled_node_does_not_clean_up_promises(monkeypatch: pytest.MonkeyPat
 def test_collected_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("core.records.cache", "paxos.engine"):
         monkeypatch.setattr(f"paxoskv.{module}.NEGATIVE_MAX", 10)
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(5))
     cluster.checkpoint(1)
     write(cluster, range(5, 200), ttl_s=0.1)
@@ -271,7 +271,7 @@ def test_collected_keys_do_not_fill_the_cache(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_writers_do_not_outrun_the_expiry_of_evicted_keys() -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(2000), ttl_s=1.0)
     records = cluster.engine(1).records
     records.cache_bytes = 4096
@@ -286,8 +286,8 @@ def test_writers_do_not_outrun_the_expiry_of_evicted_keys() -> None:
     assert counted(cluster, "swept_keys")[0] > 1000
 
 
-def test_a_wave_takes_no_room_from_clients() -> None:
-    cluster = begun(Capacity(operations=50))
+def test_a_wave_does_not_use_the_clients_capacity() -> None:
+    cluster = cluster_after_first_sweep(Capacity(operations=50))
     write(cluster, range(50), ttl_s=1.0)
     cluster.engine(1).wall(5000)
     cluster.tick(2.0)
@@ -296,7 +296,7 @@ def test_a_wave_takes_no_room_from_clients() -> None:
 
 
 def test_a_key_deleted_before_its_expiry_is_not_read_again() -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(10), ttl_s=10.0)
     delete(cluster, range(10))
     cluster.engine(1).records.cache_bytes = 1
@@ -306,7 +306,7 @@ def test_a_key_deleted_before_its_expiry_is_not_read_again() -> None:
 
 
 def test_tombstones_are_not_proposed_repeatedly_to_a_disk_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(30))
     commit = cluster.commit
     monkeypatch.setattr(cluster, "commit", lambda number: number != 3 and commit(number))
@@ -320,7 +320,7 @@ def test_tombstones_are_not_proposed_repeatedly_to_a_disk_that_hangs(monkeypatch
 
 
 def test_a_checkpointed_key_does_not_reappear() -> None:
-    cluster = begun()
+    cluster = cluster_after_first_sweep()
     write(cluster, range(10))
     cluster.checkpoint(2)
     delete(cluster, range(10))

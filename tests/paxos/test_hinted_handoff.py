@@ -41,7 +41,7 @@ def repairs(cluster: Cluster) -> list[int]:
     return [len(packet.message.accept_keys) for packet in cluster.of(1, 3, Proposals)]  # type: ignore[union-attr]
 
 
-def test_hints_are_bounded_and_reads_repair_the_rest() -> None:
+def test_handoff_entries_are_bounded_and_reads_repair_the_rest() -> None:
     cluster = missed(10, capacity=Capacity(repairs=4))
     status = cluster.engine(1).handoff.status()
     assert (status["behind"], status["repairs_dropped"]) == ({"3": 4}, 6)
@@ -70,8 +70,8 @@ def test_a_coordinator_repairs_its_own_acceptor() -> None:
     assert cluster.engine(1).acceptor.store.read(keys) == cluster.engine(2).acceptor.store.read(keys)
 
 
-def test_a_repeated_hint_is_kept() -> None:
-    """It is not counted as dropped when the hint set is full."""
+def test_a_repeated_handoff_entry_is_kept() -> None:
+    """It is not counted as dropped when the handoff queue is full."""
     cluster = missed(4, capacity=Capacity(repairs=4))
     cluster.run(1, put(b"003", b"again"))
     status = cluster.engine(1).handoff.status()
@@ -106,7 +106,7 @@ def test_repair_batches_are_bounded_in_bytes() -> None:
     assert repairs(cluster) == [3]
 
 
-def test_a_replica_that_was_lost_meanwhile_gets_its_next_slice_as_soon_as_it_is_back() -> None:
+def test_a_reconnected_replica_gets_its_next_repair_batch_immediately() -> None:
     """Replies from before the disconnect will not arrive."""
     cluster = missed(800)
     cluster.restart(3)

@@ -97,7 +97,7 @@ def test_disk_speed_is_ignored_when_the_quorum_needs_the_local_vote(initial: Ini
     lag(initial, 2 * TIMING.local_first_lag_s)
     assert initial.can_skip_prepare(GROUP)
     lag(initial, 2 * TIMING.resend_s)
-    assert not initial.can_skip_prepare(GROUP)  # It hangs.
+    assert not initial.can_skip_prepare(GROUP)  # The disk hangs.
 
 
 def test_a_floor_disables_initial_ballots(initial: InitialBallots) -> None:
@@ -176,7 +176,7 @@ def test_later_writes_wait_for_the_first_local_commit() -> None:
 
 
 def test_a_key_preempted_before_the_local_commit_is_not_sent() -> None:
-    """Node 2 prepares it, and this node promises: the Accept is overtaken, and would only be refused."""
+    """This node has promised the key to node 2 meanwhile, so peers would refuse the Accept."""
     cluster = Cluster(watched=True)
     key = names(1)[0]
     lost = put(key, b"1")
@@ -195,7 +195,7 @@ def test_a_key_preempted_before_the_local_commit_is_not_sent() -> None:
 
 @pytest.mark.parametrize("before", [1, 3])
 @pytest.mark.parametrize("after", [1, 3])
-def test_a_home_whose_disk_has_lost_a_key_finds_out(before: int, after: int) -> None:
+def test_a_home_detects_that_its_disk_has_lost_a_key(before: int, after: int) -> None:
     """Otherwise it would reuse its initial ballot, and acknowledged writes would be lost."""
     key = names(1)[0]
     cluster = Cluster()

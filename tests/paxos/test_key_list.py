@@ -50,8 +50,7 @@ def test_a_load_started_before_the_filter_was_built_loses_no_vote() -> None:
 
 
 def test_serving_a_bootstrap_page_loses_no_vote() -> None:
-    """Storage was asked for a key that was known to have no record, and its answer came after the record had been
-    saved, and had left memory."""
+    """A late load of a key that had no record must not replace one that was saved and evicted meanwhile."""
     cluster = Cluster(3, capacity=Capacity(tombstones=1), timing=Timing(forget_s=0.0))
     cluster.run(1, Operation(operations.PUT, KEY, b"old", deadline=1e9))
     cluster.run(1, Operation(operations.DELETE, KEY, deadline=1e9))
@@ -59,7 +58,7 @@ def test_serving_a_bootstrap_page_loses_no_vote() -> None:
     cluster.engine(1).tombstone_gc.tick()
     cluster.end_iteration(1)
     cluster.settle(5.0)
-    # All nodes start again, since one is to be replaced. Nothing was ever saved: all is in the journal.
+    # Nodes restart for the replacement. There has been no checkpoint, so everything is in the journal.
     cluster.crash(2)
     cluster.restart(2)
     two = cluster.engine(2)
@@ -80,7 +79,7 @@ def test_serving_a_bootstrap_page_loses_no_vote() -> None:
     cluster.end_iteration(2)
     cluster.load(2)
     cluster.read(2)
-    late, cluster.nodes[2].read = cluster.nodes[2].read, {}  # The answer takes a while.
+    late, cluster.nodes[2].read = cluster.nodes[2].read, {}  # Delay the load's result.
     cluster.packets.clear()
     put = Operation(operations.PUT, KEY, b"new", deadline=1e9)
     cluster.submit(1, put)
@@ -142,7 +141,7 @@ def test_bootstrap_progresses_when_the_cache_cannot_hold_a_record() -> None:
         two.receive(3, [SyncRequest(number, following)], cluster.now)
         cluster.end_iteration(2)
         if number == 1:
-            # It was not saved when the page was asked for, and leaves memory before that is made.
+            # The record is dirty when the page is requested, and is evicted before the page is built.
             cluster.checkpoint(2)
             for _ in range(3):
                 cluster.end_iteration(2)

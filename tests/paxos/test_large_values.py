@@ -122,7 +122,7 @@ def test_a_write_is_sized_by_its_stored_record(read_last: bytes) -> None:
     assert set(statuses(cluster, asked)) == {OK}
 
 
-def test_writes_keep_their_order_though_their_record_comes_and_goes() -> None:
+def test_writes_keep_their_order_while_their_record_is_loaded_and_evicted() -> None:
     cluster = mixed()
     cluster.engine(1).records.cache_bytes = 1
     for suffix in b"abcdefgh":

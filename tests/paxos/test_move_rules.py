@@ -359,7 +359,7 @@ def test_nothing_is_purged_before_the_map_is_durable():
 
 
 @catches("M9", "paxos.propose.initial_ballots:InitialBallots.can_skip_prepare", " or context.epoch", "")
-def test_a_new_home_does_not_begin_an_existing_key_again():
+def test_a_new_home_does_not_use_an_initial_ballot_for_an_existing_key():
     cluster = MovingCluster(1)
     assert cluster.call((1,), INCR, 1).value == 1
     cluster.begin_move((1,), (2,))

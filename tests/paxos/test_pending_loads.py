@@ -21,9 +21,9 @@ VERSION = ballots.make_ballot(1, 2) << ballots.STEP_BITS | 1
 
 
 def register(value: bytes) -> bytes:
-    said = Register()
-    said.value = value
-    return encode(said)
+    contents = Register()
+    contents.value = value
+    return encode(contents)
 
 
 def record(key: bytes) -> bytes:
@@ -61,7 +61,7 @@ class Node:
                 self.loads += 1
                 self.now += 0.001
                 self.engine.loaded({key: record(key)}, self.now)
-        pytest.fail("it loads for ever")
+        pytest.fail("the loads never finish")
 
     def receive(self, *messages: Message) -> list[Message]:
         self.engine.receive(2, messages, self.now)
@@ -77,7 +77,7 @@ def versions(answers: Sequence[Message]) -> dict[int, tuple[int, ...]]:
     return {answer.number: answer.versions for answer in answers if isinstance(answer, Versions)}
 
 
-def test_reads_of_more_than_fits_into_memory_are_answered() -> None:
+def test_reads_that_exceed_the_cache_are_answered() -> None:
     """The reads must not keep evicting each other's records."""
     node = Node()
     answers = node.receive(Reads(1, tuple(KEYS[:8])), Reads(2, tuple(KEYS[4:])))
@@ -92,7 +92,7 @@ def test_a_delayed_read_includes_records_that_were_resident_on_arrival() -> None
     assert versions(node.receive(Reads(2, tuple(KEYS)))) == {2: (VERSION,) * len(KEYS)}
 
 
-def test_changes_of_more_than_fits_into_memory_are_made() -> None:
+def test_proposals_that_exceed_the_cache_are_accepted() -> None:
     node = Node()
     answers = node.receive(proposals(1, KEYS[:8]), proposals(2, KEYS[4:]))
     assert {answer.number: answer.exceptions for answer in answers if isinstance(answer, Accepted)} == {1: (), 2: ()}
@@ -100,7 +100,7 @@ def test_changes_of_more_than_fits_into_memory_are_made() -> None:
     assert not node.engine.records.awaited
 
 
-def test_fetches_of_more_than_fits_into_memory_are_answered() -> None:
+def test_fetches_that_exceed_the_cache_are_answered() -> None:
     node = Node()
     answers = node.receive(Fetches(tuple([Fetch(number, key) for number, key in enumerate(KEYS)])))
     items = [item for answer in answers if isinstance(answer, Registers) for item in answer.items]
@@ -123,7 +123,7 @@ def test_local_reads_use_late_loads_that_exceed_the_cache() -> None:
     effects = node.engine.take_effects()
     assert effects.loads == KEYS
     node.now = 1.0
-    node.engine.tick(node.now)  # The others are asked, since this disk is slow.
+    node.engine.tick(node.now)  # The local disk is slow, so the read goes to the peers.
     (read,) = [message for message in node.engine.take_effects().sends[2] if isinstance(message, Reads)]
     answered: list[Operation] = []
     for key in KEYS:
@@ -153,7 +153,7 @@ def test_keys_known_to_be_absent_are_not_loaded() -> None:
     node.engine.submit([Operation(operations.PUT, key, b"v", deadline=60.0) for key in absent], 0.0)
     node.engine.submit([Operation(operations.GET, b"another", deadline=60.0)], 0.0)
     list(node.run())
-    assert node.loads < 10, "some are taken for known"
+    assert node.loads < 10, "only the Bloom filter's false positives are loaded"
     node.receive(Reads(2, tuple(KEYS)))
     assert node.loads >= len(KEYS)
 

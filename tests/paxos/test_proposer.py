@@ -71,8 +71,10 @@ def test_a_timeout_does_not_shift_the_other_forwarded_results() -> None:
     engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
     engine.peer_up(2, 1, 0.0)
-    hasty, patient = (Operation(operations.INCR, b"k", 1, deadline=deadline) for deadline in (0.005, 9.0))
-    engine.submit([hasty, patient], 0.0)
+    short_deadline, long_deadline = (
+        Operation(operations.INCR, b"k", 1, deadline=deadline) for deadline in (0.005, 9.0)
+    )
+    engine.submit([short_deadline, long_deadline], 0.0)
     [proposals] = engine.take_effects().sends[2]
     assert isinstance(proposals, Proposals)
     engine.receive(2, [Refused(proposals.number, (Refusal(b"k", ballots.make_ballot(3, 2), False),))], 0.0)
@@ -81,10 +83,10 @@ def test_a_timeout_does_not_shift_the_other_forwarded_results() -> None:
     [relay] = relays.items
     assert len(relay.operations) == 2
     engine.tick(0.006)
-    assert [operation for operation, _ in engine.take_effects().answers] == [hasty]
+    assert [operation for operation, _ in engine.take_effects().answers] == [short_deadline]
     results = (Result(operations.OK, 1, 8, 0), Result(operations.OK, 2, 9, 0))
     engine.receive(2, [ForwardReplies((ForwardReply(relay.number, 0, 0, results),))], 0.006)
-    assert engine.take_effects().answers == [(patient, Result(operations.OK, 2, 9))]
+    assert engine.take_effects().answers == [(long_deadline, Result(operations.OK, 2, 9))]
 
 
 class Owner:
@@ -144,7 +146,7 @@ def test_a_forwarded_request_is_answered_after_the_local_operation_times_out() -
     assert holder.end(0.06) == ([], True)
 
 
-def test_a_prepare_is_sent_again_as_it_was_until_its_promise_is_known_to_be_lost() -> None:
+def test_a_prepare_is_resent_at_the_same_ballot_until_its_promise_is_known_to_be_lost() -> None:
     """Only the known version is cleared, since the local record may have changed."""
     engine = PaxosEngine(1, 1, ClusterMap.of((1, 2, 3)), random.Random(0))
     engine.loaded({b"k": None}, 0.0)
@@ -161,7 +163,7 @@ def test_a_prepare_is_sent_again_as_it_was_until_its_promise_is_known_to_be_lost
     assert (first.prepare_known, again.prepare_known) == ((version,), (0,))
     refusal = Refusal(b"k", first.prepare_ballots[0], False)
     engine.receive(2, [Refused(again.number, (refusal,))], 0.2)
-    assert not engine.take_effects().sends, "it has promised, and its disk has that not yet"
+    assert not engine.take_effects().sends, "node 2 has promised, but the promise is not durable yet"
     engine.receive(2, [Promised(again.number, 0, (0,), (None,), (refusal,), 0)], 0.2)
     [higher] = engine.take_effects().sends[2]
     assert isinstance(higher, Proposals)

@@ -19,11 +19,11 @@ def test_a_read_without_a_deadline_outlives_the_ones_it_shares_a_batch_with() ->
     cluster.settle()
     cluster.crash(2)
     cluster.crash(3)
-    hasty = Operation(operations.GET, b"k", deadline=cluster.now + 0.5)
+    short_deadline = Operation(operations.GET, b"k", deadline=cluster.now + 0.5)
     patient = Operation(operations.GET, b"k")
-    cluster.submit(1, hasty, patient)
+    cluster.submit(1, short_deadline, patient)
     cluster.settle(2)
-    result = cluster.result(hasty)
+    result = cluster.result(short_deadline)
     assert result is not None
     assert result.status == errors.Unavailable.status
     assert cluster.result(patient) is None
@@ -55,7 +55,7 @@ def version(round_: int, node: int, step: int = 1) -> int:
     return ballots.make_ballot(round_, node) << ballots.STEP_BITS | step
 
 
-def made(value: bytes) -> bytes:
+def encoded_register(value: bytes) -> bytes:
     register = registers.Register()
     register.value = value
     return registers.encode(register)
@@ -74,7 +74,7 @@ def engine() -> PaxosEngine:
     return engine
 
 
-def asked(engine: PaxosEngine) -> Reads:
+def sent_reads(engine: PaxosEngine) -> Reads:
     [reads] = engine.take_effects().sends[2]
     assert isinstance(reads, Reads)
     return reads
@@ -82,7 +82,7 @@ def asked(engine: PaxosEngine) -> Reads:
 
 def fetched(engine: PaxosEngine) -> int:
     """Let the peers report SEEN, and return the number of the fetch sent to node 2."""
-    number = asked(engine).number
+    number = sent_reads(engine).number
     engine.receive(2, [Versions(number, (SEEN,), 0)], 0.0)
     [fetches] = engine.take_effects().sends[2]
     assert isinstance(fetches, Fetches)
@@ -91,10 +91,10 @@ def fetched(engine: PaxosEngine) -> int:
 
 
 def test_fetching_a_newer_version_restarts_the_tally(engine: PaxosEngine) -> None:
-    engine.receive(2, [Registers((Fetched(fetched(engine), version(4, 3), made(b"new")),))], 0.0)
+    engine.receive(2, [Registers((Fetched(fetched(engine), version(4, 3), encoded_register(b"new")),))], 0.0)
     effects = engine.take_effects()
     assert effects.answers == []
-    # Its own acceptor is the second one.
+    # The local acceptor's vote completes the quorum.
     engine.committed(effects.sequence, 0.0)
     [(_, result)] = engine.take_effects().answers
     assert result.value == b"new"
@@ -103,11 +103,11 @@ def test_fetching_a_newer_version_restarts_the_tally(engine: PaxosEngine) -> Non
 def test_a_replica_that_has_collected_the_key_is_not_used_as_a_source(engine: PaxosEngine) -> None:
     """The version would have no register."""
     engine.receive(2, [Registers((Fetched(fetched(engine), 0, b""),))], 0.0)
-    assert asked(engine).keys == (b"k",)
+    assert sent_reads(engine).keys == (b"k",)
 
 
 def test_a_reply_for_other_keys_is_ignored(engine: PaxosEngine) -> None:
-    number = asked(engine).number
+    number = sent_reads(engine).number
     for versions in ((), (0, 0)):
         engine.receive(2, [Versions(number, versions, 0)], 0.0)
         assert engine.take_effects().answers == []
@@ -142,8 +142,8 @@ def test_three_failed_write_backs_hand_the_read_to_the_proposer(engine: PaxosEng
         assert engine.reader.counters["settled_reads"] == settled
 
 
-def test_a_source_that_is_known_to_be_gone_is_not_waited_for_however_late_it_had_answered(engine: PaxosEngine) -> None:
-    engine.receive(2, [Versions(asked(engine).number, (SEEN,), 0)], 0.35)
+def test_a_read_does_not_wait_for_a_disconnected_source_even_if_it_was_slow(engine: PaxosEngine) -> None:
+    engine.receive(2, [Versions(sent_reads(engine).number, (SEEN,), 0)], 0.35)
     assert isinstance(engine.take_effects().sends[2][0], Fetches)
     engine.peer_lost(2, 0.35)
     engine.tick(0.36)

@@ -31,7 +31,7 @@ def filled(cache_bytes: int, count: int) -> Records:
     return records
 
 
-def test_a_blob_is_read_back() -> None:
+def test_a_record_round_trips() -> None:
     record = Record(b"k")
     record.promised, record.accepted = 5, 7
     again = Record.from_blob(b"k", record.to_blob())
@@ -39,7 +39,7 @@ def test_a_blob_is_read_back() -> None:
 
 
 @pytest.mark.parametrize("blob", [b"", b"123", bytes(15), bytes(16) + b"\x05"])
-def test_a_damaged_blob_is_refused(blob: bytes) -> None:
+def test_a_damaged_record_is_refused(blob: bytes) -> None:
     with pytest.raises(ValueError, match=r"damaged|register"):
         Record.from_blob(b"k", blob)
 

@@ -137,7 +137,7 @@ def test_competing_proposers_are_linearizable_and_apply_each_write_once():
             outcomes[kind, call.finish is not None, call.token in applied] += 1
     assert outcomes["read", True, False] > 500
     assert outcomes["write", True, True] > 500
-    # Abandoned writes go both ways.
+    # Some abandoned writes take effect, and some do not.
     assert outcomes["write", False, True] > 50
     assert outcomes["write", False, False] > 50
 

@@ -15,7 +15,7 @@ u64 = st.integers(0, 2**64 - 1)
 
 
 @st.composite
-def made(draw: st.DrawFn) -> Register:
+def any_register(draw: st.DrawFn) -> Register:
     found = Register()
     found.value = draw(st.none() | st.binary(max_size=40))
     found.modified, found.horizon = draw(u64), draw(u64)
@@ -24,7 +24,7 @@ def made(draw: st.DrawFn) -> Register:
     return found
 
 
-@given(made())
+@given(any_register())
 def test_encoding_round_trips(given_register: Register) -> None:
     encoded = register.encode(given_register)
     decoded = register.decode(encoded)
@@ -41,7 +41,7 @@ def test_encoding_round_trips(given_register: Register) -> None:
 @st.composite
 def plain(draw: st.DrawFn) -> Register:
     """Generate mostly simple registers with few coordinators."""
-    found = draw(made())
+    found = draw(any_register())
     if draw(st.booleans()):
         found.horizon, found.expires_at = draw(st.sampled_from((0, 2**28 + 1))), 0
     if draw(st.booleans()):

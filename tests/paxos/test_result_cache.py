@@ -12,7 +12,7 @@ from paxoskv.paxos.messages import Evaluated, Evaluations
 from paxoskv.paxos.propose.key_state import ForwardedRequest, KeyState
 
 
-def told(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:
+def broadcast_operations(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:
     """Return which operations are broadcast when their results have these values."""
     job = ForwardedRequest(2, 1, [Operation(kind, b"k", b"v") for _ in values])
     for number, operation in enumerate(job.operations):
@@ -22,14 +22,14 @@ def told(kind: int, *values: bytes | None) -> list[tuple[int, ...]]:
     return [item.numbers for item in result_cache.evaluated(state, [job])]
 
 
-def test_large_results_are_left_out_and_keep_no_others_back() -> None:
+def test_large_results_are_omitted_and_do_not_block_others() -> None:
     large = bytes(result_cache.VALUE_BYTES_MAX * 2 // 3)
-    assert told(operations.SWAP, large, large, b"small") == [(0, 2)]
+    assert broadcast_operations(operations.SWAP, large, large, b"small") == [(0, 2)]
 
 
 def test_results_are_broadcast_for_two_puts_but_not_for_one() -> None:
-    assert told(operations.PUT, None) == []
-    assert told(operations.PUT, None, None) == [(0, 1)]
+    assert broadcast_operations(operations.PUT, None) == []
+    assert broadcast_operations(operations.PUT, None, None) == [(0, 1)]
 
 
 def test_the_latest_keys_are_kept_and_passed_on_once() -> None:

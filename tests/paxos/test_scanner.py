@@ -38,7 +38,7 @@ def scan(cluster: Cluster, number: int, prefix: bytes = b"", keys_only: bool = F
     while start is not None:
         operation = page(cluster, number, start, prefix_end(prefix), keys_only)
         found += operation.items
-        assert operation.following is None or operation.following > start, "it gets on"
+        assert operation.following is None or operation.following > start, "the cursor advances"
         start = operation.following
     return found
 
@@ -61,7 +61,7 @@ def test_a_scan_finds_every_key_with_its_prefix_in_order(checkpointed: bool) -> 
         assert all(item.value is None and item.version for item in scan(cluster, number, keys_only=True))
 
 
-def test_absent_keys_are_in_no_scan() -> None:
+def test_a_scan_omits_absent_keys() -> None:
     cluster = Cluster()
     for name in (b"a", b"b", b"c"):
         cluster.run(1, put(name))
@@ -93,7 +93,7 @@ def test_a_keys_only_scan_reads_only_record_headers() -> None:
 
 
 @pytest.mark.parametrize("checkpointed", [False, True])
-def test_a_limited_page_is_no_longer_and_no_replica_looks_further(checkpointed: bool) -> None:
+def test_a_page_limit_bounds_the_result_and_each_replicas_scan(checkpointed: bool) -> None:
     cluster = Cluster()
     cluster.scan_records = 100
     names = [b"%02d" % number for number in range(20)]
@@ -121,7 +121,7 @@ def test_a_limited_page_is_no_longer_and_no_replica_looks_further(checkpointed: 
 
 
 def test_a_limited_page_is_cut_where_replicas_have_different_keys() -> None:
-    """Each has three, and together they are more."""
+    """Each replica returns three keys, so their union exceeds the limit."""
     cluster = Cluster()
     cluster.scan_records = 100
     for name in (b"a", b"c", b"e"):
@@ -134,7 +134,7 @@ def test_a_limited_page_is_cut_where_replicas_have_different_keys() -> None:
     cluster.engine(1).receive(2, [theirs], cluster.now)
     cluster.end_iteration(1)
     cluster.settle()
-    assert [item.key for item in operation.items] == [b"a", b"c"], "b was not written after all"
+    assert [item.key for item in operation.items] == [b"a", b"c"], "b has no value"
     assert operation.following == b"d"
 
 
@@ -176,7 +176,7 @@ def test_a_scan_goes_on_without_its_nodes_own_disk() -> None:
 
 
 def test_an_equally_slow_node_waits_for_its_disk_instead_of_fetching() -> None:
-    """Under load everything takes long, and a page of gets would be more load."""
+    """Under load every node is slow, and a get for each key of the page would add load."""
     cluster = Cluster()
     cluster.scan_records = 100
     for name in (b"a", b"b", b"c"):
@@ -209,7 +209,7 @@ def test_a_scan_without_a_majority_fails_definitely_and_on_time() -> None:
     assert result.status == 18
 
 
-def test_pages_lost_on_their_way_are_asked_for_again() -> None:
+def test_lost_pages_are_requested_again() -> None:
     cluster = Cluster()
     cluster.run(1, put(b"k"))
     operation = ScanOperation(b"", None, deadline=cluster.now + 10)
@@ -330,7 +330,7 @@ def test_a_key_evicted_during_a_scan_does_not_use_the_stale_stored_record() -> N
     assert [(item.key, item.value) for item in operation.items] == [(b"k", b"new")]
 
 
-def test_a_page_that_a_former_incarnation_asked_for_is_sent_to_nobody() -> None:
+def test_a_page_requested_by_a_former_incarnation_is_not_sent() -> None:
     """The new incarnation reuses scan numbers, and would get a stale page (B9)."""
     cluster = Cluster()
     cluster.run(2, put(b"k"))
@@ -348,8 +348,8 @@ def deliver_all(cluster: Cluster, kind: type) -> None:
         cluster.deliver(packet)
 
 
-def test_a_replica_that_only_votes_drops_the_order_of_a_scan_when_its_keys_are_saved() -> None:
-    """It has no reason for a tick."""
+def test_a_replica_that_only_votes_frees_its_sorted_scan_keys_at_a_checkpoint() -> None:
+    """Such a replica requests no tick, so a timer cannot free them."""
     cluster = Cluster()
     scan(cluster, 1)
     cluster.submit(1, *[put(b"%05d" % number) for number in range(17_000)])

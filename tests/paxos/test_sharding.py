@@ -78,7 +78,7 @@ def test_a_paused_owner_does_not_stall_a_non_replica(in_mid_write):
     assert cluster.get(cluster.up, key) == b"1"
 
 
-def test_a_floor_that_the_home_does_not_know_costs_a_non_replica_no_result():
+def test_a_non_replica_gets_a_result_despite_a_floor_that_the_home_does_not_know():
     cluster = MovingCluster(6, 3)
     key = key_where(cluster.map(1), lambda _, home: home == 4)
     for node in (5, 6):
@@ -110,7 +110,7 @@ def collect(cluster, key, *nodes):
     return True
 
 
-def test_a_half_collected_tombstone_costs_a_non_replica_no_result():
+def test_a_non_replica_gets_a_result_despite_a_half_collected_tombstone():
     cluster, key = cluster_with_tombstone()
     assert collect(cluster, key, 5, 6)
     for node in (5, 6):
@@ -140,7 +140,7 @@ def test_a_tombstone_is_not_collected_between_an_owner_lookup_and_its_write():
     ("schedule", "method", "old"),
     [
         (
-            test_a_half_collected_tombstone_costs_a_non_replica_no_result,
+            test_a_non_replica_gets_a_result_despite_a_half_collected_tombstone,
             "_awaits_floor",
             "is_tombstone(record.register)",
         ),

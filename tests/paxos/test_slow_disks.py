@@ -9,7 +9,7 @@ from paxoskv.core.cluster.placement import Placement
 from paxoskv.core.operations import Operation
 
 # The home abandons its initial ballot after 15 ms. The rest allows for the test's time step.
-_SOME_S = 0.05
+_MARGIN_S = 0.05
 PLACEMENT = Placement(ClusterMap.of((1, 2, 3)))
 KEY = next(key for key in (b"k%d" % number for number in range(100)) if PLACEMENT.home(key) == 1)
 
@@ -82,7 +82,7 @@ def test_a_keys_first_write_takes_two_commits_when_disks_have_just_become_slow(c
     disks = Disks(0.0005, 0.0005, 0.0005)
     disks.become_slow(commit_s, commit_s, commit_s)
     prepares = disks.count("prepares")
-    assert disks.work({put(KEY): node}, 60.0) < 2 * commit_s + _SOME_S
+    assert disks.work({put(KEY): node}, 60.0) < 2 * commit_s + _MARGIN_S
     assert disks.count("prepares") == prepares + 1
 
 
@@ -91,7 +91,7 @@ def test_three_nodes_that_write_one_key_share_its_commits(commit_s: float) -> No
     """An owner is silent while it commits, and must not be suspected for that."""
     disks = Disks(0.0005, 0.0005, 0.0005)
     disks.become_slow(commit_s, commit_s, commit_s)
-    assert disks.work({incr(KEY): node for node in (1, 2, 3)}, 60.0) < 2 * commit_s + _SOME_S
+    assert disks.work({incr(KEY): node for node in (1, 2, 3)}, 60.0) < 2 * commit_s + _MARGIN_S
     assert disks.count("takeovers") == 0
 
 
@@ -103,7 +103,7 @@ def test_a_write_accepted_before_a_preemption_completes_with_its_commit() -> Non
     first, second = incr(KEY), incr(KEY)
     waited_s = disks.work({first: 1}, 0.05)
     disks.cluster.submit(2, second)
-    assert waited_s + disks.work({}, 1.0) < 1.0 + 2 * _SOME_S
+    assert waited_s + disks.work({}, 1.0) < 1.0 + 2 * _MARGIN_S
     assert first.done
     assert not second.done
 

@@ -20,7 +20,7 @@ class Links:
         self.megabyte_s = megabyte_s
         self.slow: dict[tuple[int, int], float] = {}
         """Overrides of `megabyte_s`, by source and target."""
-        self.way_s = 0.0
+        self.delay_s = 0.0
         """Propagation delay of every link."""
         self.far: dict[int, float] = {}
         """Extra delay to and from individual nodes."""
@@ -61,8 +61,8 @@ class Links:
                 begins = max(cluster.now, self._free_at.get(link, 0.0))
                 takes_s = len(packet.frame) / MEGABYTE * self.slow.get(link, self.megabyte_s)
                 self._free_at[link] = begins + takes_s
-                way_s = self.way_s + sum([self.far.get(node, 0.0) for node in link])
-                self._arrives[packet] = self._free_at[link] + way_s
+                delay_s = self.delay_s + sum([self.far.get(node, 0.0) for node in link])
+                self._arrives[packet] = self._free_at[link] + delay_s
             if self._arrives[packet] <= cluster.now:
                 del self._arrives[packet]
                 cluster.deliver(packet)
@@ -71,7 +71,7 @@ class Links:
                 cluster.engine(packet.target).record_peer_activity(packet.source, cluster.now)
                 cluster.end_iteration(packet.target)
 
-    def get_used_to_it(self) -> None:
+    def warm_up(self) -> None:
         """Warm up with one large and many small writes per node, then reset the counts."""
         for node in self.cluster.up:
             self.work({put(b"before %d" % node): node})
@@ -88,7 +88,7 @@ def put(key: bytes, size: int = MEGABYTE) -> Operation:
 @pytest.mark.parametrize("megabyte_s", [0.3, 0.8])
 def test_a_large_value_goes_to_each_replica_once(megabyte_s: float) -> None:
     links = Links(megabyte_s)
-    links.get_used_to_it()
+    links.warm_up()
     links.work({put(b"k"): 1})
     links.work({}, 5.0)
     assert links.sent_bytes < 2.1 * MEGABYTE
@@ -98,7 +98,7 @@ def test_a_large_value_goes_to_each_replica_once(megabyte_s: float) -> None:
 def test_two_nodes_that_write_large_values_to_one_key_make_progress(down: bool) -> None:
     """A ping queued behind the forwarded value must not cause a takeover."""
     links = Links(0.5)
-    links.get_used_to_it()
+    links.warm_up()
     links.work({put(b"k"): 1})
     if down:
         links.cluster.crash(3)
@@ -110,7 +110,7 @@ def test_two_nodes_that_write_large_values_to_one_key_make_progress(down: bool) 
 
 def test_read_repair_sends_a_large_value_once() -> None:
     links = Links(0.5)
-    links.get_used_to_it()
+    links.warm_up()
     cluster = links.cluster
     links.work({put(b"k", 1): 1})
     cluster.submit(1, put(b"k"))
@@ -142,7 +142,7 @@ def test_a_read_that_lacks_a_large_value_waits_while_that_arrives() -> None:
     assert links.sent_bytes < 1.1 * MEGABYTE
 
 
-def test_a_fetch_that_is_lost_is_not_waited_for_as_long_as_other_things_arrive() -> None:
+def test_a_lost_fetch_times_out_although_other_traffic_arrives() -> None:
     cluster = Cluster()
     cluster.submit(1, put(b"k", 1))
     cluster.exchange(1, 2)
@@ -174,9 +174,9 @@ def test_a_replica_that_has_missed_large_values_gets_each_once(commit_s: float) 
     assert links.sent_bytes < 4.1 * MEGABYTE
 
 
-def test_a_paused_owner_of_a_large_value_is_hardly_waited_for_however_slow_links_have_been() -> None:
+def test_a_paused_owner_of_a_large_value_is_replaced_quickly_even_after_slow_links() -> None:
     links = Links(1.0)
-    links.get_used_to_it()
+    links.warm_up()
     links.megabyte_s = 0.0
     cluster = links.cluster
     links.work({put(b"k", 1): 1})
@@ -207,7 +207,7 @@ def test_a_large_value_that_is_lost_on_a_busy_link_is_resent() -> None:
 
 def test_a_large_value_that_is_lost_on_quick_links_is_resent_as_soon_as_a_small_one() -> None:
     links = Links(0.005)
-    links.get_used_to_it()
+    links.warm_up()
     links.work({put(b"k", 1): 1})
     lost = put(b"k")
     links.cluster.submit(1, lost)
@@ -216,16 +216,16 @@ def test_a_large_value_that_is_lost_on_quick_links_is_resent_as_soon_as_a_small_
     assert lost.done
 
 
-def test_the_copy_of_a_lost_value_is_not_copied_while_it_is_in_transit() -> None:
+def test_a_retransmitted_value_is_not_resent_while_it_is_in_transit() -> None:
     links = Links(0.0, commit_s=0.005)
     cluster = links.cluster
     cluster.crash(3)
     links.work({put(key, 1): 1 for key in (b"before", b"k")})
     links.megabyte_s = 3.0
     links.work({put(b"before", MEGABYTE // 4): 1}, 0.02)
-    lost, on_their_way, links.sent_bytes = put(b"k"), len(cluster.packets), 0
+    lost, in_flight, links.sent_bytes = put(b"k"), len(cluster.packets), 0
     cluster.submit(1, lost)
-    del cluster.packets[on_their_way:]
+    del cluster.packets[in_flight:]
     links.work({}, 10.0)
     assert lost.done
     assert links.sent_bytes < 1.1 * MEGABYTE
@@ -296,7 +296,7 @@ def test_an_owner_keeps_its_key_where_all_links_have_become_slow() -> None:
     cluster = links.cluster
     for node in (1, 2, 3) * 10:
         links.work({put(b"k", 1): node})
-    links.way_s = 0.15
+    links.delay_s = 0.15
     writes = {put(b"k", 1): node for node in cluster.up}
     links.work(writes, _STEP_S)
     while not all(write.done for write in writes):
@@ -304,7 +304,7 @@ def test_an_owner_keeps_its_key_where_all_links_have_become_slow() -> None:
     assert takeovers(cluster) == 0
 
 
-def test_a_paused_node_does_not_consider_the_localer_backlogged() -> None:
+def test_a_paused_node_does_not_consider_its_peer_backlogged() -> None:
     cluster = Cluster()
     context = cluster.engine(1).context
     group = context.placement.replicas(b"k")
@@ -324,7 +324,7 @@ def test_a_paused_node_does_not_consider_the_localer_backlogged() -> None:
 
 
 @pytest.mark.parametrize("is_busy", [False, True], ids=["the other holder is idle", "it sends long frames, too"])
-def test_a_fetch_behind_a_large_frame_is_not_waited_for_without_end(is_busy: bool) -> None:
+def test_a_fetch_behind_a_large_frame_eventually_times_out(is_busy: bool) -> None:
     links = Links(0.0)
     cluster = links.cluster
     links.work({put(b"large %d" % node, 1): node for node in (1, 2)})
@@ -347,7 +347,7 @@ def test_a_fetch_behind_a_large_frame_is_not_waited_for_without_end(is_busy: boo
 
 
 def a_megabyte_that_node_3_lacks() -> Links:
-    """Leave node 3 without a large value, and without a hint for it."""
+    """Leave node 3 without a large value, and without a handoff entry for it."""
     links = Links(0.0)
     cluster = links.cluster
     cluster.submit(1, put(b"k"))
@@ -358,14 +358,14 @@ def a_megabyte_that_node_3_lacks() -> Links:
     return links
 
 
-def test_a_fetch_that_takes_long_is_not_given_up_for_it() -> None:
+def test_a_slow_fetch_is_not_abandoned() -> None:
     links = a_megabyte_that_node_3_lacks()
     links.megabyte_s = 5.0
     assert links.work({Operation(operations.GET, b"k", deadline=1e9): 3}) < 5.5
-    assert links.sent_bytes < 2.1 * MEGABYTE, "from both who have it, at the most"
+    assert links.sent_bytes < 2.1 * MEGABYTE, "each of the two holders sends it at most once"
 
 
-def test_a_fetch_that_takes_long_is_not_given_up_for_a_second_holder_that_says_nothing() -> None:
+def test_a_slow_fetch_is_not_abandoned_for_a_silent_second_holder() -> None:
     links = a_megabyte_that_node_3_lacks()
     cluster = links.cluster
     get = Operation(operations.GET, b"k", deadline=1e9)
@@ -379,14 +379,14 @@ def test_a_fetch_that_takes_long_is_not_given_up_for_a_second_holder_that_says_n
     assert get.done
 
 
-def test_a_replica_that_is_down_does_not_have_a_slow_one_sent_a_value_twice() -> None:
+def test_a_down_replica_does_not_cause_a_resend_to_a_slow_one() -> None:
     links = Links(0.0, nodes=5)
     links.work({put(b"k", 1): 1})
     links.cluster.crash(4)
     links.slow[1, 5], links.sent_bytes = 1.0, 0
     links.work({put(b"k"): 1})
     links.work({}, 5.0)
-    assert links.sent_bytes < 4.1 * MEGABYTE, "one for each peer"
+    assert links.sent_bytes < 4.1 * MEGABYTE, "at most one copy per peer"
 
 
 @pytest.mark.extended
@@ -402,7 +402,7 @@ def test_a_replica_behind_a_large_frame_does_not_keep_another_from_being_repaire
     links.work({}, 2.0)
     assert cluster.engine(4).acceptor.store.read([b"k"]) == cluster.engine(1).acceptor.store.read([b"k"])
     links.work({}, 30.0)
-    assert not cluster.engine(1).proposer.waiting, "batches are kept for as long as the frame takes"
+    assert not cluster.engine(1).proposer.waiting, "batches must not be kept until the slow frame arrives"
 
 
 def after_an_outage(cluster: Cluster, seconds: float, *asked: Operation) -> float:
@@ -431,7 +431,7 @@ def test_an_outage_is_not_a_round_trip_sample() -> None:
 
 
 @pytest.mark.parametrize("seconds", [0.02, 0.9], ids=["it has no chain yet", "it has been asked again"])
-def test_a_prepare_that_an_outage_has_lost_is_resent_when_that_ends(seconds: float) -> None:
+def test_a_prepare_lost_in_an_outage_is_resent_when_the_outage_ends(seconds: float) -> None:
     cluster = Cluster()
     cluster.run(2, put(b"k", 1))
     assert after_an_outage(cluster, seconds, put(b"k", 1)) < 0.05

@@ -13,7 +13,7 @@ FEW = 63
 
 
 @pytest.mark.parametrize("together", [1, 2, 20])
-def test_where_steps_run_out_a_new_ballot_is_taken_and_nothing_is_lost(
+def test_an_owner_that_runs_out_of_steps_takes_a_new_ballot_and_loses_no_write(
     monkeypatch: pytest.MonkeyPatch, together: int
 ) -> None:
     """One more step would overflow into another node's ballot."""

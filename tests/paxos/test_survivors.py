@@ -11,7 +11,7 @@ from paxoskv.core.operations import Operation
 from paxoskv.core.results import Result
 
 STEP_S = 0.00025
-CLIENTS_OF_A_NODE = 5
+CLIENTS_PER_NODE = 5
 VICTIM = 2
 ANSWERS = (operations.OK, operations.CONDITION_FAILED)
 
@@ -30,7 +30,7 @@ class Load:
         self._sent_at: dict[Packet, float] = {}
         self._rng = random.Random(seed)
         self._open: dict[Operation, tuple[int, float]] = {}
-        for node in self.running * CLIENTS_OF_A_NODE:
+        for node in self.running * CLIENTS_PER_NODE:
             self._begin(node)
 
     def _begin(self, node: int) -> None:
@@ -76,7 +76,7 @@ class Load:
                 if begins_more and node in self.running:
                     self._begin(node)
 
-    def strike(self, fault: str) -> None:
+    def inject_fault(self, fault: str) -> None:
         """Fail the victim, so that its last messages reach only some nodes."""
         cluster = self.cluster
         self.running.remove(VICTIM)
@@ -97,7 +97,7 @@ class Load:
 def survive(seed: int, nodes: int, fault: str) -> list[tuple[Operation, Result, float]]:
     load = Load(seed, nodes)
     load.run(0.02)
-    load.strike(fault)
+    load.inject_fault(fault)
     load.run(0.04)
     load.finish()
     return load.done

@@ -28,13 +28,13 @@ def version(round_: int, node: int, step: int) -> int:
     return ballots.make_ballot(round_, node) << ballots.STEP_BITS | step
 
 
-def made(value: bytes | None) -> bytes:
+def encoded_register(value: bytes | None) -> bytes:
     register = Register()
     register.value = value
     return registers.encode(register)
 
 
-GONE = version(3, 1, 2)
+TOMBSTONE_VERSION = version(3, 1, 2)
 
 
 # The acceptor.
@@ -47,7 +47,7 @@ def acceptor() -> Acceptor:
     records.complete = True
     records.get(KEY)
     acceptor = Acceptor(records)
-    acceptor.accept([KEY], [GONE], [made(None)])
+    acceptor.accept([KEY], [TOMBSTONE_VERSION], [encoded_register(None)])
     commit(acceptor)
     return acceptor
 
@@ -67,7 +67,7 @@ def _be_busy(acceptor: Acceptor) -> None:
 
 def _accept(value: bytes | None, step: int) -> Callable[[Acceptor], None]:
     def change(acceptor: Acceptor) -> None:
-        acceptor.accept([KEY], [version(3, 1, step)], [made(value)])
+        acceptor.accept([KEY], [version(3, 1, step)], [encoded_register(value)])
         commit(acceptor)
 
     return change
@@ -83,12 +83,12 @@ def test_a_tombstone_with_later_activity_is_kept(acceptor: Acceptor, change: Cal
     """An operation in progress may depend on it."""
     change(acceptor)
     before = record_of(acceptor).to_blob()
-    assert acceptor.lacking([KEY], [GONE]) == [0]
-    assert acceptor.forget([KEY], [GONE]) == []
+    assert acceptor.lacking([KEY], [TOMBSTONE_VERSION]) == [0]
+    assert acceptor.forget([KEY], [TOMBSTONE_VERSION]) == []
     assert (record_of(acceptor).to_blob(), acceptor.floor) == (before, 0)
 
 
-def test_a_value_is_no_tombstone_whatever_a_peer_says(acceptor: Acceptor) -> None:
+def test_a_live_value_is_not_collected_at_a_peers_request(acceptor: Acceptor) -> None:
     _accept(b"new", 3)(acceptor)
     assert acceptor.lacking([KEY], [version(3, 1, 3)]) == [0]
     assert acceptor.forget([KEY], [version(3, 1, 3)]) == []
@@ -99,71 +99,71 @@ def test_an_uncommitted_tombstone_is_not_confirmed() -> None:
     records.complete = True
     records.get(KEY)
     acceptor = Acceptor(records)
-    acceptor.accept([KEY], [GONE], [made(None)])
+    acceptor.accept([KEY], [TOMBSTONE_VERSION], [encoded_register(None)])
     acceptor.store.end_iteration()
-    assert acceptor.lacking([KEY], [GONE]) == [0]
-    assert acceptor.forget([KEY], [GONE]) == []
+    assert acceptor.lacking([KEY], [TOMBSTONE_VERSION]) == [0]
+    assert acceptor.forget([KEY], [TOMBSTONE_VERSION]) == []
     acceptor.store.committed(acceptor.store.sequence - 1)
-    assert acceptor.lacking([KEY], [GONE]) == []
+    assert acceptor.lacking([KEY], [TOMBSTONE_VERSION]) == []
 
 
 def test_confirming_a_tombstone_gives_up_ownership(acceptor: Acceptor) -> None:
-    """Its next Accept would come to acceptors that have dropped the key, and be in doubt."""
+    """Otherwise the owner's next Accept would reach acceptors that have dropped the key, and be in doubt."""
     record_of(acceptor).held = True
-    assert acceptor.lacking([KEY], [GONE]) == []
+    assert acceptor.lacking([KEY], [TOMBSTONE_VERSION]) == []
     assert not record_of(acceptor).held
 
 
 def test_drop_and_floor_are_one_change(acceptor: Acceptor) -> None:
     record_of(acceptor).held = True
-    assert acceptor.forget([KEY], [GONE]) == [0]
-    assert (record_of(acceptor).is_void, acceptor.floor) == (True, GONE)
+    assert acceptor.forget([KEY], [TOMBSTONE_VERSION]) == [0]
+    assert (record_of(acceptor).is_void, acceptor.floor) == (True, TOMBSTONE_VERSION)
     assert not record_of(acceptor).held
     assert acceptor.records.bytes == record_of(acceptor).cached_bytes
     # Until the commit, readers still see the tombstone and the drop is not confirmed.
-    assert acceptor.store.read([KEY])[0] == [GONE]
-    assert acceptor.lacking([KEY], [GONE]) == [0]
+    assert acceptor.store.read([KEY])[0] == [TOMBSTONE_VERSION]
+    assert acceptor.lacking([KEY], [TOMBSTONE_VERSION]) == [0]
     assert acceptor.store.floor_at(acceptor.store.durable) == 0
     commit(acceptor)
     assert acceptor.store.read([KEY])[0] == [0]
-    assert acceptor.lacking([KEY], [GONE]) == []
-    assert acceptor.store.floor_at(acceptor.store.durable) == GONE
+    assert acceptor.lacking([KEY], [TOMBSTONE_VERSION]) == []
+    assert acceptor.store.floor_at(acceptor.store.durable) == TOMBSTONE_VERSION
 
 
-def test_under_a_higher_floor_a_drop_counts_when_it_is_on_the_disk_too(acceptor: Acceptor) -> None:
+def test_a_drop_below_the_floor_is_confirmed_only_once_it_is_durable(acceptor: Acceptor) -> None:
     """A crash brings the tombstone back, and its home would have dropped its own by then."""
-    acceptor.restore_floor(GONE + 1)
-    assert acceptor.forget([KEY], [GONE]) == [0]
-    assert acceptor.lacking([KEY], [GONE]) == [0]
+    acceptor.restore_floor(TOMBSTONE_VERSION + 1)
+    assert acceptor.forget([KEY], [TOMBSTONE_VERSION]) == [0]
+    assert acceptor.lacking([KEY], [TOMBSTONE_VERSION]) == [0]
     commit(acceptor)
-    assert acceptor.lacking([KEY], [GONE]) == []
+    assert acceptor.lacking([KEY], [TOMBSTONE_VERSION]) == []
 
 
 def test_a_replica_without_the_key_confirms_only_if_its_floor_covers_it(acceptor: Acceptor) -> None:
     """Otherwise it would accept a delayed copy of the deleted value."""
     acceptor.records.get(b"other")
-    assert acceptor.lacking([b"other"], [GONE]) == [0]
-    acceptor.forget([KEY], [GONE])
-    assert acceptor.lacking([b"other"], [GONE]) == [0], "a crash would take the floor back"
+    assert acceptor.lacking([b"other"], [TOMBSTONE_VERSION]) == [0]
+    acceptor.forget([KEY], [TOMBSTONE_VERSION])
+    assert acceptor.lacking([b"other"], [TOMBSTONE_VERSION]) == [0], "the floor is not durable yet"
     commit(acceptor)
-    assert acceptor.lacking([b"other", b"other"], [GONE, GONE + 1]) == [1]
+    assert acceptor.lacking([b"other", b"other"], [TOMBSTONE_VERSION, TOMBSTONE_VERSION + 1]) == [1]
 
 
 def test_a_replica_with_an_older_value_does_not_confirm_despite_its_floor(acceptor: Acceptor) -> None:
     """That value would reappear once the others drop the tombstone."""
     for key in (b"old", b"promised"):
         acceptor.records.get(key)
-    acceptor.accept([b"old"], [version(2, 2, 1)], [made(b"old")])
+    acceptor.accept([b"old"], [version(2, 2, 1)], [encoded_register(b"old")])
     acceptor.prepare([b"promised"], [ballots.make_ballot(2, 2)], [0])
-    acceptor.forget([KEY], [GONE])
+    acceptor.forget([KEY], [TOMBSTONE_VERSION])
     commit(acceptor)
-    assert acceptor.lacking([b"old", b"promised"], [GONE, GONE]) == [0, 1]
+    assert acceptor.lacking([b"old", b"promised"], [TOMBSTONE_VERSION, TOMBSTONE_VERSION]) == [0, 1]
 
 
 def test_a_checkpoint_keeps_the_tombstone_until_its_drop_is_on_the_disk(acceptor: Acceptor) -> None:
     """A crash loses both drop and floor. Without the tombstone, old values could then reappear."""
     tombstone = record_of(acceptor).to_blob()
-    acceptor.forget([KEY], [GONE])
+    acceptor.forget([KEY], [TOMBSTONE_VERSION])
     acceptor.store.end_iteration()
     # A later record for the key is not written either.
     acceptor.prepare([KEY], [ballots.make_ballot(9, 1)], [0])
@@ -175,21 +175,21 @@ def test_a_checkpoint_keeps_the_tombstone_until_its_drop_is_on_the_disk(acceptor
 
 
 def test_replay_drops_a_stale_record_that_it_recreated() -> None:
-    """The key was written, deleted and forgotten, and a checkpoint has removed its record already. The journal begins
-    with a late copy of the first write, in a row that had something else to say."""
+    """The key was written, deleted and collected, and a checkpoint has removed its record. The journal begins with a
+    late duplicate of the first write, in a row that was journaled for other votes."""
     records = Records(1 << 20)
     records.complete = True
     records.get(KEY)
     acceptor = Acceptor(records)
-    acceptor.accept([KEY], [version(3, 1, 1)], [made(b"old")])
-    acceptor.replay_forget([KEY], [GONE])
-    assert (record_of(acceptor).is_void, acceptor.floor) == (True, GONE)
+    acceptor.accept([KEY], [version(3, 1, 1)], [encoded_register(b"old")])
+    acceptor.replay_forget([KEY], [TOMBSTONE_VERSION])
+    assert (record_of(acceptor).is_void, acceptor.floor) == (True, TOMBSTONE_VERSION)
     # A newer checkpointed record stays, even if it is only a promise.
     acceptor.prepare([KEY], [ballots.make_ballot(4, 2)], [0])
-    acceptor.replay_forget([KEY], [GONE])
+    acceptor.replay_forget([KEY], [TOMBSTONE_VERSION])
     assert record_of(acceptor).promised == ballots.make_ballot(4, 2)
-    acceptor.accept([KEY], [version(4, 2, 1)], [made(b"new")])
-    acceptor.replay_forget([KEY], [GONE])
+    acceptor.accept([KEY], [version(4, 2, 1)], [encoded_register(b"new")])
+    acceptor.replay_forget([KEY], [TOMBSTONE_VERSION])
     assert record_of(acceptor).accepted == version(4, 2, 1)
 
 
@@ -257,7 +257,7 @@ def test_a_collected_key_can_be_written_again(cluster: Cluster) -> None:
         assert ask(cluster, node, operations.INCR, 1).status == operations.OK
 
 
-def test_a_node_that_is_down_delays_it_and_nothing_else(cluster: Cluster) -> None:
+def test_a_down_node_delays_only_collection(cluster: Cluster) -> None:
     cluster.crash(3)
     forget(cluster)
     cluster.settle()
@@ -292,7 +292,7 @@ def test_collection_is_retried_after_a_crash_between_confirmation_and_drop(clust
     assert is_void(cluster) == [True] * 3
 
 
-def test_the_home_is_the_last_to_drop_it(cluster: Cluster) -> None:
+def test_the_home_drops_the_tombstone_last(cluster: Cluster) -> None:
     """Otherwise a replica that missed the request would keep it forever."""
     forget(cluster)
     drops = agree(cluster)
@@ -306,7 +306,7 @@ def test_the_home_is_the_last_to_drop_it(cluster: Cluster) -> None:
     assert is_void(cluster) == [True] * 3
 
 
-def test_a_home_that_dies_before_its_own_drop_ends_it_in_a_later_sweep(cluster: Cluster) -> None:
+def test_a_home_that_crashes_before_its_own_drop_finishes_in_a_later_sweep(cluster: Cluster) -> None:
     """A replica that has already dropped the tombstone must not count as an objection."""
     forget(cluster)
     agree(cluster)
@@ -325,7 +325,7 @@ def test_a_home_that_dies_before_its_own_drop_ends_it_in_a_later_sweep(cluster: 
     assert is_void(cluster) == [True] * 3
 
 
-def test_a_write_forwarded_by_a_stale_hint_gets_a_result(cluster: Cluster) -> None:
+def test_a_write_forwarded_to_a_former_owner_gets_a_result(cluster: Cluster) -> None:
     """Without the grace period, a write forwarded to the former owner would fall below the horizon."""
     cluster = Cluster(capacity=Capacity(tombstones=1))
     ask(cluster, 1, operations.PUT, b"1")
@@ -343,7 +343,7 @@ def test_a_write_forwarded_by_a_stale_hint_gets_a_result(cluster: Cluster) -> No
     assert {result.status for _, result in cluster.answers} == {operations.OK}
 
 
-def test_a_round_of_which_nothing_is_left_ends_at_once(cluster: Cluster) -> None:
+def test_a_round_with_no_keys_left_ends_at_once(cluster: Cluster) -> None:
     """The peers have promised the key to node 2 since confirming, so nothing is dropped."""
     forget(cluster)
     agree(cluster)
@@ -397,7 +397,7 @@ def test_only_the_home_orders_a_drop(cluster: Cluster) -> None:
 
 
 def test_the_writer_makes_sure_that_the_home_has_the_tombstone(cluster: Cluster) -> None:
-    """The home was down during the delete, and no hint remains."""
+    """The home was down during the delete, and no handoff entry remains."""
     ask(cluster, 2, operations.INCR, 1)
     cluster.crash(1)
     ask(cluster, 2, operations.DELETE)
@@ -413,7 +413,7 @@ def test_the_writer_makes_sure_that_the_home_has_the_tombstone(cluster: Cluster)
     assert is_void(cluster) == [True] * 3
 
 
-def test_tombstones_that_are_proposed_again_take_no_room_from_clients() -> None:
+def test_tombstones_that_are_proposed_again_do_not_use_the_clients_capacity() -> None:
     cluster = Cluster(capacity=Capacity(tombstones=1, operations=4))
     keys = [key for key in (b"k%d" % number for number in range(40)) if PLACEMENT.home(key) == 1]
     engine = cluster.engine(1)
@@ -499,7 +499,7 @@ def test_a_checkpoint_removes_the_record_and_saves_the_floor(cluster: Cluster) -
     assert cluster.engine(2).acceptor.floor == floor
 
 
-def test_a_tombstone_that_a_checkpoint_wrote_back_leaves_with_another_one(cluster: Cluster) -> None:
+def test_a_dropped_tombstone_that_a_checkpoint_saved_is_removed_by_the_next(cluster: Cluster) -> None:
     """The first checkpoint starts between the drop and its commit."""
     forget(cluster)
     [drop] = [packet for packet in agree(cluster) if packet.target == 2]

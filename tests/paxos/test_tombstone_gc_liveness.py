@@ -94,7 +94,7 @@ def test_repair_reaches_a_replica_whose_floor_has_risen(cluster: Cluster) -> Non
 
 
 def test_a_tombstone_that_its_home_never_had_is_collected() -> None:
-    """The home was down for all of the key's writes, and the hints were lost in a restart."""
+    """The home was down for all of the key's writes, and the handoff entries were lost in a restart."""
     cluster = Cluster(capacity=Capacity(tombstones=1), sweeps=True)
     cluster.crash(1)
     ask(cluster, 2, operations.PUT, b"old")
@@ -133,21 +133,21 @@ def test_two_readers_of_a_partly_collected_key_do_not_livelock(cluster: Cluster)
     for node, get in gets.items():
         cluster.submit(node, get)
     commits: dict[int, tuple[int, int]] = {}
-    for beat in range(5000):
+    for step in range(5000):
         for packet in list(cluster.packets):
             cluster.deliver(packet)
         for number, node in cluster.nodes.items():
             if node.disk.queued:
-                due, rows = commits.setdefault(number, (beat + 15, len(node.disk.queued)))
-                if due <= beat:
+                due, rows = commits.setdefault(number, (step + 15, len(node.disk.queued)))
+                if due <= step:
                     del commits[number]
                     for _ in range(rows):
                         cluster.commit(number)
         cluster.tick(0.0002)
-    assert all(cluster.result(get) for get in gets.values()), "for a second"
+    assert all(cluster.result(get) for get in gets.values()), "both reads finish within a virtual second"
 
 
-def test_first_writes_have_results_while_the_first_floor_comes() -> None:
+def test_first_writes_have_results_while_the_first_floor_is_set() -> None:
     """The home uses its initial ballot just before the peers get a floor."""
     cluster = Cluster(nodes=5, capacity=Capacity(tombstones=1))
     [key, *_], [new, *_] = homes(1, 5), homes(2, 5)
