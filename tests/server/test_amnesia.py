@@ -34,7 +34,7 @@ async def test_a_disk_that_was_restored_from_a_copy_is_refused(tmp_path: Path, m
             cluster.wait_ready(1)
             for number in range(200):
                 await kv.put(f"old {number}", "2")
-            # Twice as long as nodes take to tell each other how much their disks have.
+            # Keep writing until a peer has learned how far node 1's disk has advanced.
             for _ in range(10):
                 await kv.put("last", "1")
             async with paxoskv.connect(cluster.endpoints[1], discover=False) as other:

@@ -19,12 +19,12 @@ def cluster(shared_cluster: SharedCluster) -> LocalCluster:
 
 
 def through(cluster: LocalCluster, number: int, timeout: float = 10.0) -> paxoskv.Client:
-    """A client that goes to one node as long as that can be reached."""
+    """Connect a client that uses one node while it is reachable."""
     return paxoskv.connect(cluster.endpoints, prefer=number - 1, timeout=timeout)
 
 
 def only(cluster: LocalCluster, number: int, timeout: float = 10.0) -> paxoskv.Client:
-    """A client that knows one node alone."""
+    """Connect a client that knows only one node."""
     return paxoskv.connect(cluster.endpoints[number - 1], timeout=timeout, discover=False)
 
 
@@ -33,7 +33,7 @@ async def test_every_node_coordinates_every_operation(cluster: LocalCluster) -> 
         await ask_everything(one, two, three)
 
 
-async def test_a_client_begins_each_key_at_its_home_in_one_round_trip(cluster: LocalCluster) -> None:
+async def test_a_client_sends_a_new_key_to_its_home_which_skips_phase_1(cluster: LocalCluster) -> None:
     """Clients choose a key's coordinator as the nodes choose its home."""
 
     async def count(kv: paxoskv.Client, what: str) -> int:
@@ -45,7 +45,7 @@ async def test_a_client_begins_each_key_at_its_home_in_one_round_trip(cluster: L
         await asyncio.gather(*[kv.put(f"fresh/{number}", "1") for number in range(60)])
         begun = await count(kv, "initial_ballots") - before[0]
         asked = await count(kv, "prepares") - before[1]
-        # Where a disk was late, a key was asked for all the same, perhaps after it was begun.
+        # With a slow disk a key is prepared anyway, possibly after its initial ballot was tried.
         assert begun + asked >= 60
         assert begun > 0
         assert {(await kv.get(f"fresh/{number}")).value for number in range(60)} == {b"1"}
@@ -179,7 +179,7 @@ async def test_a_node_killed_under_load_recovers_and_its_peers_survive(
             await kv.put(key, value)
             acknowledged[key] = value
 
-    # In a group, a writer that fails ends the test, which would otherwise wait for its writes for ever.
+    # The task group ends the test if a writer fails. Otherwise it would wait forever for the writes.
     async with only(cluster, 1) as one, only(cluster, 2) as two, asyncio.TaskGroup() as group:
         writers = [group.create_task(write(kv, f"{i}-{j}")) for i, kv in enumerate((one, two)) for j in range(16)]
         for _ in range(3):
@@ -209,9 +209,9 @@ async def test_without_a_majority_errors_are_definite_until_something_was_sent(t
             cluster.kill(2)
             cluster.kill(3)
             with pytest.raises(paxoskv.OutcomeUnknown):
-                await kv.put("held", "2")  # Node 1 holds this key, so an Accept goes out.
+                await kv.put("held", "2")  # Node 1 owns this key, so an Accept goes out.
             with pytest.raises(paxoskv.Unavailable):
-                await kv.put("fresh", "2")  # Of this one nothing but a Prepare.
+                await kv.put("fresh", "2")  # Only a Prepare goes out for this key.
             with pytest.raises(paxoskv.Unavailable):
                 await kv.get("held")
             cluster.start(2)
@@ -249,7 +249,7 @@ async def test_a_store_ten_times_the_cache_works_and_memory_stays_bounded(tmp_pa
                 entries = await asyncio.gather(*[kv.get(f"k{i}") for i in range(start, start + 250)])
                 for number, entry in enumerate(entries, start):
                     assert entry.value == b"%08d" % number * 512
-            # What is changed and not yet written to its table comes on top of the bound; a checkpoint is on its way.
+            # Dirty records may exceed the bound until the pending checkpoint writes them.
             async with asyncio.timeout(60):
                 while any([status["cached_bytes"] > cache_bytes for status in await kv.status()]):
                     await kv.get("k0")

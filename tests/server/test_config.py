@@ -45,7 +45,7 @@ def refusal(folder: Path, text: str | bytes) -> str:
     with pytest.raises(ConfigurationError) as refused:
         config.load(path)
     message = str(refused.value)
-    assert message.startswith(str(path)), "it names the file"
+    assert message.startswith(str(path)), "the error names the file"
     assert "\n" not in message
     return message.removeprefix(str(path))
 
@@ -62,7 +62,7 @@ def test_all_settings_are_parsed(tmp_path: Path) -> None:
     assert str(second.client) == "[fe80::1]:7401"
     assert second.listen_client == Address("0.0.0.0", 7401)
     assert second.listen_peer == Address("::", 7501)
-    assert second.data == tmp_path / "node-7", "beside the file, and not wherever the process was started"
+    assert second.data == tmp_path / "node-7", "relative to the file, not to the working directory"
 
 
 def test_omitted_settings_have_defaults(tmp_path: Path) -> None:

@@ -134,7 +134,7 @@ async def test_hostile_bytes_end_their_connection_and_nothing_else(
                 await writer.drain()
             if bytewise and len(HOSTILE[what]) > 1000:
                 writer.write_eof()
-            await reader.read()  # Until the node closes it.
+            await reader.read()  # Read until the node closes the connection.
         writer.close()
         await bystander.put("after", "1")
         assert (await bystander.get("before")).value == b"1"

@@ -36,7 +36,7 @@ def stopped(cluster: LocalCluster) -> Iterator[None]:
         cluster.stop_all()
 
 
-def test_a_new_folder_gets_a_configuration_with_the_promised_ports(tmp_path: Path) -> None:
+def test_a_new_folder_gets_a_configuration_with_ports_derived_from_the_base_port(tmp_path: Path) -> None:
     found = prepare(tmp_path / "deep" / "down", 3, 9000, None)
     assert [str(node.client) for node in found.nodes.values()] == [f"127.0.0.1:900{i}" for i in (1, 2, 3)]
     assert [str(node.peer) for node in found.nodes.values()] == [f"127.0.0.1:910{i}" for i in (1, 2, 3)]
@@ -54,7 +54,7 @@ def test_the_same_folder_is_the_same_cluster(tmp_path: Path) -> None:
 
 
 def test_two_folders_are_two_clusters(tmp_path: Path) -> None:
-    """Or else nodes of one would take part in the other when ports were mixed up."""
+    """Otherwise a mix-up of ports could let a node join the wrong cluster."""
     assert prepare(tmp_path / "a", 1, 9000, None).cluster != prepare(tmp_path / "b", 1, 9000, None).cluster
 
 
@@ -90,9 +90,9 @@ def test_a_lost_data_directory_is_not_recreated(tmp_path: Path) -> None:
     for number in (1, 3):
         found.node(number).data.mkdir()
         (found.node(number).data / datafile.FILE).touch()
-    sentence = refusal(tmp_path)
-    assert "the data of node 2 is gone" in sentence
-    assert "(never a copy), or give --replace 2, which puts a new node in its place" in sentence
+    message = refusal(tmp_path)
+    assert "the data of node 2 is gone" in message
+    assert "(never a copy), or give --replace 2, which puts a new node in its place" in message
 
 
 def with_data(folder: Path, nodes: int, *numbers: int) -> config.ClusterConfig:
@@ -113,7 +113,7 @@ def test_a_new_node_takes_the_place_and_the_ports_of_one_that_is_lost(tmp_path: 
     assert after.node(4).client == before.node(2).client
     assert after.node(4).data == tmp_path / "node-4"
     assert [after.node(number) for number in (1, 3)] == [before.node(number) for number in (1, 3)]
-    # Once it has run, it can be lost, too.
+    # Once the replacement has run, it can be replaced in turn.
     (tmp_path / "node-4.log").touch()
     assert "the data of node 4 is gone" in refusal(tmp_path)
 
@@ -198,7 +198,7 @@ def test_an_impossible_replacement_changes_nothing(tmp_path: Path) -> None:
         return str(refused.value)
 
     assert "has no node 7" in objection(7)
-    assert "the data of node 2 is intact" in objection(2)  # It is node 3 whose data is lost.
+    assert "the data of node 2 is intact" in objection(2)  # Node 3 has lost its data.
     with socket.socket() as occupant:
         occupant.bind(("127.0.0.1", found.node(1).client.port))
         occupant.listen()
@@ -263,8 +263,8 @@ def test_nodes_do_not_inherit_per_node_variables(tmp_path: Path, monkeypatch: py
 
 
 @pytest.mark.extended
-def test_waiting_for_a_node_can_be_given_up_once_all_have_their_data(tmp_path: Path) -> None:
-    """A cluster stopped before would be taken for one that lost the data of a node."""
+def test_waiting_for_a_node_can_be_cancelled_once_all_nodes_have_data(tmp_path: Path) -> None:
+    """A cluster that is stopped earlier would appear to have lost a node's data."""
     cluster = LocalCluster(prepare(tmp_path, 2, free_base_port(2), None))
     with stopped(cluster):
         for number in (1, 2):

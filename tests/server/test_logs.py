@@ -14,29 +14,29 @@ from paxoskv.server.monitoring.logs import LEVELS, NodeLog
 STAMP = r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z"
 
 
-def said(capfd: pytest.CaptureFixture[str], say: Callable[[NodeLog], None], level: str = "info") -> str:
+def logged(capfd: pytest.CaptureFixture[str], emit: Callable[[NodeLog], None], level: str = "info") -> str:
     log = NodeLog(7, level)
-    say(log)
+    emit(log)
     assert log.flush(60)
     return capfd.readouterr().err
 
 
 def test_a_line_is_time_level_and_pairs(capfd: pytest.CaptureFixture[str]) -> None:
-    line = said(capfd, lambda log: log.info("peer connected", peer=3, start_s=0.12345, data="/var/lib/x"))
+    line = logged(capfd, lambda log: log.info("peer connected", peer=3, start_s=0.12345, data="/var/lib/x"))
     assert re.fullmatch(rf'{STAMP} info node=7 event="peer connected" peer=3 start_s=0\.123 data=/var/lib/x\n', line)
 
 
 def test_events_below_the_level_are_omitted(capfd: pytest.CaptureFixture[str]) -> None:
-    def say(log: NodeLog) -> None:
+    def emit(log: NodeLog) -> None:
         for level in LEVELS:
             getattr(log, level)("event")
 
-    assert [line.split()[1] for line in said(capfd, say, "warning").splitlines()] == ["warning", "error"]
+    assert [line.split()[1] for line in logged(capfd, emit, "warning").splitlines()] == ["warning", "error"]
 
 
 @pytest.mark.parametrize("text", ["two\nlines", "tab\there", 'a "quote"', "\x1b[31mred", "\u2028", "", "a=b c", "ü"])
 def test_untrusted_text_is_quoted_on_one_line(capfd: pytest.CaptureFixture[str], text: str) -> None:
-    output = said(capfd, lambda log: log.warning("client closed", reason=text, after="all"))
+    output = logged(capfd, lambda log: log.warning("client closed", reason=text, after="all"))
     assert output.count("\n") == 1
     assert len(output.splitlines()) == 1
     assert output[:-1].isprintable()
@@ -44,11 +44,11 @@ def test_untrusted_text_is_quoted_on_one_line(capfd: pytest.CaptureFixture[str],
 
 
 def test_long_values_are_truncated(capfd: pytest.CaptureFixture[str]) -> None:
-    assert len(said(capfd, lambda log: log.warning("client closed", reason="x" * 3_000_000))) < 1200
+    assert len(logged(capfd, lambda log: log.warning("client closed", reason="x" * 3_000_000))) < 1200
 
 
 def test_a_traceback_keeps_its_line_breaks(capfd: pytest.CaptureFixture[str]) -> None:
-    output = said(capfd, lambda log: log.traceback(ValueError("how it came")))
+    output = logged(capfd, lambda log: log.traceback(ValueError("how it came")))
     assert output.endswith("ValueError: how it came\n")
 
 

@@ -53,7 +53,7 @@ def test_an_unpinned_voter_keeps_its_members_and_plans_a_move_to_the_file():
     assert [member.id for member in move_plan.from_file(found, file, {5: "disk"}, found.ids).members] == [1, 2, 3, 5]
 
 
-def test_a_raised_epoch_with_new_addresses_needs_no_move():
+def test_a_raised_file_epoch_with_new_addresses_needs_no_move():
     assert move_plan.from_file(SHARDED, file_of(1, 2, 3, 4, epoch=2, port=7), {}, SHARDED.ids) is None
 
 

@@ -57,7 +57,8 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
     await storage.remember(lambda membership: membership.joined(True))
     options = config.Options()
     engine = MODES["paxos"].build(loaded, 1, options, storage)
-    made = Node(loaded, 1, options, storage, engine, MODES["paxos"].codec, NodeLog(91, "info"))  # Of nobody else.
+    # The log has an id that no other test uses.
+    made = Node(loaded, 1, options, storage, engine, MODES["paxos"].codec, NodeLog(91, "info"))
     await made.recover()
     yield made
     await made.stop()
@@ -80,17 +81,17 @@ async def test_a_process_pause_is_not_reported_as_a_hung_disk(node: Node, monkey
     monkeypatch.setattr(monitor, "_INTERVAL_S", 0.02)
     changing_s = 5.0
     monkeypatch.setattr(SqliteStorage, "changing_s", property(lambda _: changing_s))
-    said: list[str] = []
-    monkeypatch.setattr(node.monitor, "_log_disk", lambda _, now: said.append(now))
+    logged: list[str] = []
+    monkeypatch.setattr(node.monitor, "_log_disk", lambda _, now: logged.append(now))
     node.context.spawn(node.monitor.run())
     await turns()
     time.sleep(0.1)  # noqa: ASYNC251  # The process is paused.
     for _ in range(3):
         await asyncio.sleep(0)
-    assert not said
-    while not said:  # noqa: ASYNC110
+    assert not logged
+    while not logged:  # noqa: ASYNC110
         await asyncio.sleep(0.001)
-    assert said == [HANGS], "it does hang"
+    assert logged == [HANGS], "a real hang is still reported"
 
 
 @pytest.mark.interpreted
@@ -154,7 +155,7 @@ async def test_a_commit_that_completes_before_start_is_processed(node: Node) -> 
     while not node._storage.boundary():  # noqa: ASYNC110
         await asyncio.sleep(0.001)
     await turns()
-    assert node.peers.links[2].dropped_frames == 1, "the acknowledgement"
+    assert node.peers.links[2].dropped_frames == 1, "the acknowledgement was sent to the unconnected link"
 
 
 @pytest.mark.interpreted
@@ -177,7 +178,7 @@ async def test_peer_messages_are_ignored_after_stop(node: Node) -> None:
     node.start()
     node.driver.receive(2, [a_write(1)])
     await turns()
-    assert storage.boundary() or storage.changing_s, "it is journaled"
+    assert storage.boundary() or storage.changing_s, "the write is journaled"
     await node.stop()
     node.driver.receive(2, [a_write(2)])
     await storage.close()
@@ -286,21 +287,21 @@ def test_a_lagging_checkpoint_writes_larger_slices() -> None:
     normal = slice_limits(0, 8 << 20, False)
     assert slice_limits(16 << 20, 8 << 20, False) == normal
     behind = slice_limits((16 << 20) + 1, 8 << 20, False)
-    assert slice_limits(0, 8 << 20, True) == behind, "or memory comes to four times its bound"
+    assert slice_limits(0, 8 << 20, True) == behind, "otherwise memory grows to four times its bound"
     assert all(more > 4 * usual for usual, more in zip(normal, behind, strict=True))
 
 
-class Line(asyncio.Transport):
+class FakeTransport(asyncio.Transport):
     """A transport whose reader is controlled by the test."""
 
     def __init__(self, connection: socket.socket) -> None:
         super().__init__({"socket": connection})
         self.written: list[bytes] = []
         self.unread_bytes = 0
-        self.taken_at_each_look = 0
-        """How much is taken whenever somebody looks at what is left."""
-        self.is_read = True
-        """Whether the node reads what comes from there."""
+        self.bytes_read_per_poll = 0
+        """Bytes that the reader consumes at each call of `get_write_buffer_size`."""
+        self.is_receiving = True
+        """Whether the node is reading from this transport."""
         self.is_aborted = False
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
@@ -308,17 +309,17 @@ class Line(asyncio.Transport):
         self.unread_bytes += len(data)
 
     def get_write_buffer_size(self) -> int:
-        self.unread_bytes = max(self.unread_bytes - self.taken_at_each_look, 0)
+        self.unread_bytes = max(self.unread_bytes - self.bytes_read_per_poll, 0)
         return self.unread_bytes
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         pass
 
     def pause_reading(self) -> None:
-        self.is_read = False
+        self.is_receiving = False
 
     def resume_reading(self) -> None:
-        self.is_read = True
+        self.is_receiving = True
 
     def is_closing(self) -> bool:
         return self.is_aborted
@@ -331,29 +332,29 @@ class Line(asyncio.Transport):
 
 
 @pytest.fixture
-def line() -> Iterator[Line]:
+def transport() -> Iterator[FakeTransport]:
     with socket.socket() as connection:
-        yield Line(connection)
+        yield FakeTransport(connection)
 
 
-def link_on(node: Node, line: Line) -> PeerLink:
+def link_on(node: Node, transport: FakeTransport) -> PeerLink:
     """Return the link to node 2, connected to a fake transport."""
     link = node.peers.links[2]
     outgoing = node.peers.links[2]._new_connection()
-    outgoing.connection_made(line)
+    outgoing.connection_made(transport)
     link._connection = outgoing
-    line.written.clear()
-    line.unread_bytes = 0
+    transport.written.clear()
+    transport.unread_bytes = 0
     return link
 
 
-async def test_the_connection_to_a_peer_ends_with_its_incarnation(node: Node, line: Line) -> None:
+async def test_the_connection_to_a_peer_ends_with_its_incarnation(node: Node, transport: FakeTransport) -> None:
     hello = replace(node.peers.hello(), node=2, storage_uuid="another")
-    link_on(node, line)._connected(hello)
+    link_on(node, transport)._connected(hello)
     node.peers.on_accepted(hello)
-    assert not line.is_aborted
+    assert not transport.is_aborted
     node.peers.on_accepted(replace(hello, incarnation=hello.incarnation + 1))
-    assert line.is_aborted
+    assert transport.is_aborted
 
 
 @pytest.mark.interpreted
@@ -372,61 +373,63 @@ async def test_a_restarted_peer_is_redialed_immediately(node: Node, monkeypatch:
     assert [attempt.cancelled() for attempt in attempts] == [True, False]
 
 
-async def test_reconnecting_does_not_mark_a_silent_peer_as_up(node: Node, line: Line) -> None:
+async def test_reconnecting_does_not_mark_a_silent_peer_as_up(node: Node, transport: FakeTransport) -> None:
     """A firewall may block only the incoming direction."""
     engine = node.driver.engine
     assert isinstance(engine, PaxosEngine)
     hello = replace(node.peers.hello(), node=2, storage_uuid="another")
-    link = link_on(node, line)
+    link = link_on(node, transport)
     link._connected(hello)
     assert 2 in engine.context.up
-    while not line.is_aborted:
+    while not transport.is_aborted:
         link.check_liveness()
     link._connected(hello)
     assert (link.state, engine.context.up) == ("silent", set())
     incoming = node.peers.listener.accept()
-    incoming.connection_made(line)
+    incoming.connection_made(transport)
     incoming.data_received(peer_wire.pack_hello(hello))
     assert (link.state, engine.context.up) == ("up", {2})
 
 
 @pytest.mark.interpreted
 async def test_frames_to_a_stalled_peer_are_dropped_after_a_timeout(
-    node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
+    node: Node, transport: FakeTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = 100.0
     monkeypatch.setattr(node.context, "now", lambda: now)
-    link = link_on(node, line)
+    link = link_on(node, transport)
     outgoing = link._connection
     assert outgoing is not None
     outgoing.pause_writing()
     now += 0.9 * peer_link._BLOCKED_S_MAX
     link.send([a_write(1)])
-    assert (len(line.written), link.dropped_frames) == (1, 0)
+    assert (len(transport.written), link.dropped_frames) == (1, 0)
     now += 0.2 * peer_link._BLOCKED_S_MAX
     link.send([a_write(2)])
-    assert (len(line.written), link.dropped_frames) == (1, 1)
+    assert (len(transport.written), link.dropped_frames) == (1, 1)
     outgoing.resume_writing()
     link.send([a_write(3)])
-    assert (len(line.written), link.dropped_frames) == (2, 1)
+    assert (len(transport.written), link.dropped_frames) == (2, 1)
     link._connection = None
 
 
 @pytest.mark.interpreted
-async def test_a_peer_on_a_slow_link_gets_everything(node: Node, line: Line, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_peer_on_a_slow_link_gets_everything(
+    node: Node, transport: FakeTransport, monkeypatch: pytest.MonkeyPatch
+) -> None:
     now = 100.0
     monkeypatch.setattr(node.context, "now", lambda: now)
-    link = link_on(node, line)
+    link = link_on(node, transport)
     outgoing = link._connection
     assert outgoing is not None
     link.send([a_write(0)])
     outgoing.pause_writing()
-    line.taken_at_each_look = 1
+    transport.bytes_read_per_poll = 1
     for number in range(20):
         now += 0.9 * peer_link._BLOCKED_S_MAX
         link.send([a_write(number)])
     assert link.dropped_frames == 0
-    line.taken_at_each_look = 0
+    transport.bytes_read_per_poll = 0
     for number in range(3):
         now += 0.9 * peer_link._BLOCKED_S_MAX
         link.send([a_write(number)])
@@ -437,59 +440,61 @@ async def test_a_peer_on_a_slow_link_gets_everything(node: Node, line: Line, mon
 @pytest.mark.interpreted
 @pytest.mark.parametrize("other_keeps_up", [True, False])
 async def test_large_proposals_skip_a_lagging_peer_while_a_majority_keeps_up(
-    node: Node, line: Line, monkeypatch: pytest.MonkeyPatch, other_keeps_up: bool
+    node: Node, transport: FakeTransport, monkeypatch: pytest.MonkeyPatch, other_keeps_up: bool
 ) -> None:
     now = 100.0
     monkeypatch.setattr(node.context, "now", lambda: now)
-    link = link_on(node, line)
+    link = link_on(node, transport)
     assert link._connection is not None
     with socket.socket() as connection:
         other = node.peers.links[3]
         if other_keeps_up:
             other._connection = node.peers.links[2]._new_connection()
-            other._connection.connection_made(Line(connection))
+            other._connection.connection_made(FakeTransport(connection))
         large = a_write(1)
         large.accept_registers = (large.accept_registers[0] + bytes(100_000),)
         link.send([large])
         link._connection.pause_writing()
-        line.taken_at_each_look = 1000  # Of 100,000, in a tenth of a second.
+        transport.bytes_read_per_poll = 1000  # The peer reads 1,000 of 100,000 bytes in 0.1 s.
         now += 0.1
-        written = len(line.written)
+        written = len(transport.written)
         link.send([large, a_write(2)])
         link.send([large])
-        assert [len(frame) < 1000 for frame in line.written[written:]] == ([True] if other_keeps_up else [False] * 2)
+        assert [len(frame) < 1000 for frame in transport.written[written:]] == (
+            [True] if other_keeps_up else [False] * 2
+        )
         assert link.dropped_frames == (2 if other_keeps_up else 0)
-        # What it has asked for, it waits for.
+        # A reply to the peer's own request is still sent, because the peer waits for it.
         link.send([Registers((Fetched(1, 1, large.accept_registers[0]),))])
-        assert len(line.written[-1]) > 100_000
+        assert len(transport.written[-1]) > 100_000
         assert link.dropped_frames == (2 if other_keeps_up else 0)
         other._connection = link._connection = None
 
 
 @pytest.mark.interpreted
 async def test_frames_are_dropped_when_the_peer_queue_is_full(
-    node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
+    node: Node, transport: FakeTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node.context, "now", lambda: 100.0)
-    link = link_on(node, line)
+    link = link_on(node, transport)
     outgoing = link._connection
     assert outgoing is not None
     outgoing.pause_writing()
-    line.unread_bytes = peer_link._QUEUE_BYTES_MAX
+    transport.unread_bytes = peer_link._QUEUE_BYTES_MAX
     link.send([a_write(1)])
-    assert (len(line.written), link.dropped_frames) == (1, 0)
+    assert (len(transport.written), link.dropped_frames) == (1, 0)
     link.send([a_write(2)])
-    assert (len(line.written), link.dropped_frames) == (1, 1)
-    # Much that is read is no reason.
+    assert (len(transport.written), link.dropped_frames) == (1, 1)
+    # A long queue causes no drops while the peer is reading.
     outgoing.resume_writing()
     link.send([a_write(3)])
-    assert (len(line.written), link.dropped_frames) == (2, 1)
+    assert (len(transport.written), link.dropped_frames) == (2, 1)
     link._connection = None
 
 
-def client_on(node: Node, line: Line) -> ClientConnection:
+def client_on(node: Node, transport: FakeTransport) -> ClientConnection:
     client = node.clients.open_native()
-    client.connection_made(line)
+    client.connection_made(transport)
     return client
 
 
@@ -499,15 +504,17 @@ def answer(client: ClientConnection, size: int) -> None:
 
 
 @pytest.mark.interpreted
-async def test_the_engine_learns_the_output_backlog(node: Node, line: Line, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_engine_learns_the_output_backlog(
+    node: Node, transport: FakeTransport, monkeypatch: pytest.MonkeyPatch
+) -> None:
     told: list[int] = []
     monkeypatch.setattr(PaxosEngine, "set_output_backlog", lambda _, value_bytes: told.append(value_bytes))
-    client = client_on(node, line)
+    client = client_on(node, transport)
     answer(client, 100_000)
     client.pause_writing()
     node.driver.submit(())
     await turns()
-    assert set(told) == {line.unread_bytes}
+    assert set(told) == {transport.unread_bytes}
     told.clear()
     client.resume_writing()
     node.driver.submit(())
@@ -517,45 +524,47 @@ async def test_the_engine_learns_the_output_backlog(node: Node, line: Line, monk
 
 @pytest.mark.interpreted
 async def test_the_output_backlog_of_a_stalled_client_is_bounded(
-    node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
+    node: Node, transport: FakeTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_connection, "_BACKLOG_BYTES_MAX", 10_000)
-    client = client_on(node, line)
+    client = client_on(node, transport)
     answer(client, 20_000)
-    assert not line.is_aborted, "it may be reading"
-    line.unread_bytes = 0
+    assert not transport.is_aborted, "the client may still be reading"
+    transport.unread_bytes = 0
     client.pause_writing()
     answer(client, 9_000)
-    assert not line.is_aborted
+    assert not transport.is_aborted
     answer(client, 1_000)
-    assert line.is_aborted
+    assert transport.is_aborted
     client.connection_lost(None)
 
 
 @pytest.mark.interpreted
 async def test_a_stalled_client_is_paused_and_then_closed(
-    node: Node, line: Line, monkeypatch: pytest.MonkeyPatch
+    node: Node, transport: FakeTransport, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_connection, "BACKLOG_S_MAX", 0.0)
-    client = client_on(node, line)
+    client = client_on(node, transport)
     answer(client, 1000)
     client.pause_writing()
-    assert not line.is_read
+    assert not transport.is_receiving
     client.resume_writing()
-    assert line.is_read
+    assert transport.is_receiving
     await turns(100)
-    assert not line.is_aborted, "it has caught up in time"
+    assert not transport.is_aborted, "the client caught up in time"
     client.pause_writing()
     await turns(100)
-    assert line.is_aborted
+    assert transport.is_aborted
     client.connection_lost(None)
 
 
 @pytest.mark.interpreted
 @pytest.mark.parametrize("why", ["the rest does not come", "it trickles", "the node does not read", "it has come"])
-async def test_an_unfinished_frame_times_out(node: Node, line: Line, monkeypatch: pytest.MonkeyPatch, why: str) -> None:
+async def test_an_unfinished_frame_times_out(
+    node: Node, transport: FakeTransport, monkeypatch: pytest.MonkeyPatch, why: str
+) -> None:
     monkeypatch.setattr(client_connection, "STALL_CHECK_S", 0.0)
-    client = client_on(node, line)
+    client = client_on(node, transport)
     frame = framing.pack((wire.FAULT, 1, "x" * 100, None))
     client.data_received(frame[:5])
     if why == "the node does not read":
@@ -566,68 +575,70 @@ async def test_an_unfinished_frame_times_out(node: Node, line: Line, monkeypatch
         if why == "it trickles":
             client.data_received(frame[at : at + 1])
         await asyncio.sleep(0)
-    assert line.is_aborted is (why == "the rest does not come")
+    assert transport.is_aborted is (why == "the rest does not come")
     client.connection_lost(None)
 
 
 async def test_the_stalled_client_with_the_largest_backlog_is_evicted_first() -> None:
     watched: set[OutputBacklog] = set()
     with socket.socket() as connection:
-        reading, most, little = lines = [Line(connection) for _ in range(3)]
-    for line, size in zip(lines, (3000, 2000, 1000), strict=True):
-        unread = OutputBacklog(line, 1e9, line.abort, watched)
-        unread.written_bytes = line.unread_bytes = size
+        reading, most, little = transports = [FakeTransport(connection) for _ in range(3)]
+    for transport, size in zip(transports, (3000, 2000, 1000), strict=True):
+        unread = OutputBacklog(transport, 1e9, transport.abort, watched)
+        unread.written_bytes = transport.unread_bytes = size
         unread.watch()
-    reading.taken_at_each_look = 1
-    assert [make_room(watched, 9000, False) for _ in range(6)] == [0, 0, 0, 0, 0, 0], "it has refused nobody"
+    reading.bytes_read_per_poll = 1
+    assert [make_room(watched, 9000, False) for _ in range(6)] == [0, 0, 0, 0, 0, 0], "no request has been refused yet"
     assert [make_room(watched, 9000, True) for _ in range(2)] == [1, 0]
     assert (reading.is_aborted, most.is_aborted, little.is_aborted) == (False, True, False)
     for unread in list(watched):
         unread.unwatch()
 
 
-async def test_a_client_that_starves_others_of_reply_space_is_evicted(node: Node, line: Line) -> None:
-    unread = OutputBacklog(line, 1e9, line.abort, node.driver.backlogs)
-    unread.written_bytes = line.unread_bytes = node.context.options.capacity.answer_bytes - 1
+async def test_a_client_that_starves_others_of_reply_space_is_evicted(node: Node, transport: FakeTransport) -> None:
+    unread = OutputBacklog(transport, 1e9, transport.abort, node.driver.backlogs)
+    unread.written_bytes = transport.unread_bytes = node.context.options.capacity.answer_bytes - 1
     unread.watch()
     engine = node.driver.engine
     assert isinstance(engine, PaxosEngine)
     for _ in range(10):
         engine.context.overloaded += 1
         node.monitor._evict_slow_clients()
-    assert not line.is_aborted, "too many operations are not its doing"
-    engine.set_output_backlog(line.unread_bytes)
+    assert not transport.is_aborted, "this client did not cause the operation overload"
+    engine.set_output_backlog(transport.unread_bytes)
     for _ in range(2):
         engine.context.answer(operations.Operation(operations.GET, b"k"), Result(operations.OK, bytes(1 << 20), 1))
     node.monitor._evict_slow_clients()
-    assert line.is_aborted
+    assert transport.is_aborted
 
 
 async def test_a_paused_client_with_a_small_backlog_is_not_evicted() -> None:
     watched: set[OutputBacklog] = set()
     with socket.socket() as connection:
-        reading, pausing = Line(connection), Line(connection)
-    for line, size in ((reading, 9000), (pausing, 300)):
-        unread = OutputBacklog(line, 1e9, line.abort, watched)
-        unread.written_bytes = line.unread_bytes = size
+        reading, pausing = FakeTransport(connection), FakeTransport(connection)
+    for transport, size in ((reading, 9000), (pausing, 300)):
+        unread = OutputBacklog(transport, 1e9, transport.abort, watched)
+        unread.written_bytes = transport.unread_bytes = size
         unread.watch()
-    reading.taken_at_each_look = 1
+    reading.bytes_read_per_poll = 1
     assert not any([make_room(watched, 8000, True) for _ in range(10)])
     for unread in list(watched):
         unread.unwatch()
 
 
-async def test_the_stall_timeout_starts_at_the_last_byte_read(line: Line, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_stall_timeout_starts_at_the_last_byte_read(
+    transport: FakeTransport, monkeypatch: pytest.MonkeyPatch
+) -> None:
     timers: list[tuple[float, Callable[[], None]]] = []
     monkeypatch.setattr(
         asyncio.get_running_loop(), "call_later", lambda delay, *call: timers.append((delay, partial(*call)))
     )
-    unread = OutputBacklog(line, 30.0, line.abort, set())
-    unread.written_bytes = line.unread_bytes = 100_000
+    unread = OutputBacklog(transport, 30.0, transport.abort, set())
+    unread.written_bytes = transport.unread_bytes = 100_000
     unread.watch()
-    line.unread_bytes -= 1
+    transport.unread_bytes -= 1
     waited_s = 0.0
-    while not line.is_aborted:
+    while not transport.is_aborted:
         delay_s, call = timers.pop()
         waited_s += delay_s
         call()
@@ -646,29 +657,29 @@ async def test_a_reader_below_the_wakeup_threshold_is_not_considered_stalled() -
         unread = OutputBacklog(transport, 1e9, transport.abort, set())
         unread.written_bytes = 16 << 20
         transport.write(bytes(unread.written_bytes))
-        looks = []
-        # The loop does not go round, so the transport is never asked for more.
+        checks = []
+        # The event loop does not run here, so the transport never refills the socket.
         for _ in range(10):
             wanted = 32 * 1024
             while wanted:
                 wanted -= len(client.recv(wanted))
-            looks.append(unread.sample_idle())
+            checks.append(unread.sample_idle())
         transport.abort()
         await turns()
-    assert not any(looks)
+    assert not any(checks)
 
 
-async def test_a_slow_client_stays_connected_while_it_makes_progress(line: Line) -> None:
+async def test_a_slow_client_stays_connected_while_it_makes_progress(transport: FakeTransport) -> None:
     given_up: list[bool] = []
-    unread = OutputBacklog(line, 0.0, lambda: given_up.append(True), set())
+    unread = OutputBacklog(transport, 0.0, lambda: given_up.append(True), set())
     unread.written_bytes += 100_000
-    line.write(bytes(100_000))
-    line.taken_at_each_look = 1
+    transport.write(bytes(100_000))
+    transport.bytes_read_per_poll = 1
     unread.watch()
     await turns(100)
-    line.taken_at_each_look = 0
+    transport.bytes_read_per_poll = 0
     for _ in range(100):
-        # As much comes on top as it has taken.
+        # New output matches what the client reads, so the backlog stays constant.
         unread.written_bytes += 1
         await asyncio.sleep(0)
     assert not given_up
@@ -696,9 +707,9 @@ async def test_loads_are_batched_while_storage_is_busy(node: Node, monkeypatch: 
     assert sorted(asked[1:]) == [[b"b"], [b"c", b"d"]]
 
 
-async def test_a_peer_is_suspected_after_consecutive_silent_checks(node: Node, line: Line) -> None:
+async def test_a_peer_is_suspected_after_consecutive_silent_checks(node: Node, transport: FakeTransport) -> None:
     link = node.peers.links[2]
-    link_on(node, line)
+    link_on(node, transport)
     node.peers.registry.incarnations[2] = 1
     node.peers.on_reachable(2)
     reachable = node.driver.engine.context.up  # type: ignore[attr-defined]
@@ -714,9 +725,9 @@ async def test_a_peer_is_suspected_after_consecutive_silent_checks(node: Node, l
     assert (link.state, reachable) == ("up", {2})
 
 
-@pytest.mark.parametrize(("says", "looks"), [(None, 15), (False, 4), (True, None)])
+@pytest.mark.parametrize(("hears_us", "checks"), [(None, 15), (False, 4), (True, None)])
 async def test_a_link_reconnects_after_silence_in_either_direction(
-    node: Node, says: bool | None, looks: int | None
+    node: Node, hears_us: bool | None, checks: int | None
 ) -> None:
     """A stuck proxy may accept data without forwarding it."""
     link = node.peers.links[2]
@@ -725,16 +736,16 @@ async def test_a_link_reconnects_after_silence_in_either_direction(
         transport, link._connection = await loop.create_connection(
             lambda: node.peers.links[2]._new_connection(), *server.getsockname()
         )
-        link.record_heartbeat(False)  # As who was paused reads.
+        link.record_heartbeat(False)  # A node that resumes from a pause reads a stale heartbeat first.
         link.record_heartbeat(True)
         given_up_at = None
-        for look in range(1, 30):
-            if says is not None:
+        for check in range(1, 30):
+            if hears_us is not None:
                 link.record_activity()
-                link.record_heartbeat(says)
+                link.record_heartbeat(hears_us)
             link.check_liveness()
             if transport.is_closing():
-                given_up_at = look
+                given_up_at = check
                 break
         transport.abort()
-    assert given_up_at == looks
+    assert given_up_at == checks

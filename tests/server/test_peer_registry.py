@@ -30,7 +30,7 @@ def known() -> PeerRegistry:
 def test_a_cluster_forms_once_all_founders_are_connected(known: PeerRegistry) -> None:
     meet(known, hello(2))
     assert known.unmet == [3]
-    # What was copied from a new cluster is nothing, and to wait is better: keys have homes then.
+    # A new cluster has nothing to copy. Waiting for all founders is better, because it keeps initial ballots enabled.
     assert not known.may_vote(caught_up=True, uptime_s=9)
     meet(known, hello(3))
     assert known.is_new_cluster
@@ -47,16 +47,18 @@ def test_a_node_that_enters_a_changed_cluster_must_copy_data(known: PeerRegistry
 def test_a_founder_vouches_for_a_disk_when_a_peer_is_unreachable(known: PeerRegistry) -> None:
     meet(known, hello(2))
     assert known.record_heartbeat(2, 5, votes=True, founder=False)
-    assert not known.may_vote(caught_up=False, uptime_s=1e9), "it may never have met the disk before this one"
+    assert not known.may_vote(caught_up=False, uptime_s=1e9), (
+        "a non-founder may never have seen this node's previous disk"
+    )
     assert not known.record_heartbeat(2, 6, votes=True, founder=True)
-    # It has met node 3 by now, and this node will in a moment, however long it has waited for the cluster to begin.
+    # The founder has met node 3, so this node probably will soon. The wait for that starts now, whatever the uptime.
     assert not known.may_vote(caught_up=False, uptime_s=100)
     assert not known.may_vote(caught_up=False, uptime_s=101)
     assert known.may_vote(caught_up=False, uptime_s=103)
 
 
 @pytest.mark.parametrize(
-    ("later", "sentence"),
+    ("later", "message"),
     [
         (
             {"incarnation": 2, "process_nonce": 7, "commits": 4},
@@ -70,12 +72,12 @@ def test_a_founder_vouches_for_a_disk_when_a_peer_is_unreachable(known: PeerRegi
     ],
     ids=["restored", "started twice", "new"],
 )
-def test_another_disk_or_an_older_copy_is_refused(known: PeerRegistry, later: dict[str, object], sentence: str) -> None:
+def test_another_disk_or_an_older_copy_is_refused(known: PeerRegistry, later: dict[str, object], message: str) -> None:
     meet(known, hello(2))
     known.record_heartbeat(2, 5, votes=True, founder=True)
     known.check(hello(2))  # The same process connects again.
     known.check(hello(2, incarnation=2, process_nonce=7, commits=5))
-    with pytest.raises(ProtocolError, match=sentence):
+    with pytest.raises(ProtocolError, match=message):
         known.check(hello(2, **later))
 
 

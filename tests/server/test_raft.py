@@ -24,7 +24,7 @@ def cluster(shared_cluster: SharedCluster) -> LocalCluster:
 
 
 def only(cluster: LocalCluster, number: int, timeout: float = 30.0) -> paxoskv.Client:
-    """A client that knows one node alone."""
+    """Connect a client that knows only one node."""
     return paxoskv.connect(cluster.endpoints[number - 1], timeout=timeout, discover=False)
 
 
@@ -41,8 +41,8 @@ async def leader_of(cluster: LocalCluster, among: tuple[int, ...] = (1, 2, 3)) -
     """Wait until these nodes agree on a leader, and return it."""
     async with asyncio.timeout(60):
         while True:
-            accounts = [await raft_of(cluster, number) for number in among]
-            leaders = {account["raft"]["leader"] if account else 0 for account in accounts}
+            statuses = [await raft_of(cluster, number) for number in among]
+            leaders = {status["raft"]["leader"] if status else 0 for status in statuses}
             if len(leaders) == 1 and leaders < set(among):
                 return int(leaders.pop())
             await asyncio.sleep(0.02)
@@ -50,7 +50,7 @@ async def leader_of(cluster: LocalCluster, among: tuple[int, ...] = (1, 2, 3)) -
 
 async def until(holds: Callable[[], Awaitable[bool]]) -> None:
     async with asyncio.timeout(60):
-        # There is no event for it: it happens in other processes.
+        # Poll, because the condition depends on other processes.
         while not await holds():  # noqa: ASYNC110
             await asyncio.sleep(0.02)
 
@@ -176,12 +176,12 @@ async def test_a_stopped_leader_hands_over_by_itself(cluster: LocalCluster) -> N
     assert await asyncio.to_thread(cluster.nodes[leader].process.wait, 60) == 0
     try:
         for number in others:
-            account = await raft_of(cluster, number)
-            assert account["raft"]["leader"] in others, "it was so before the process ended"
-            assert account["raft"]["term"] == before[number]["raft"]["term"] + 1, "and took one election"
-            if account["raft"]["leader"] == number:
+            status = await raft_of(cluster, number)
+            assert status["raft"]["leader"] in others, "leadership moved before the process exited"
+            assert status["raft"]["term"] == before[number]["raft"]["term"] + 1, "the transfer took one election"
+            if status["raft"]["leader"] == number:
                 # Exclude unrelated pre-votes, such as those of the first election.
-                assert account["engine"]["trials"] == before[number]["engine"]["trials"], "without asking whether to"
+                assert status["engine"]["trials"] == before[number]["engine"]["trials"], "no pre-vote was needed"
     finally:
         cluster.kill(leader)
         cluster.start(leader)
@@ -214,12 +214,12 @@ async def test_a_wiped_disk_under_an_old_id_is_refused_by_all(tmp_path: Path) ->
         cluster.wait_ready(3)
 
         async def refused() -> bool:
-            reasons = [account["peers"]["3"]["reason"] for account in [await raft_of(cluster, n) for n in (1, 2)]]
+            reasons = [status["peers"]["3"]["reason"] for status in [await raft_of(cluster, n) for n in (1, 2)]]
             return all("has a different disk from the one this cluster knows" in reason for reason in reasons)
 
         await until(refused)
-        account = await raft_of(cluster, 3)
-        assert (account["raft"]["leader"], account["raft"]["last_index"]) == (0, 0)
+        status = await raft_of(cluster, 3)
+        assert (status["raft"]["leader"], status["raft"]["last_index"]) == (0, 0)
         assert await leader_of(cluster, (1, 2)) in (1, 2)
         async with only(cluster, 1) as kv:
             assert (await kv.get("k")).value == b"v"
@@ -236,7 +236,7 @@ async def test_follower_catches_up_by_snapshot_under_writes(tmp_path: Path) -> N
             cluster.kill(away)
             for start in range(0, 12_000, 500):
                 await asyncio.gather(*[kv.put(f"k{i}", value) for i in range(start, start + 500)])
-            assert (await kv.status())[0]["raft"]["first_index"] > 1, "the log it lacks is gone"
+            assert (await kv.status())[0]["raft"]["first_index"] > 1, "the entries that the follower lacks are trimmed"
             cluster.start(away)
             cluster.wait_ready(away)
             stopping = False
@@ -302,7 +302,7 @@ async def test_a_leader_whose_disk_is_full_steps_down_and_comes_back_when_there_
         fill(disk / "filler")
         async with only(cluster, 2) as full, only(cluster, 1) as healthy:
             number = 0
-            # Not until the disk is full: something else than the journal may have found no room for a moment.
+            # Do not stop at `disk_full`, which a failed write to a file other than the journal can set briefly.
             while (await raft_of(cluster, 1))["raft"]["leader"] not in (1, 3):
                 number += 1
                 await full.put(f"k{number}", b"x" * 65536)

@@ -11,7 +11,7 @@ from paxoskv.server.modes import MODES
 from paxoskv.server.monitoring.logs import NodeLog
 
 
-def lay_out(root: Path, groups: str, files: dict[str, str]) -> None:
+def write_cgroup_files(root: Path, groups: str, files: dict[str, str]) -> None:
     for name, text in {"proc/self/cgroup": groups, **{f"sys/fs/cgroup/{n}": t for n, t in files.items()}}.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
@@ -31,7 +31,7 @@ def lay_out(root: Path, groups: str, files: dict[str, str]) -> None:
     ids=["a container", "none", "a slice's", "a service's", "version 1", "a container of version 1", "nonsense"],
 )
 def test_the_lowest_limit_counts(tmp_path: Path, groups: str, files: dict[str, str], expected: int | None) -> None:
-    lay_out(tmp_path, groups, files)
+    write_cgroup_files(tmp_path, groups, files)
     assert memory_limit(tmp_path) == expected
 
 
@@ -42,9 +42,9 @@ def test_a_system_without_control_groups_has_no_limit(tmp_path: Path) -> None:
 
 def test_a_node_without_threads_is_refused(tmp_path: Path) -> None:
     own = {"a/b/pids.max": "max\n", "a/b/pids.current": "1\n"}
-    lay_out(tmp_path, "0::/a/b", {**own, "a/pids.max": "100\n", "a/pids.current": "84\n"})
+    write_cgroup_files(tmp_path, "0::/a/b", {**own, "a/pids.max": "100\n", "a/pids.current": "84\n"})
     check_threads(tmp_path)
-    lay_out(tmp_path, "0::/a/b", {"a/pids.current": "91\n"})
+    write_cgroup_files(tmp_path, "0::/a/b", {"a/pids.current": "91\n"})
     with pytest.raises(ConfigurationError, match="can start 9 threads, and a node needs 16; raise the limit"):
         check_threads(tmp_path)
 

@@ -13,13 +13,13 @@ import paxoskv
 @pytest.mark.slow
 async def test_a_rolling_restart_leaves_no_outcome_unknown(tmp_path: Path, mode: str) -> None:
     done = 0
-    going_on = True
+    is_running = True
     wanted = 0
     enough = asyncio.Event()
 
     async def work(kv: paxoskv.Client, key: str) -> None:
         nonlocal done
-        while going_on:
+        while is_running:
             await kv.incr(key)
             done += 1
             if done >= wanted:
@@ -35,7 +35,7 @@ async def test_a_rolling_restart_leaves_no_outcome_unknown(tmp_path: Path, mode:
                 cluster.start(number)
                 await asyncio.to_thread(cluster.wait_ready, number)
                 await enough.wait()
-            going_on = False
+            is_running = False
             await asyncio.gather(*workers)
             values = [(await kv.get(f"k{number}")).value for number in range(48)]
             assert sum(int(value or 0) for value in values) == done

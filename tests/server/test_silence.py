@@ -22,7 +22,9 @@ def test_a_node_with_silent_peers_fails_fast_until_they_respond(tmp_path: Path, 
     with (
         running_cluster(tmp_path, mode=mode) as cluster,
         paxoskv.sync.connect(cluster.endpoints[0], timeout=60, discover=False) as kv,
-        redis.Redis(port=cluster.config.node(1).client.port, retry=Retry(NoBackoff(), 0), socket_timeout=60) as door,
+        redis.Redis(
+            port=cluster.config.node(1).client.port, retry=Retry(NoBackoff(), 0), socket_timeout=60
+        ) as redis_client,
     ):
 
         def states() -> set[str]:
@@ -32,8 +34,8 @@ def test_a_node_with_silent_peers_fails_fast_until_they_respond(tmp_path: Path, 
         for number in (2, 3):
             cluster.signal(number, signal.SIGSTOP)
         try:
-            # Raft mode refuses for want of a leader even before it knows why.
-            refusals = (text for text in map(refusal, repeat(door)) if "found no leader" not in text)
+            # Raft mode refuses for lack of a leader before it detects the silent peers.
+            refusals = (text for text in map(refusal, repeat(redis_client)) if "found no leader" not in text)
             assert any("cut off from the majority" in text for text in islice(refusals, 10))
             assert states() <= {"silent", "down"}
             wait_for('event="no majority"', log)
@@ -70,7 +72,7 @@ def wait_for(event: str, log: Path) -> None:
     raise AssertionError(f"{event} is not logged")
 
 
-def refusal(door: redis.Redis) -> str:
+def refusal(redis_client: redis.Redis) -> str:
     with pytest.raises(redis.ResponseError) as raised:
-        door.get("k")
+        redis_client.get("k")
     return str(raised.value)

@@ -90,13 +90,13 @@ async def test_a_bulk_load_goes_no_faster_than_checkpoints(
     path.write_text(config.render("c", mode, [(1, "127.0.0.1:1", "127.0.0.1:2", "node-1")]))
     cluster, options = config.load(path), config.Options(cache_bytes=1 << 20)
     storage = await SqliteStorage.open(tmp_path / "node-1", Identity("c", 1, mode, (1,)))
-    may_fold, fold = asyncio.Event(), storage.write_records
+    may_checkpoint, write_records = asyncio.Event(), storage.write_records
 
-    async def late(records: Sequence[Saved]) -> None:
-        await may_fold.wait()
-        await fold(records)
+    async def delayed_write_records(records: Sequence[Saved]) -> None:
+        await may_checkpoint.wait()
+        await write_records(records)
 
-    monkeypatch.setattr(storage, "write_records", late)
+    monkeypatch.setattr(storage, "write_records", delayed_write_records)
     engine = MODES[mode].build(cluster, 1, options, storage)
     node = Node(cluster, 1, options, storage, engine, MODES[mode].codec, NodeLog(92, "error"))
     caller = Caller()
@@ -111,8 +111,8 @@ async def test_a_bulk_load_goes_no_faster_than_checkpoints(
             assert written < 40
             waiting = caller.ask(node, put())
             assert (await caller.ask(node, Operation(GET, b"0"))).value == bytes(100_000)
-            assert engine.status()["engine"]["operations"] == written + 1, "the put has not come to the engine"
-            may_fold.set()
+            assert engine.status()["engine"]["operations"] == written + 1, "the put has not reached the engine"
+            may_checkpoint.set()
             assert (await waiting).status == OK
             assert node.status()["write_stall_s"] > 0
     finally:

@@ -32,7 +32,7 @@ def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
         assert kv.get("apple").value == b"19"
         kv.put("pear", "green")
         for endpoint in cluster.endpoints:
-            # At its home a key is begun without asking. Who writes it elsewhere takes it over.
+            # The home skips phase 1, so write through every node to get a Prepare into the trace.
             with sync.connect(endpoint, discover=False) as other:
                 other.put("pear", "green")
         assert [found.key for found in kv.scan()] == [b"apple", b"pear"]
@@ -48,7 +48,7 @@ def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
     assert pages == ["apple pear"]
     assert counts["crash"] == 1
     assert counts["start"] == 4
-    # Only what was on its way to the killed node, or before the links were up, is lost.
+    # The only lost messages are those to the killed node and those sent before the links were up.
     assert counts["receive"] > 0.5 * counts["send"]
     assert counts["commit"] > 20
     assert [event["t"] for event in merged] == sorted(event["t"] for event in merged)
@@ -70,9 +70,14 @@ def test_a_live_cluster_can_be_filmed(tmp_path: Path, mode: str) -> None:
 def test_redis_commands_are_traced(tmp_path: Path) -> None:
     with (
         running_cluster(tmp_path / "cluster", 1, "--trace", str(tmp_path)) as cluster,
-        redis.Redis(port=cluster.config.node(1).client.port) as door,
+        redis.Redis(port=cluster.config.node(1).client.port) as redis_client,
     ):
-        assert (door.set("k", "1"), door.incr("k"), door.mget("k", "none"), door.dbsize()) == (True, 2, [b"2", None], 1)
+        assert (
+            redis_client.set("k", "1"),
+            redis_client.incr("k"),
+            redis_client.mget("k", "none"),
+            redis_client.dbsize(),
+        ) == (True, 2, [b"2", None], 1)
     [path] = [path for path in tmp_path.iterdir() if path.is_file()]
     kinds = [event["kind"] for event in merging.merge([reading.read(path)]) if event["e"] == "call"]
     assert kinds == ["put", "incr", "get", "get", "scan"]
