@@ -1,4 +1,4 @@
-"""A real browser without a window, driven over the pipe of its DevTools protocol: Chromium, if it is installed."""
+"""Drives headless Chromium, if it is installed, over a DevTools protocol pipe."""
 
 import contextlib
 import json
@@ -19,16 +19,16 @@ _ANSWER_S = 30.0
 
 
 def find() -> str | None:
-    """The program, or None."""
+    """Return the browser's path, or None."""
     return next((found for name in _NAMES if (found := shutil.which(name))), None)
 
 
 class NotStarted(Exception):
-    """The program is there and does not run, as one from a confined package or without its libraries."""
+    """The browser is installed but cannot run, for example because it is confined or lacks libraries."""
 
 
 class Page:
-    """One page, and everything that it complained of."""
+    """One page, with the errors that it has reported."""
 
     def __init__(self, requests: int, answers: int) -> None:
         self.complaints: list[str] = []
@@ -41,14 +41,14 @@ class Page:
         self._loaded = False
 
     def attach(self) -> None:
-        """Make the page, and listen."""
+        """Create the page and subscribe to its events."""
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
         self._session = self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         for domain in ("Page", "Runtime", "Log", "Network"):
             self.call(f"{domain}.enable")
 
     def call(self, method: str, **parameters: Any) -> dict[str, Any]:
-        """One command, and its answer."""
+        """Send a DevTools command and return its result."""
         self._sent += 1
         number = self._sent
         command: dict[str, Any] = {"id": number, "method": method, "params": parameters}
@@ -63,26 +63,26 @@ class Page:
                 return result
 
     def open(self, path: Path) -> None:
-        """Load a file, and wait until it is there."""
+        """Load a file, and wait until it has loaded."""
         self._loaded = False
         self.call("Page.navigate", url=path.absolute().as_uri())
         while not self._loaded:
             self._receive()
 
     def run(self, script: str) -> Any:
-        """The value of an expression, awaited if it is a promise."""
+        """Return the value of an expression, awaited if it is a promise."""
         answer = self.call("Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True)
         assert "exceptionDetails" not in answer, answer["exceptionDetails"]
         return answer["result"].get("value")
 
     def size(self, width: int, height: int, ratio: float = 1.0, mobile: bool = False) -> None:
-        """The window's size in CSS pixels, and screen pixels for each of them."""
+        """Set the window's size in CSS pixels, and the device pixel ratio."""
         self.call(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=ratio, mobile=mobile
         )
 
     def media(self, scheme: str, motion: str = "reduce") -> None:
-        """The system's theme; and nothing that glides or plays by itself, so that there is nothing to wait for."""
+        """Set the color scheme and reduced motion, so that tests need not wait for animations."""
         features = {"prefers-color-scheme": scheme, "prefers-reduced-motion": motion}
         self.call(
             "Emulation.setEmulatedMedia", features=[{"name": name, "value": is_} for name, is_ in features.items()]
@@ -93,12 +93,12 @@ class Page:
         self.call("Input.dispatchMouseEvent", type=kind, x=x, y=y, **more)
 
     def click(self, x: float, y: float) -> None:
-        """With the left button."""
+        """Click the left button."""
         for kind in ("mousePressed", "mouseReleased"):
             self.mouse(kind, x, y, button="left", clickCount=1)
 
     def touch(self, fingers: Sequence[tuple[float, float]], kind: str = "touchStart") -> None:
-        """Where fingers are; none: they were lifted."""
+        """Send a touch event at these points. No points means that the fingers were lifted."""
         points = [{"x": x, "y": y, "id": number} for number, (x, y) in enumerate(fingers)]
         self.call("Input.dispatchTouchEvent", type=kind if fingers else "touchEnd", touchPoints=points)
 
@@ -114,7 +114,7 @@ class Page:
             ready, _, _ = select.select([self._answers], [], [], deadline - time.monotonic())
             assert ready, "the browser does not answer"
             data = os.read(self._answers, 1 << 20)
-            assert data, "the browser has gone"
+            assert data, "the browser has exited"
             self._buffer += data
         line, _, self._buffer = self._buffer.partition(b"\0")
         message: dict[str, Any] = json.loads(line)
@@ -137,10 +137,10 @@ class Page:
 
 @contextlib.contextmanager
 def browser(program: str, profile: Path) -> Iterator[Page]:
-    """A page of a browser of its own. Raises NotStarted."""
+    """Start a browser and yield its page. Raises NotStarted."""
     request_read, request_write = os.pipe()
     answer_read, answer_write = os.pipe()
-    # The browser reads from 3 and writes to 4.
+    # The browser reads from file descriptor 3 and writes to 4.
     shell = f'exec "$0" "$@" 3<&{request_read} 4>&{answer_write}'
     options = [
         "--headless=new",
@@ -171,7 +171,7 @@ def browser(program: str, profile: Path) -> Iterator[Page]:
             raise NotStarted(f"{program} does not start: {error}") from None
         yield page
     finally:
-        # It has processes of its own, all in the session that began with it.
+        # The browser's child processes are all in its session.
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
@@ -181,7 +181,7 @@ def browser(program: str, profile: Path) -> Iterator[Page]:
 
 @contextlib.contextmanager
 def page_or_skip(profile: Path) -> Iterator[Page]:
-    """A page in the light theme for the tests of a file, which are skipped where no browser runs; never on CI."""
+    """Yield a page in the light theme for a file's tests. If no browser runs, skip them, except in CI."""
     refuse = pytest.fail if os.environ.get("CI") else pytest.skip
     program = find()
     if program is None:

@@ -222,10 +222,12 @@ class Cluster:
         if effects.journal:
             node.disk.queued.append((effects.sequence, [paxos.CODEC.encode(message) for message in effects.journal]))
         for operation, result in effects.answers:
-            assert type(operation.reply) is not InternalReply, "what the engine asked itself, it answers to itself"
+            assert type(operation.reply) is not InternalReply, (
+                "results of internal operations must stay inside the engine"
+            )
             self.answers.append((operation, result))
             self.trace("{} answers {} {}", number, operation, result)
-        assert not node.engine.records.resident.keys() & set(effects.loads), "what is in memory is newer than storage"
+        assert not node.engine.records.resident.keys() & set(effects.loads), "a resident record must not be loaded"
         if effects.hints:
             self.hints.setdefault(number, []).extend(effects.hints)
         node.loads.extend(effects.loads)
@@ -244,7 +246,7 @@ class Cluster:
         self.end_iteration(number)
 
     def deliver(self, packet: Packet, keep: bool = False) -> None:
-        """Hand a packet over; `keep` leaves a duplicate in flight."""
+        """Deliver a packet; `keep` leaves a duplicate in flight."""
         if self.receive(packet, keep):
             self.end_iteration(packet.target)
 
@@ -303,16 +305,16 @@ class Cluster:
         node.engine.loaded(found, self.now)
         scans, node.scans = node.scans, []
         for scan in scans:
-            # The engine's own records are not among the keys.
+            # Scans exclude the engine's metadata records.
             beyond = sorted(
                 key
                 for key in node.disk.records
                 if max(scan.start, b"\0") <= key and (scan.end is None or key < scan.end)
             )
-            looked = beyond[: min(self.scan_records, scan.limit or self.scan_records)]
-            last = looked[-1] if len(looked) < len(beyond) else None
+            scanned = beyond[: min(self.scan_records, scan.limit or self.scan_records)]
+            last = scanned[-1] if len(scanned) < len(beyond) else None
             most = HEAD_BYTES if scan.heads else None
-            found_in_order = [(key, node.disk.records[key][:most]) for key in looked]
+            found_in_order = [(key, node.disk.records[key][:most]) for key in scanned]
             node.engine.scanned(scan.number, found_in_order, last, self.now)
         self.end_iteration(number)
         return True

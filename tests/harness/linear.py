@@ -1,6 +1,6 @@
-"""A small search for an order: whether a few operations on one key can have happened one after the other.
+"""A small linearizability checker for a few operations on one key.
 
-What an operation does is said here once more, so that an error in `core.operations` is not taken for the truth.
+It reimplements the operations, so that it does not inherit a bug from `core.operations`.
 """
 
 import re
@@ -18,24 +18,24 @@ Outcome = tuple[str, Argument]
 
 @dataclass(eq=False)
 class Event:
-    """One operation, from when it was asked to when it was answered; `outcome` None: it may have happened, or not."""
+    """One operation, from call to reply. An `outcome` of None means that it may or may not have happened."""
 
     operation: Operation
     began: float
     ended: float | None = None
     outcome: Outcome | None = None
     version: int = 0
-    """The key's version after the operation, as far as it was told."""
+    """The key's version after the operation, if the reply gave one."""
     failed: bool = False
-    """It certainly did not happen."""
+    """Whether the operation definitely did not happen."""
 
     @property
     def is_effect(self) -> bool:
-        """It changed something, for all that is known."""
+        """Whether the operation may have changed the value."""
         return self.operation.kind != operations.GET and (self.outcome is None or self.outcome[0] == "ok")
 
     def answered(self, result: Result, now: float) -> None:
-        """Take an answer down."""
+        """Record the operation's result."""
         names = {operations.OK: "ok", operations.ABSENT: "absent"}
         self.ended = now
         if result.status < operations.ERROR_STATUS_MIN:
@@ -48,7 +48,7 @@ class Event:
 
 
 def apply(value: bytes | None, operation: Operation) -> tuple[Outcome, bytes | None]:
-    """What the operation answers, and what stands there after it."""
+    """Return the operation's outcome and the new value."""
     kind, argument, condition = operation.kind, operation.argument, operation.condition
     if kind == operations.GET:
         return ("ok", value), value
@@ -71,7 +71,7 @@ def apply(value: bytes | None, operation: Operation) -> tuple[Outcome, bytes | N
 
 
 def is_linearizable(events: list[Event]) -> bool | None:
-    """Whether there is an order, in which versions grow. None when that took too long to find out."""
+    """Whether a linearization with increasing versions exists, or None if the search exceeds its budget."""
     events = sorted([event for event in events if not event.failed], key=lambda event: event.began)
     required = sum(1 << i for i, event in enumerate(events) if event.outcome is not None)
     versioned = sorted((event.version, i) for i, event in enumerate(events) if event.is_effect and event.version)
@@ -84,19 +84,19 @@ def is_linearizable(events: list[Event]) -> bool | None:
             (event.ended or 0.0 for i, event in enumerate(events) if not done >> i & 1 and required >> i & 1),
             default=float("inf"),
         )
-        able = [(i, event) for i, event in enumerate(events) if not done >> i & 1 and event.began <= soonest]
-        # What changes nothing and fits now can as well come now.
-        fitting = 0
-        for i, event in able:
+        candidates = [(i, event) for i, event in enumerate(events) if not done >> i & 1 and event.began <= soonest]
+        # Operations that change nothing and match the current state can be linearized at once.
+        matching = 0
+        for i, event in candidates:
             if (
                 required >> i & 1
                 and not event.is_effect
                 and apply(value, event.operation)[0] == event.outcome
                 and version in (event.version, -1)
             ):
-                fitting |= 1 << i
-        if fitting:
-            stack.append((done | fitting, value, version))
+                matching |= 1 << i
+        if matching:
+            stack.append((done | matching, value, version))
             continue
         if done & required == required:
             return True
@@ -108,15 +108,15 @@ def is_linearizable(events: list[Event]) -> bool | None:
         following = next((i for _, i in versioned if not done >> i & 1), None)
         known, unknown = [], []
         tried = set()
-        for i, event in able:
+        for i, event in candidates:
             if not event.is_effect or (event.version and i != following):
                 continue
             outcome, after = apply(value, event.operation)
             if event.outcome is None:
                 operation = event.operation
-                alike = (operation.kind, operation.argument, operation.condition)
-                if alike not in tried and outcome[0] == "ok":
-                    tried.add(alike)
+                signature = (operation.kind, operation.argument, operation.condition)
+                if signature not in tried and outcome[0] == "ok":
+                    tried.add(signature)
                     unknown.append((done | 1 << i, after, 0 if after is None else -1))
             elif outcome == event.outcome:
                 known.append((done | 1 << i, after, event.version))

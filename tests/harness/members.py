@@ -28,7 +28,7 @@ def growable_cluster(folder, nodes, mode="paxos", replicas=None, http=False):
 
 
 def edit_members(cluster, replacing=(), adding=0, same_address=True):
-    """Raise the epoch in cluster.toml, replace and add nodes, and return the new ids."""
+    """Raise the file epoch in cluster.toml, replace and add nodes, and return the new ids."""
     old, first = cluster.config, min(cluster.config.nodes.values(), key=lambda node: node.client)
     entries = [(node.id, str(node.client), str(node.peer), node.data.name) for node in old.nodes.values()]
     new = range(max(old.nodes) + 1, max(old.nodes) + 1 + len(replacing) + adding)

@@ -1,4 +1,4 @@
-"""Clusters of real processes for tests, and what is done to them in every mode."""
+"""Clusters of real processes, and helpers that work in both modes."""
 
 import contextlib
 import shutil
@@ -25,7 +25,7 @@ def running_cluster(
     replicas: int | None = None,
     http: bool = False,
 ) -> Iterator[LocalCluster]:
-    """A cluster that is ready, and stopped in the end; if something fails, the logs are in `folder`."""
+    """Yield a ready cluster and stop it afterwards. The nodes' logs are in `folder`."""
     cluster = LocalCluster(prepare(folder, nodes, free_base_port(nodes), mode, replicas), options, http=http)
     cluster.start_all()
     try:
@@ -36,7 +36,7 @@ def running_cluster(
 
 
 def wait_until_all_vote(cluster: LocalCluster) -> None:
-    """A node that is killed before that does not vote at once when it comes back, as long as others are down."""
+    """Wait until every node votes. One that is killed earlier cannot vote right after a restart if others are down."""
     with paxoskv.sync.connect(cluster.endpoints) as kv:
         while any(node.get("joining", True) or not node["cluster_id"] for node in kv.status()):
             time.sleep(0.002)
@@ -44,7 +44,7 @@ def wait_until_all_vote(cluster: LocalCluster) -> None:
 
 @contextmanager
 def started(command: Sequence[str], **options: Any) -> Iterator[subprocess.Popen[Any]]:
-    """A process with what `Popen` takes, killed if the test fails: `Popen` by itself would wait for it for ever."""
+    """Like `Popen`, but kill the process if the test fails, where `Popen` would wait for it forever."""
     with subprocess.Popen(command, **{"text": True, **options}) as process:
         try:
             yield process
@@ -54,7 +54,7 @@ def started(command: Sequence[str], **options: Any) -> Iterator[subprocess.Popen
 
 
 def compiled_shim(source: str, folder: Path) -> Path:
-    """A library in C, to be preloaded by a process under test. Skips the test where it cannot be had."""
+    """Compile a C library for a process under test to preload. Skips the test without Linux or a compiler."""
     compiler = shutil.which("cc") or shutil.which("gcc")
     if sys.platform != "linux" or compiler is None:
         pytest.skip("needs Linux and a C compiler")
@@ -67,7 +67,7 @@ def compiled_shim(source: str, folder: Path) -> Path:
 
 @contextmanager
 def small_disk(folder: Path) -> Iterator[Path]:
-    """A file system of 48 MiB. Skips the test where none can be mounted."""
+    """Mount a 48 MiB file system, or skip the test if that is not possible."""
     folder.mkdir()
     command = ["mount", "-t", "tmpfs", "-o", "size=48m", "tmpfs", str(folder)]
     if subprocess.run(command, capture_output=True, check=False).returncode:
@@ -75,20 +75,20 @@ def small_disk(folder: Path) -> Iterator[Path]:
     try:
         yield folder
     finally:
-        # Lazily: the io_uring of a killed node outlives it, and has the folder's lock open.
+        # Unmount lazily, because a killed node's io_uring outlives it and keeps the lock file open.
         subprocess.run(["umount", "-l", str(folder)], check=True)
 
 
 def move_data(cluster: LocalCluster, number: int, disk: Path) -> None:
-    """Have a node's folder on another disk; the cluster does not run meanwhile."""
+    """Move a node's data directory to another disk. The cluster must be stopped."""
     data = cluster.config.node(number).data
     shutil.move(data, disk / "data")
     data.symlink_to(disk / "data")
 
 
 def fill(path: Path) -> None:
-    """Write a file until there is no room left."""
-    # Closing it writes what is left, and has no room either.
+    """Write a file until the disk is full."""
+    # Closing the file flushes its buffer, which fails too.
     with contextlib.suppress(OSError), path.open("wb") as file:
         while True:
             file.write(b"\0" * 65536)
@@ -96,7 +96,7 @@ def fill(path: Path) -> None:
 
 
 async def ask_everything(one: paxoskv.Client, two: paxoskv.Client, three: paxoskv.Client) -> None:
-    """Every kind of operation on one key, each through another node than the one before it."""
+    """Run every kind of operation on one key, switching nodes each time."""
     version = await one.put("k", "v")
     assert await two.get("k") == (b"v", version)
     assert await three.cas("k", "v", "w") > version

@@ -79,13 +79,13 @@ class Watch:
                     self._requests[number, message.number].append(message)
                 elif isinstance(message, Accepted | Promised):
                     if not any(disk.holds(request, message) for request in self._requests[target, message.number]):
-                        raise Unsafe(f"(D1) node {number} claims what is not on its disk: {message}")
+                        raise Unsafe(f"(D1) node {number} acknowledges a vote that is not on its disk: {message}")
                 elif isinstance(message, Versions | Registers):
-                    told = (
+                    reported = (
                         message.versions if isinstance(message, Versions) else [item.version for item in message.items]
                     )
-                    if not disk.versions.issuperset(told):
-                        raise Unsafe(f"(D1) node {number} tells what is not on its disk: {message}")
+                    if not disk.versions.issuperset(reported):
+                        raise Unsafe(f"(D1) node {number} reports a version that is not on its disk: {message}")
         for operation, result in effects.answers:
             self._check_answer(operation, result)
 
@@ -108,9 +108,9 @@ class Watch:
             left.replay(row)
         disk = self._disks[number]
         if any(left.promised[key] < promised for key, promised in disk.promised.items()):
-            raise Unsafe(f"(A1) node {number} forgets a promise with its journal")
+            raise Unsafe(f"(A1) node {number} loses a promise by trimming its journal")
         if any(left.accepted[key] < accepted for key, accepted in disk.accepted.items()):
-            raise Unsafe(f"node {number} forgets what it has accepted with its journal")
+            raise Unsafe(f"node {number} loses an accepted value by trimming its journal")
 
     def _check_registers(self, message: Proposals) -> None:
         columns = zip(message.accept_keys, message.accept_versions, message.accept_registers, strict=True)
